@@ -23,9 +23,12 @@ fn real_nodes() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     for part in 0..100 {
         lab.client(0).bulk(
-            String::from_iter(
-                (0..1_000).map(|nth| format!("{}\n", alert(part * 1_000 + nth, "minor", Some(WallMs(1_000))))),
-            )
+            String::from_iter((0..1_000).map(|nth| {
+                format!(
+                    "{}\n",
+                    alert(part * 1_000 + nth, "minor", Some(WallMs(1_000)))
+                )
+            }))
             .into(),
         )?;
     }
@@ -56,8 +59,14 @@ fn real_nodes() -> Result<()> {
     lab.amend_charter("grace", &["1s"])?;
     lab.amend_charter("retention", &["10s"])?;
     flash("pruning", &|sent| Ok(lab.client(0).alert_count()? == sent))?;
-    flash("compacting", &|_| Ok(lab.node(0).log()?.contains("compacted store")))?;
-    println!("disk: {} kB before, {} kB after", before / 1_000, lab.node(0).disk_bytes()? / 1_000);
+    flash("compacting", &|_| {
+        Ok(lab.node(0).log()?.contains("compacted store"))
+    })?;
+    println!(
+        "disk: {} kB before, {} kB after",
+        before / 1_000,
+        lab.node(0).disk_bytes()? / 1_000
+    );
     Ok(())
 }
 
@@ -66,7 +75,10 @@ fn real_nodes() -> Result<()> {
 /// The alerts of every tenth day are sealed. Once a month, a node restarts while isolated and therefore abandons its
 /// logs. Returns the number of alerts that remain.
 fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
-    let mut world = World::new(Setup { views: false, ..Setup::new(1, 3) });
+    let mut world = World::new(Setup {
+        views: false,
+        ..Setup::new(1, 3)
+    });
     world.set_retention(0, retention);
     world.run_for(2_000);
     for (day, node) in (0..days).zip((0..3).cycle()) {
@@ -82,7 +94,10 @@ fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
                 world.create_op(node, &draft)
             });
             let ops = ops.collect();
-            ensure!(world.call(node, ops).iter().all(Result::is_ok), "alerts were rejected on day {day}");
+            ensure!(
+                world.call(node, ops).iter().all(Result::is_ok),
+                "alerts were rejected on day {day}"
+            );
         }
         world.heal_all();
         world.run_for(20_000);
@@ -91,7 +106,9 @@ fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
     let (began, mut bytes) = (Instant::now(), 0);
     world.restart(0);
     let (start, core) = (began.elapsed(), world.core(0));
-    world.nodes[0].disk.for_each_row(|_, key, value| bytes += key.len() + value.len());
+    world.nodes[0]
+        .disk
+        .for_each_row(|_, key, value| bytes += key.len() + value.len());
     let (alerts, frontier) = (core.state().alerts, core.replica().frontier());
     println!(
         "{days} days: {alerts} alerts in {} kB of rows; frontier of {} logs, {} B; startup {start:.1?}",
@@ -104,6 +121,12 @@ fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
 
 fn main() -> Result<()> {
     real_nodes()?;
-    let alerts = simulate(3_652, Some(Retention { seconds: 90 * 86_400, waived: Vec::new() }))?;
+    let alerts = simulate(
+        3_652,
+        Some(Retention {
+            seconds: 90 * 86_400,
+            waived: Vec::new(),
+        }),
+    )?;
     simulate(alerts / 100, None).map(drop)
 }

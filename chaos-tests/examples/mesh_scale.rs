@@ -25,16 +25,58 @@ struct Mesh {
 }
 
 fn main() {
-    let requested: Vec<usize> = std::env::args().skip(1).filter_map(|text| text.parse().ok()).collect();
-    let sizes = if requested.is_empty() { vec![3, 12, 36, 60] } else { requested };
+    let requested: Vec<usize> = std::env::args()
+        .skip(1)
+        .filter_map(|text| text.parse().ok())
+        .collect();
+    let sizes = if requested.is_empty() {
+        vec![3, 12, 36, 60]
+    } else {
+        requested
+    };
     let meshes = [
-        Mesh { name: "full", topology: Topology::Full, is_real: false, cost: Cost::Wan },
-        Mesh { name: "full, real", topology: Topology::Full, is_real: true, cost: Cost::Wan },
-        Mesh { name: "sparse, real", topology: Topology::Sparse(5), is_real: true, cost: Cost::Wan },
-        Mesh { name: "ring", topology: Topology::Ring, is_real: false, cost: Cost::Wan },
-        Mesh { name: "line", topology: Topology::Line, is_real: false, cost: Cost::Wan },
-        Mesh { name: "star", topology: Topology::Star, is_real: false, cost: Cost::Wan },
-        Mesh { name: "star, metered", topology: Topology::Star, is_real: false, cost: Cost::Metered },
+        Mesh {
+            name: "full",
+            topology: Topology::Full,
+            is_real: false,
+            cost: Cost::Wan,
+        },
+        Mesh {
+            name: "full, real",
+            topology: Topology::Full,
+            is_real: true,
+            cost: Cost::Wan,
+        },
+        Mesh {
+            name: "sparse, real",
+            topology: Topology::Sparse(5),
+            is_real: true,
+            cost: Cost::Wan,
+        },
+        Mesh {
+            name: "ring",
+            topology: Topology::Ring,
+            is_real: false,
+            cost: Cost::Wan,
+        },
+        Mesh {
+            name: "line",
+            topology: Topology::Line,
+            is_real: false,
+            cost: Cost::Wan,
+        },
+        Mesh {
+            name: "star",
+            topology: Topology::Star,
+            is_real: false,
+            cost: Cost::Wan,
+        },
+        Mesh {
+            name: "star, metered",
+            topology: Topology::Star,
+            is_real: false,
+            cost: Cost::Metered,
+        },
     ];
     println!(
         "{ALERTS_PER_S} alerts per second across all nodes for {BUSY_S} s, then {IDLE_S} s idle; all sizes are \
@@ -56,18 +98,36 @@ fn measure(mesh: &Mesh, nodes: usize) {
     let started = Instant::now();
     // Use real encodings and signatures, because the benchmark measures bytes on the links.
     let fidelity = Fidelity::Real;
-    let mut setup = Setup { views: false, topology: mesh.topology, cost: mesh.cost, fidelity, ..Setup::new(7, nodes) };
+    let mut setup = Setup {
+        views: false,
+        topology: mesh.topology,
+        cost: mesh.cost,
+        fidelity,
+        ..Setup::new(7, nodes)
+    };
     if mesh.cost == Cost::Metered {
-        setup.shape = Shape { delay_us: 300_000, jitter_us: 10_000, rate: Some(128_000), ..Shape::NEAR };
+        setup.shape = Shape {
+            delay_us: 300_000,
+            jitter_us: 10_000,
+            rate: Some(128_000),
+            ..Shape::NEAR
+        };
     }
     let mut world = World::new(setup);
-    let mut spans = if mesh.is_real { LinkDelays::randomise(&mut world) } else { LinkDelays::of(&world) };
+    let mut spans = if mesh.is_real {
+        LinkDelays::randomise(&mut world)
+    } else {
+        LinkDelays::of(&world)
+    };
     spans.run_for(&mut world, 20);
     let before = world.tally.clone();
     world.latencies.start();
     for second in 0..BUSY_S {
         for number in 0..ALERTS_PER_S {
-            world.publish(usize::try_from(second * ALERTS_PER_S + number).unwrap_or(0) * 7 % nodes, Class::Routine);
+            world.publish(
+                usize::try_from(second * ALERTS_PER_S + number).unwrap_or(0) * 7 % nodes,
+                Class::Routine,
+            );
             world.run_for(1000 / ALERTS_PER_S);
         }
         spans.measure(&mut world);
@@ -76,7 +136,10 @@ fn measure(mesh: &Mesh, nodes: usize) {
     let tally = &world.tally;
     let deliveries = (tally.deliveries - before.deliveries).max(1) as f64;
     let per = |now: u64, then: u64| (now - then) as f64 / deliveries;
-    let (copies, bytes) = (per(tally.copies, before.copies), per(tally.frame_bytes, before.frame_bytes));
+    let (copies, bytes) = (
+        per(tally.copies, before.copies),
+        per(tally.frame_bytes, before.frame_bytes),
+    );
     let messages = per(tally.messages_total(), before.messages_total());
     let control = per(tally.control_bytes, before.control_bytes);
     spans.run_for(&mut world, 100);

@@ -30,7 +30,10 @@ fn main() -> anyhow::Result<()> {
         let audience = Audience::try_from(members).map_err(anyhow::Error::msg)?;
         draft.audience = Some(audience.codes());
         anyhow::Ok((
-            draft.into_create(world.nodes[writer].site.member, u128::from(number).to_le_bytes())?,
+            draft.into_create(
+                world.nodes[writer].site.member,
+                u128::from(number).to_le_bytes(),
+            )?,
             audience,
             writer,
         ))
@@ -38,24 +41,44 @@ fn main() -> anyhow::Result<()> {
 
     let world = World::new(Setup::new(7, NODES));
     let readers = Readers::from_charter(&alert(&world, 3, 0)?.1, world.federation.charter(), &[]);
-    let (key, mut packer) = (ContentKey::derive(&[1; 32], LogId([1; 16]), Seq(1), readers), Packer::new());
-    let changes = (0..SEALED).map(|number| Ok(Change::Create(alert(&world, 3, number)?.0).encode()));
+    let (key, mut packer) = (
+        ContentKey::derive(&[1; 32], LogId([1; 16]), Seq(1), readers),
+        Packer::new(),
+    );
+    let changes =
+        (0..SEALED).map(|number| Ok(Change::Create(alert(&world, 3, number)?.0).encode()));
     let (changes, began) = (changes.collect::<anyhow::Result<Vec<_>>>()?, Instant::now());
     let mut sizes = std::collections::BTreeMap::<usize, u64>::new();
     for change in &changes {
         let sealed = key.seal(&mut packer, change);
-        anyhow::ensure!(key.open(&mut packer, &sealed)? == *change, "the opened change differs from the original");
+        anyhow::ensure!(
+            key.open(&mut packer, &sealed)? == *change,
+            "the opened change differs from the original"
+        );
         *sizes.entry(sealed.len()).or_default() += 1;
     }
-    println!("seal and open: {:.1} us per alert", began.elapsed().as_secs_f64() * 1e6 / SEALED as f64);
+    println!(
+        "seal and open: {:.1} us per alert",
+        began.elapsed().as_secs_f64() * 1e6 / SEALED as f64
+    );
     println!("ciphertext sizes visible to a relay, with counts: {sizes:?}");
 
     for (name, topology, cost, links) in [
-        ("full mesh", Topology::Full, Cost::Wan, NODES * (NODES - 1) / 2),
+        (
+            "full mesh",
+            Topology::Full,
+            Cost::Wan,
+            NODES * (NODES - 1) / 2,
+        ),
         ("metered star", Topology::Star, Cost::Metered, NODES - 1),
     ] {
         let kb_per_hour = |subset_of: fn(u64) -> u64| {
-            let mut world = World::new(Setup { topology, cost, views: false, ..Setup::new(7, NODES) });
+            let mut world = World::new(Setup {
+                topology,
+                cost,
+                views: false,
+                ..Setup::new(7, NODES)
+            });
             world.run_for(20_000);
             let mut before = 0;
             // The first minute opens the logs and announces the keys, and is not measured.
@@ -65,12 +88,22 @@ fn main() -> anyhow::Result<()> {
                 }
                 let (create, _, writer) = alert(&world, subset_of(number % ALERTS), number)?;
                 let create = Box::new(create);
-                world.publish_op(writer, LocalOp::Create { create, parts: Vec::new(), class: Class::Routine });
+                world.publish_op(
+                    writer,
+                    LocalOp::Create {
+                        create,
+                        parts: Vec::new(),
+                        class: Class::Routine,
+                    },
+                );
                 world.run_for(60_000 / ALERTS);
             }
             anyhow::Ok((world.tally.control_bytes - before) * 60 / MINUTES / links as u64 / 1_000)
         };
-        let (one, many) = (kb_per_hour(|_| (1 << NODES) - 1)?, kb_per_hour(|index| 1 + index * 37 % 1_023)?);
+        let (one, many) = (
+            kb_per_hour(|_| (1 << NODES) - 1)?,
+            kb_per_hour(|index| 1 + index * 37 % 1_023)?,
+        );
         println!(
             "{name}, gossip in kB per hour and link: {many} for {ALERTS} audiences, {one} for one, ratio {:.2}",
             many as f64 / one as f64

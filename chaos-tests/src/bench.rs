@@ -35,7 +35,9 @@ use crate::lab::{Lab, LabConfig, binary};
 /// Members used by most benchmarks, with one node each.
 const MEMBERS: [&str; 3] = ["UA", "LT", "PL"];
 /// Members of a full-size federation.
-const ALL_MEMBERS: [&str; 13] = ["UA", "LT", "CA", "DE", "DK", "EE", "FR", "GB", "IT", "NL", "PL", "SE", "US"];
+const ALL_MEMBERS: [&str; 13] = [
+    "UA", "LT", "CA", "DE", "DK", "EE", "FR", "GB", "IT", "NL", "PL", "SE", "US",
+];
 
 /// A benchmark scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -108,11 +110,18 @@ type Samples = BTreeMap<Figure, Vec<f64>>;
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let binary = binary::find()?;
     if !binary::is_release(&binary) {
-        println!("warning: {} is not a release build; the results are not representative", binary.display());
+        println!(
+            "warning: {} is not a release build; the results are not representative",
+            binary.display()
+        );
     }
     let corpus = Corpus::load()?;
     let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
-    ensure!(parent.is_dir(), "--dir {}: no such directory", parent.display());
+    ensure!(
+        parent.is_dir(),
+        "--dir {}: no such directory",
+        parent.display()
+    );
     let host = host::Host::inspect(&parent)?;
     println!("{host}");
     let mut values = Samples::new();
@@ -120,7 +129,10 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         if options.runs > 1 {
             println!("run {run} of {}", options.runs);
         }
-        let bench = Bench { options, corpus: &corpus };
+        let bench = Bench {
+            options,
+            corpus: &corpus,
+        };
         for (figure, value) in bench.run_once()? {
             values.entry(figure).or_default().push(value);
         }
@@ -143,16 +155,27 @@ impl Bench<'_> {
         let mut figures = Vec::new();
         let scenario = self.options.scenario;
         if scenario.includes(Scenario::Latency) {
-            println!("latency: {} alerts at {} per second", latency::PACE.alerts, latency::PACE.per_second);
+            println!(
+                "latency: {} alerts at {} per second",
+                latency::PACE.alerts,
+                latency::PACE.per_second
+            );
             figures.extend(self.with_lab(&MEMBERS, |lab| latency::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Publishers) {
-            println!("publishers: 1 client, then {} concurrent clients", concurrency::PUBLISHERS);
-            figures.extend(self.with_lab(&MEMBERS[..1], |lab| concurrency::measure_publishers(lab, self.corpus))?);
+            println!(
+                "publishers: 1 client, then {} concurrent clients",
+                concurrency::PUBLISHERS
+            );
+            figures.extend(self.with_lab(&MEMBERS[..1], |lab| {
+                concurrency::measure_publishers(lab, self.corpus)
+            })?);
         }
         if scenario.includes(Scenario::Subscribers) {
             println!("subscribers: {} on one node", concurrency::SUBSCRIBERS);
-            figures.extend(self.with_lab(&MEMBERS[..1], |lab| concurrency::measure_subscribers(lab, self.corpus))?);
+            figures.extend(self.with_lab(&MEMBERS[..1], |lab| {
+                concurrency::measure_subscribers(lab, self.corpus)
+            })?);
         }
         if scenario.includes(Scenario::Members) {
             println!(
@@ -167,7 +190,10 @@ impl Bench<'_> {
             figures.extend(self.with_lab(&MEMBERS, |lab| callers::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Console) {
-            println!("console: 2 nodes, 13 members, up to {} alerts, one browser", console::ALERTS);
+            println!(
+                "console: 2 nodes, 13 members, up to {} alerts, one browser",
+                console::ALERTS
+            );
             figures.extend(console::measure(self.corpus, self.options.dir.as_deref())?);
         }
         if scenario.includes(Scenario::Attachment) {
@@ -183,16 +209,30 @@ impl Bench<'_> {
             figures.extend(self.with_lab(&MEMBERS[..1], |lab| access::measure_session(lab))?);
         }
         if scenario.includes(Scenario::Outputs) {
-            println!("outputs: TAXII, webhooks and 100 sinks with {} alerts", self.options.alerts);
-            figures.extend(outputs::measure(self.corpus, self.options.alerts, self.options.dir.as_deref())?);
+            println!(
+                "outputs: TAXII, webhooks and 100 sinks with {} alerts",
+                self.options.alerts
+            );
+            figures.extend(outputs::measure(
+                self.corpus,
+                self.options.alerts,
+                self.options.dir.as_deref(),
+            )?);
         }
         if scenario.includes(Scenario::Lists) {
             println!("lists: {} TLP:AMBER and TLP:RED alerts", lists::ALERTS);
             let Options { baseline, dir, .. } = self.options;
-            figures.extend(lists::measure(self.corpus, baseline.as_deref(), dir.as_deref())?);
+            figures.extend(lists::measure(
+                self.corpus,
+                baseline.as_deref(),
+                dir.as_deref(),
+            )?);
         }
         if scenario.includes(Scenario::Search) || scenario == Scenario::SearchImport {
-            println!("search: {} alerts with five indicators each", self.options.search_alerts);
+            println!(
+                "search: {} alerts with five indicators each",
+                self.options.search_alerts
+            );
             figures.extend(search::measure(self.options)?);
         }
         if scenario.includes(Scenario::Heal) {
@@ -204,7 +244,10 @@ impl Bench<'_> {
             figures.extend(self.with_lab(&MEMBERS, |lab| heal::measure(lab, self.corpus))?);
         }
         if scenario.includes(Scenario::Throughput) || scenario.includes(Scenario::Restart) {
-            println!("throughput: {} alerts through the bulk endpoints of all nodes", self.options.alerts);
+            println!(
+                "throughput: {} alerts through the bulk endpoints of all nodes",
+                self.options.alerts
+            );
             figures.extend(self.with_lab(&MEMBERS, |lab| self.load_and_restart(lab))?);
         }
         Ok(figures)
@@ -224,7 +267,11 @@ impl Bench<'_> {
     }
 
     /// Runs `measure` in a fresh lab, and prints node diagnostics if it fails.
-    fn with_lab<T>(&self, members: &[&str], measure: impl FnOnce(&mut Lab) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    fn with_lab<T>(
+        &self,
+        members: &[&str],
+        measure: impl FnOnce(&mut Lab) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let mut plan = LabConfig::of(members);
         plan.parent = self.options.dir.clone();
         let mut lab = Lab::running(&plan)?;
@@ -250,7 +297,11 @@ impl<'a> WireMeter<'a> {
                 None
             }
         };
-        let mut meter = WireMeter { lab, link_bytes: 0, interface };
+        let mut meter = WireMeter {
+            lab,
+            link_bytes: 0,
+            interface,
+        };
         meter.reset()?;
         Ok(meter)
     }
@@ -276,7 +327,12 @@ impl<'a> WireMeter<'a> {
 }
 
 /// Divides both byte counts by `per` and returns them as the link figure and the interface figure.
-fn wire_figures(own: Figure, interface: Figure, bytes: (f64, Option<f64>), per: f64) -> Vec<(Figure, f64)> {
+fn wire_figures(
+    own: Figure,
+    interface: Figure,
+    bytes: (f64, Option<f64>),
+    per: f64,
+) -> Vec<(Figure, f64)> {
     let mut figures = vec![(own, bytes.0 / per)];
     figures.extend(bytes.1.map(|bytes| (interface, bytes / per)));
     figures

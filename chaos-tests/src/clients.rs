@@ -17,9 +17,13 @@ const TOOLS_ENV: &str = "VATRA_CLIENT_TOOLS";
 
 /// Returns the directory of the installed tools, or `None` if they are not installed.
 pub fn tools_dir() -> Option<PathBuf> {
-    let dir = env::var_os(TOOLS_ENV).map(PathBuf::from).filter(|dir| dir.join("st").exists());
+    let dir = env::var_os(TOOLS_ENV)
+        .map(PathBuf::from)
+        .filter(|dir| dir.join("st").exists());
     if dir.is_none() {
-        skip_outside_ci(format_args!("{TOOLS_ENV} does not name a directory with schemathesis; run `make test`"));
+        skip_outside_ci(format_args!(
+            "{TOOLS_ENV} does not name a directory with schemathesis; run `make test`"
+        ));
     }
     dir
 }
@@ -39,7 +43,11 @@ pub fn browser_command(program: &str, options: &[&str], nodes: &[&Client]) -> Op
         return None;
     }
     let mut command = Command::new(tools.join("python"));
-    command.arg(scripts_dir().join(program)).args(options).args(browser).env("PYTHONDONTWRITEBYTECODE", "1");
+    command
+        .arg(scripts_dir().join(program))
+        .args(options)
+        .args(browser)
+        .env("PYTHONDONTWRITEBYTECODE", "1");
     for client in nodes {
         command.args([&client.url(), client.token()]);
     }
@@ -52,8 +60,17 @@ pub fn browser_command(program: &str, options: &[&str], nodes: &[&Client]) -> Op
 ///
 /// Fails if the command cannot be started or exits unsuccessfully. In the latter case the error includes its output.
 pub fn run(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.output().with_context(|| format!("failed to run {command:?}"))?;
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    ensure!(output.status.success(), "{command:?}: {}\n{out}\n{err}", output.status);
+    let output = command
+        .output()
+        .with_context(|| format!("failed to run {command:?}"))?;
+    let (out, err) = (
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
+    );
+    ensure!(
+        output.status.success(),
+        "{command:?}: {}\n{out}\n{err}",
+        output.status
+    );
     Ok(out.into_owned())
 }

@@ -14,10 +14,24 @@ use serde_json::{Value, json};
 /// Approximate JSON size of a generated alert, in bytes.
 pub const ALERT_BYTES: usize = 700;
 
-const SECTORS: &[&str] = &["energy", "transport", "communications", "health", "banking", "water", "government"];
+const SECTORS: &[&str] = &[
+    "energy",
+    "transport",
+    "communications",
+    "health",
+    "banking",
+    "water",
+    "government",
+];
 const COUNTRIES: &[&str] = &["UA", "LT", "PL", "EE", "LV", "FI", "RO", "DE", "CZ", "SK"];
-const FACILITIES: &[&str] =
-    &["substation", "port authority", "regional hospital", "data centre", "rail operator", "exchange"];
+const FACILITIES: &[&str] = &[
+    "substation",
+    "port authority",
+    "regional hospital",
+    "data centre",
+    "rail operator",
+    "exchange",
+];
 const ACTIONS: &[&str] = &["report-sightings", "patch", "isolate", "monitor"];
 
 /// Returns the directory that contains the licensed data extracts.
@@ -43,9 +57,13 @@ impl Corpus {
     pub fn load() -> anyhow::Result<Corpus> {
         let path = extracts_dir().join("kev/kev-extract.json");
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let catalogue: Value = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
-        let entries = catalogue["vulnerabilities"].as_array().context("the KEV extract has no vulnerabilities")?;
-        let field = |entry: &Value, name: &str| entry[name].as_str().unwrap_or_default().trim().to_owned();
+        let catalogue: Value =
+            serde_json::from_str(&text).with_context(|| path.display().to_string())?;
+        let entries = catalogue["vulnerabilities"]
+            .as_array()
+            .context("the KEV extract has no vulnerabilities")?;
+        let field =
+            |entry: &Value, name: &str| entry[name].as_str().unwrap_or_default().trim().to_owned();
         let texts: Vec<Text> = entries
             .iter()
             .map(|entry| Text {
@@ -63,7 +81,11 @@ impl Corpus {
         let mut rng = StdRng::seed_from_u64(number);
         let text = &self.texts[rng.random_range(0..self.texts.len())];
         let advice = &self.texts[rng.random_range(0..self.texts.len())].action;
-        let cve = format!("CVE-{}-{}", rng.random_range(2015..2026), rng.random_range(1_000..60_000));
+        let cve = format!(
+            "CVE-{}-{}",
+            rng.random_range(2015..2026),
+            rng.random_range(1_000..60_000)
+        );
         let facility = pick(&mut rng, FACILITIES);
         let country = pick(&mut rng, COUNTRIES);
         let address: [u8; 4] = rng.random();
@@ -141,10 +163,15 @@ mod tests {
     #[test]
     fn alerts_are_distinct_and_near_nominal_size() {
         let corpus = Corpus::load().unwrap();
-        let alerts: BTreeSet<String> = (0..2_000).map(|number| corpus.alert(number).to_string()).collect();
+        let alerts: BTreeSet<String> = (0..2_000)
+            .map(|number| corpus.alert(number).to_string())
+            .collect();
         assert_eq!(alerts.len(), 2_000);
         let mean = alerts.iter().map(String::len).sum::<usize>() / alerts.len();
-        assert!((ALERT_BYTES - 80..=ALERT_BYTES + 40).contains(&mean), "mean {mean}");
+        assert!(
+            (ALERT_BYTES - 80..=ALERT_BYTES + 40).contains(&mean),
+            "mean {mean}"
+        );
         assert_eq!(corpus.alert(7), corpus.alert(7));
     }
 

@@ -57,7 +57,10 @@ pub fn run(keep: bool) -> anyhow::Result<()> {
     match outcome {
         Ok(summary) => summary.print(),
         Err(error) => {
-            eprintln!("\nThe demo failed. Node diagnostics:\n{}", lab.diagnostics());
+            eprintln!(
+                "\nThe demo failed. Node diagnostics:\n{}",
+                lab.diagnostics()
+            );
             return Err(error);
         }
     }
@@ -85,7 +88,11 @@ fn run_steps(lab: &Lab, corpus: &Corpus, screen: &Screen) -> anyhow::Result<Summ
     std::thread::sleep(CONNECTED_DURATION);
     let mut published = feed.stop()?;
     let equal = lab.wait_converged(&ALL, STEP_SECONDS_MAX)?;
-    screen.note(&format!("{} alerts published, converged {} later", published.len(), format_duration(equal)));
+    screen.note(&format!(
+        "{} alerts published, converged {} later",
+        published.len(),
+        format_duration(equal)
+    ));
 
     screen.step("PARTITION: UA is isolated; both sides keep publishing, responding and reading");
     let (noticed_by_ua, noticed_by_others) = partition(lab, screen)?;
@@ -100,7 +107,9 @@ fn run_steps(lab: &Lab, corpus: &Corpus, screen: &Screen) -> anyhow::Result<Summ
     let sent_before = wire::total_link_bytes(lab)?;
     let healed = Instant::now();
     lab.client(UA).heal()?;
-    wait(lab, "links of UA", |lab| Ok(lab.client(UA).links_up()?.len() == 2))?;
+    wait(lab, "links of UA", |lab| {
+        Ok(lab.client(UA).links_up()?.len() == 2)
+    })?;
     let reconnected = healed.elapsed();
     lab.wait_converged(&ALL, STEP_SECONDS_MAX)?;
     let converged = healed.elapsed();
@@ -117,9 +126,17 @@ fn run_steps(lab: &Lab, corpus: &Corpus, screen: &Screen) -> anyhow::Result<Summ
     Ok(Summary {
         detected_by_ua: noticed_by_ua,
         detected_by_others: noticed_by_others,
-        published_during_partition: ALL
-            .map(|index| partitioned.iter().filter(|published| published.node == index).count()),
-        slowest_publish: partitioned.iter().map(|published| published.latency).max().unwrap_or_default(),
+        published_during_partition: ALL.map(|index| {
+            partitioned
+                .iter()
+                .filter(|published| published.node == index)
+                .count()
+        }),
+        slowest_publish: partitioned
+            .iter()
+            .map(|published| published.latency)
+            .max()
+            .unwrap_or_default(),
         reconnected,
         converged,
         wire_bytes,
@@ -134,7 +151,14 @@ fn import(lab: &Lab, screen: &Screen) -> anyhow::Result<()> {
         let path = extracts_dir().join(name);
         let file = path.to_string_lossy();
         lab.cli(*index)
-            .run(["alert", "import", &file, "--unlabelled-tlp", "green", "--include-unpublished"])?
+            .run([
+                "alert",
+                "import",
+                &file,
+                "--unlabelled-tlp",
+                "green",
+                "--include-unpublished",
+            ])?
             .expect_code(0)
             .with_context(|| format!("import {name}"))?;
         screen.note(&format!("{} imported {name}", lab.node(*index).name()));
@@ -148,8 +172,11 @@ fn import(lab: &Lab, screen: &Screen) -> anyhow::Result<()> {
 /// Isolates UA. Returns the time until UA reports its links as down, and the time until LT and PL do.
 fn partition(lab: &Lab, screen: &Screen) -> anyhow::Result<(Duration, Duration)> {
     let begin = Instant::now();
-    lab.client(UA).cut(json!("all"), CUT_SECONDS, "demo: UA is cut off")?;
-    wait(lab, "UA to detect the partition", |lab| Ok(lab.client(UA).links_up()?.is_empty()))?;
+    lab.client(UA)
+        .cut(json!("all"), CUT_SECONDS, "demo: UA is cut off")?;
+    wait(lab, "UA to detect the partition", |lab| {
+        Ok(lab.client(UA).links_up()?.is_empty())
+    })?;
     let by_ua = begin.elapsed();
     wait(lab, "LT and PL to detect the partition", |lab| {
         Ok(lab.client(LT).links_up()?.len() == 1 && lab.client(PL).links_up()?.len() == 1)
@@ -167,25 +194,60 @@ fn partition(lab: &Lab, screen: &Screen) -> anyhow::Result<(Duration, Duration)>
 /// another.
 fn respond_and_edit(lab: &Lab, joint: &str, outage: &str) -> anyhow::Result<()> {
     let response = json!({"assessment": "affected", "note": "Our cross-border trains stand too."});
-    lab.client(LT).respond(outage, &response).context("LT failed to respond to UA's alert")?;
-    lab.client(UA).update(outage, &json!({"body": "Signalling runs on reserve power until 18:00."}))?;
-    lab.client(UA).update(joint, &json!({"title": "Phishing wave against both registries", "severity": "severe"}))?;
-    lab.client(LT).update(joint, &json!({"title": "Credential theft at two registries", "severity": "moderate"}))?;
+    lab.client(LT)
+        .respond(outage, &response)
+        .context("LT failed to respond to UA's alert")?;
+    lab.client(UA).update(
+        outage,
+        &json!({"body": "Signalling runs on reserve power until 18:00."}),
+    )?;
+    lab.client(UA).update(
+        joint,
+        &json!({"title": "Phishing wave against both registries", "severity": "severe"}),
+    )?;
+    lab.client(LT).update(
+        joint,
+        &json!({"title": "Credential theft at two registries", "severity": "moderate"}),
+    )?;
     Ok(())
 }
 
 /// Checks that both sides accepted writes during the partition and that their states have diverged.
-fn check_divergence(lab: &Lab, outage: &str, partitioned: &[AckedAlert], screen: &Screen) -> anyhow::Result<()> {
+fn check_divergence(
+    lab: &Lab,
+    outage: &str,
+    partitioned: &[AckedAlert],
+    screen: &Screen,
+) -> anyhow::Result<()> {
     for index in ALL {
-        let count = partitioned.iter().filter(|alert| alert.node == index).count();
-        ensure!(count > 0, "{} published nothing during the partition", lab.node(index).name());
+        let count = partitioned
+            .iter()
+            .filter(|alert| alert.node == index)
+            .count();
+        ensure!(
+            count > 0,
+            "{} published nothing during the partition",
+            lab.node(index).name()
+        );
     }
-    wait(lab, "LT and PL to converge", |lab| Ok(lab.client(LT).digest()? == lab.client(PL).digest()?))?;
+    wait(lab, "LT and PL to converge", |lab| {
+        Ok(lab.client(LT).digest()? == lab.client(PL).digest()?)
+    })?;
     let (ua, lt) = (lab.client(UA).digest()?, lab.client(LT).digest()?);
     ensure!(ua != lt, "the digests are equal although UA is isolated");
-    screen.note(&format!("digests differ: UA has {}, LT and PL have {}", short_digest(&ua), short_digest(&lt)));
-    ensure!(lab.client(LT).alert(outage)?["responses"]["LT"].is_object(), "LT is missing its own response");
-    ensure!(lab.client(PL).alert(outage)?["responses"]["LT"].is_object(), "PL is missing LT's response");
+    screen.note(&format!(
+        "digests differ: UA has {}, LT and PL have {}",
+        short_digest(&ua),
+        short_digest(&lt)
+    ));
+    ensure!(
+        lab.client(LT).alert(outage)?["responses"]["LT"].is_object(),
+        "LT is missing its own response"
+    );
+    ensure!(
+        lab.client(PL).alert(outage)?["responses"]["LT"].is_object(),
+        "PL is missing LT's response"
+    );
     ensure!(
         !lab.client(UA).alert(outage)?["responses"]["LT"].is_object(),
         "UA has LT's response despite the partition"
@@ -193,29 +255,56 @@ fn check_divergence(lab: &Lab, outage: &str, partitioned: &[AckedAlert], screen:
     screen.note("LT's response to UA's outage alert has reached only LT and PL");
     for alert in partitioned {
         let other = if alert.node == UA { LT } else { UA };
-        ensure!(!lab.client(other).has_alert(&alert.id)?, "an alert crossed the partition");
+        ensure!(
+            !lab.client(other).has_alert(&alert.id)?,
+            "an alert crossed the partition"
+        );
     }
     Ok(())
 }
 
 /// Returns the number of deliveries that the partition prevented: one per alert and node on the other side.
 fn missing_deliveries(partitioned: &[AckedAlert]) -> u64 {
-    partitioned.iter().map(|alert| if alert.node == UA { 2 } else { 1 }).sum()
+    partitioned
+        .iter()
+        .map(|alert| if alert.node == UA { 2 } else { 1 })
+        .sum()
 }
 
-fn check_agreement(lab: &Lab, joint: &str, outage: &str, published: &[AckedAlert]) -> anyhow::Result<()> {
+fn check_agreement(
+    lab: &Lab,
+    joint: &str,
+    outage: &str,
+    published: &[AckedAlert],
+) -> anyhow::Result<()> {
     for index in ALL {
         let (name, client) = (lab.node(index).name(), lab.client(index));
         for alert in published {
-            ensure!(client.has_alert(&alert.id)?, "{name} is missing the acknowledged alert {}", alert.id);
+            ensure!(
+                client.has_alert(&alert.id)?,
+                "{name} is missing the acknowledged alert {}",
+                alert.id
+            );
         }
         let record = client.alert(joint)?;
         let titles = record["conflicts"]["title"].as_array().map_or(0, Vec::len);
-        ensure!(titles == 2, "{name} shows {titles} values for the concurrently edited title, expected 2: {record}");
-        ensure!(record["severity"] == "severe", "{name} does not show the higher severity: {record}");
+        ensure!(
+            titles == 2,
+            "{name} shows {titles} values for the concurrently edited title, expected 2: {record}"
+        );
+        ensure!(
+            record["severity"] == "severe",
+            "{name} does not show the higher severity: {record}"
+        );
         let record = client.alert(outage)?;
-        ensure!(record["responses"]["LT"]["assessment"] == "affected", "{name} is missing LT's response: {record}");
-        ensure!(text(&record, "body").contains("18:00"), "{name} is missing UA's update: {record}");
+        ensure!(
+            record["responses"]["LT"]["assessment"] == "affected",
+            "{name} is missing LT's response: {record}"
+        );
+        ensure!(
+            text(&record, "body").contains("18:00"),
+            "{name} is missing UA's update: {record}"
+        );
     }
     Ok(())
 }
@@ -234,7 +323,11 @@ fn outage_alert() -> Value {
     })
 }
 
-fn wait(lab: &Lab, description: &str, condition: impl Fn(&Lab) -> anyhow::Result<bool>) -> anyhow::Result<Duration> {
+fn wait(
+    lab: &Lab,
+    description: &str,
+    condition: impl Fn(&Lab) -> anyhow::Result<bool>,
+) -> anyhow::Result<Duration> {
     lab.wait_until(STEP_SECONDS_MAX, description, || condition(lab))
 }
 
@@ -245,7 +338,12 @@ fn leave_running(lab: Lab) {
         .iter()
         .filter_map(|node| {
             let dir = node.dir().display().to_string();
-            Some((node.client().url(), node.client().token().to_owned(), dir, node.pid()?))
+            Some((
+                node.client().url(),
+                node.client().token().to_owned(),
+                dir,
+                node.pid()?,
+            ))
         })
         .collect();
     let dir = lab.keep();
@@ -260,9 +358,16 @@ fn leave_running(lab: Lab) {
     println!("  {binary} tail --from-start --dir {second}");
     println!("  {binary} alert list --dir {second}");
     println!("  {binary} link cut all --for 30s --reason drill --dir {first}");
-    println!("  curl -N -H 'Authorization: Bearer {}' '{}/api/v1/stream?from=start'", nodes[0].1, nodes[0].0);
+    println!(
+        "  curl -N -H 'Authorization: Bearer {}' '{}/api/v1/stream?from=start'",
+        nodes[0].1, nodes[0].0
+    );
     let pids: Vec<String> = nodes.iter().map(|node| node.3.to_string()).collect();
-    println!("\nTo stop them:\n  kill {} && sleep 2 && rm -r {}", pids.join(" "), dir.display());
+    println!(
+        "\nTo stop them:\n  kill {} && sleep 2 && rm -r {}",
+        pids.join(" "),
+        dir.display()
+    );
 }
 
 /// Formats a duration in milliseconds if it is below one second, and in seconds otherwise.

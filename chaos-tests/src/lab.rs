@@ -118,15 +118,26 @@ pub struct Lab {
 
 impl Lab {
     /// Publishes the corpus alerts `numbers` sequentially on node `index` and returns their IDs.
-    pub fn publish(&self, corpus: &Corpus, index: usize, numbers: std::ops::Range<u64>) -> anyhow::Result<Vec<String>> {
-        numbers.map(|number| Ok(self.client(index).publish(&corpus.alert(number))?.id)).collect()
+    pub fn publish(
+        &self,
+        corpus: &Corpus,
+        index: usize,
+        numbers: std::ops::Range<u64>,
+    ) -> anyhow::Result<Vec<String>> {
+        numbers
+            .map(|number| Ok(self.client(index).publish(&corpus.alert(number))?.id))
+            .collect()
     }
 
     /// Checks that every node has all of the alerts in `ids`.
     pub fn check_everywhere(&self, ids: &[String]) -> anyhow::Result<()> {
         for index in 0..self.len() {
             for id in ids {
-                ensure!(self.client(index).has_alert(id)?, "{} is missing alert {id}", self.node(index).name());
+                ensure!(
+                    self.client(index).has_alert(id)?,
+                    "{} is missing alert {id}",
+                    self.node(index).name()
+                );
             }
         }
         Ok(())
@@ -145,22 +156,50 @@ impl Lab {
         let dir = dir.context("failed to create the lab directory")?;
         let logs = dir.path().join("logs");
         fs::create_dir(&logs).with_context(|| logs.display().to_string())?;
-        Ok(Lab { binary, nodes: Vec::new(), ports, detached: false, dir })
+        Ok(Lab {
+            binary,
+            nodes: Vec::new(),
+            ports,
+            detached: false,
+            dir,
+        })
     }
 
     /// Generates keys, a charter and node configurations with `vatra lab new`, without starting any node.
     pub fn new(config: &LabConfig) -> anyhow::Result<Lab> {
-        let mut lab = Lab::empty(config.members.len() * config.nodes_per_site, config.parent.as_deref())?;
+        let mut lab = Lab::empty(
+            config.members.len() * config.nodes_per_site,
+            config.parent.as_deref(),
+        )?;
         lab.detached = config.detached;
         if let Some(binary) = &config.binary {
-            lab.binary = binary.canonicalize().with_context(|| binary.display().to_string())?;
+            lab.binary = binary
+                .canonicalize()
+                .with_context(|| binary.display().to_string())?;
         }
         let federation = lab.dir().join("lab");
-        let (count, base) = (config.nodes_per_site.to_string(), lab.ports.base().to_string());
+        let (count, base) = (
+            config.nodes_per_site.to_string(),
+            lab.ports.base().to_string(),
+        );
         let (members, dir) = (config.members.join(","), federation.display().to_string());
-        let arguments = ["lab", "new", "--members", &members, "--nodes-per-site", &count, "--base-port", &base];
-        lab.vatra(arguments.into_iter().chain(["--topology", config.topology.name(), "--dir", &dir]))?
-            .expect_code(0)?;
+        let arguments = [
+            "lab",
+            "new",
+            "--members",
+            &members,
+            "--nodes-per-site",
+            &count,
+            "--base-port",
+            &base,
+        ];
+        lab.vatra(arguments.into_iter().chain([
+            "--topology",
+            config.topology.name(),
+            "--dir",
+            &dir,
+        ]))?
+        .expect_code(0)?;
         for member in &config.members {
             for number in 1..=config.nodes_per_site {
                 let name = format!("{}-{number}", member.to_lowercase());
@@ -177,7 +216,15 @@ impl Lab {
         let index = self.nodes.len();
         let log = self.dir().join("logs").join(format!("{name}.log"));
         let (mesh, api) = self.addresses(index);
-        self.nodes.push(Node::open(name, member, dir, mesh, api, log, self.detached)?);
+        self.nodes.push(Node::open(
+            name,
+            member,
+            dir,
+            mesh,
+            api,
+            log,
+            self.detached,
+        )?);
         Ok(index)
     }
 
@@ -188,7 +235,11 @@ impl Lab {
     pub fn emulate_link(&self, first: usize, second: usize) -> anyhow::Result<Wan> {
         let (here, there) = (self.node(first), self.node(second));
         let anywhere = SocketAddr::new(here.mesh().ip(), 0);
-        let wan = Wan::relay(&[(anywhere, here.mesh()), (anywhere, there.mesh())], &[(0, 1), (1, 0)], 1)?;
+        let wan = Wan::relay(
+            &[(anywhere, here.mesh()), (anywhere, there.mesh())],
+            &[(0, 1), (1, 0)],
+            1,
+        )?;
         here.replace_peer_address(there.mesh(), wan.address(1)?)?;
         there.replace_peer_address(here.mesh(), wan.address(0)?)?;
         Ok(wan)
@@ -200,7 +251,10 @@ impl Lab {
     }
 
     /// Runs the `vatra` binary with `arguments`, without selecting a node directory.
-    pub fn vatra<I: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = I>) -> anyhow::Result<CommandOutput> {
+    pub fn vatra<I: AsRef<OsStr>>(
+        &self,
+        arguments: impl IntoIterator<Item = I>,
+    ) -> anyhow::Result<CommandOutput> {
         cli::run(Command::new(&self.binary).args(arguments))
     }
 
@@ -277,19 +331,29 @@ impl Lab {
 
     fn wait_serving(&mut self, index: usize) -> anyhow::Result<()> {
         let deadline = Instant::now() + Duration::from_secs(READY_SECONDS_MAX);
-        let probe =
-            Client::with_timeout(self.nodes[index].api(), self.nodes[index].client().token(), PROBE_SECONDS_MAX);
+        let probe = Client::with_timeout(
+            self.nodes[index].api(),
+            self.nodes[index].client().token(),
+            PROBE_SECONDS_MAX,
+        );
         loop {
             if probe.status().is_ok() {
                 return Ok(());
             }
             let node = &mut self.nodes[index];
             if let Some(status) = node.exit_status()? {
-                bail!("{} exited during startup: {status}\n{}", node.name(), node.log_tail());
+                bail!(
+                    "{} exited during startup: {status}\n{}",
+                    node.name(),
+                    node.log_tail()
+                );
             }
             if Instant::now() >= deadline {
                 let name = node.name().to_owned();
-                bail!("{name} did not respond within {READY_SECONDS_MAX} s\n{}", self.diagnostics());
+                bail!(
+                    "{name} did not respond within {READY_SECONDS_MAX} s\n{}",
+                    self.diagnostics()
+                );
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -310,14 +374,18 @@ impl Lab {
                 }
             }
         };
-        self.wait_until(LINKED_SECONDS_MAX, &format!("the links of a {} topology", topology.name()), || {
-            for index in 0..self.len() {
-                if self.client(index).links_up()?.len() != expected(index) {
-                    return Ok(false);
+        self.wait_until(
+            LINKED_SECONDS_MAX,
+            &format!("the links of a {} topology", topology.name()),
+            || {
+                for index in 0..self.len() {
+                    if self.client(index).links_up()?.len() != expected(index) {
+                        return Ok(false);
+                    }
                 }
-            }
-            Ok(true)
-        })
+                Ok(true)
+            },
+        )
     }
 
     /// Waits until the given nodes report the same digest and alert count, and returns the elapsed time.
@@ -335,14 +403,18 @@ impl Lab {
     /// Waits until every node has exactly `alerts` alerts and the same digest, and returns the elapsed time.
     pub fn wait_alert_count(&self, alerts: u64, seconds_max: u64) -> anyhow::Result<Duration> {
         let begin = Instant::now();
-        self.wait_until(seconds_max, &format!("{alerts} alerts on every node"), || {
-            for index in 0..self.len() {
-                if self.client(index).alert_count()? != alerts {
-                    return Ok(false);
+        self.wait_until(
+            seconds_max,
+            &format!("{alerts} alerts on every node"),
+            || {
+                for index in 0..self.len() {
+                    if self.client(index).alert_count()? != alerts {
+                        return Ok(false);
+                    }
                 }
-            }
-            Ok(true)
-        })?;
+                Ok(true)
+            },
+        )?;
         self.wait_converged(&(0..self.len()).collect::<Vec<_>>(), seconds_max)?;
         Ok(begin.elapsed())
     }
@@ -366,8 +438,14 @@ impl Lab {
                 return Ok(begin.elapsed());
             }
             if begin.elapsed() >= Duration::from_secs(seconds_max) {
-                let last = outcome.err().map(|error| format!(" (last error: {error:#})")).unwrap_or_default();
-                bail!("timed out after {seconds_max} s waiting for {description}{last}\n{}", self.diagnostics());
+                let last = outcome
+                    .err()
+                    .map(|error| format!(" (last error: {error:#})"))
+                    .unwrap_or_default();
+                bail!(
+                    "timed out after {seconds_max} s waiting for {description}{last}\n{}",
+                    self.diagnostics()
+                );
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -411,22 +489,39 @@ impl Lab {
     /// Returns once the first node has adopted the epoch. The other nodes receive it by replication.
     pub fn amend_charter(&self, command: &str, arguments: &[&str]) -> anyhow::Result<()> {
         let epoch = self.client(0).status()?["charter_epoch"].take();
-        let draft = self.dir().join(format!("draft-after-{epoch}")).display().to_string();
-        self.cli(0).run(["charter", "new", "--out", &draft])?.expect_code(0)?;
-        self.vatra(["charter", command, &draft].iter().chain(arguments))?.expect_code(0)?;
-        for member in
-            std::collections::BTreeSet::from_iter(self.nodes().iter().map(|node| node.member().to_lowercase()))
-        {
+        let draft = self
+            .dir()
+            .join(format!("draft-after-{epoch}"))
+            .display()
+            .to_string();
+        self.cli(0)
+            .run(["charter", "new", "--out", &draft])?
+            .expect_code(0)?;
+        self.vatra(["charter", command, &draft].iter().chain(arguments))?
+            .expect_code(0)?;
+        for member in std::collections::BTreeSet::from_iter(
+            self.nodes().iter().map(|node| node.member().to_lowercase()),
+        ) {
             self.vatra([
                 "charter",
                 "sign",
                 &draft,
                 "--member",
-                &self.dir().join("lab/members").join(member).display().to_string(),
+                &self
+                    .dir()
+                    .join("lab/members")
+                    .join(member)
+                    .display()
+                    .to_string(),
             ])?
             .expect_code(0)?;
         }
-        self.cli(0).run(["charter", "verify", &draft])?.expect_code(0)?;
-        self.wait_until(30, "new epoch", || Ok(self.client(0).status()?["charter_epoch"] != epoch)).map(drop)
+        self.cli(0)
+            .run(["charter", "verify", &draft])?
+            .expect_code(0)?;
+        self.wait_until(30, "new epoch", || {
+            Ok(self.client(0).status()?["charter_epoch"] != epoch)
+        })
+        .map(drop)
     }
 }

@@ -68,7 +68,9 @@ struct BenchArguments {
 /// violation.
 fn parse_arguments() -> Arguments {
     Arguments::try_parse().unwrap_or_else(|error| {
-        let has_verdict = std::env::args().nth(1).is_some_and(|word| ["sim", "run", "check"].contains(&word.as_str()));
+        let has_verdict = std::env::args()
+            .nth(1)
+            .is_some_and(|word| ["sim", "run", "check"].contains(&word.as_str()));
         if has_verdict && error.use_stderr() {
             // There is no other channel on which to report a failure to print.
             drop(error.print());

@@ -18,11 +18,15 @@ const SKIP_LOG_ENV: &str = "VATRA_SKIP_LOG";
 /// Reports that the calling test is skipped for `reason`. The caller must then return.
 pub fn skip(reason: impl Display) {
     // The test harness names each thread after its test.
-    let line = format!("skipped: {}: {reason}\n", std::thread::current().name().unwrap_or("unnamed test"));
+    let line = format!(
+        "skipped: {}: {reason}\n",
+        std::thread::current().name().unwrap_or("unnamed test")
+    );
     eprint!("{line}");
     if let Some(path) = env::var_os(SKIP_LOG_ENV) {
         let log = OpenOptions::new().create(true).append(true).open(path);
-        log.and_then(|mut log| log.write_all(line.as_bytes())).expect("the skip log is writable");
+        log.and_then(|mut log| log.write_all(line.as_bytes()))
+            .expect("the skip log is writable");
     }
 }
 
@@ -33,15 +37,21 @@ pub fn skip(reason: impl Display) {
 /// Panics if the environment variable `CI` is set and not empty.
 #[track_caller]
 pub fn skip_outside_ci(reason: impl Display) {
-    assert!(env::var_os("CI").is_none_or(|value| value.is_empty()), "this test must run in CI: {reason}");
+    assert!(
+        env::var_os("CI").is_none_or(|value| value.is_empty()),
+        "this test must run in CI: {reason}"
+    );
     skip(reason);
 }
 
 /// Returns whether all `programs` are installed. If one is missing, calls [`skip_outside_ci`].
 #[must_use]
 pub fn has_programs(programs: &[&str]) -> bool {
-    let is_missing = |program: &&&str| execute(command("sh -c").arg(format!("command -v {program}"))).is_err();
-    let Some(missing) = programs.iter().find(is_missing) else { return true };
+    let is_missing =
+        |program: &&&str| execute(command("sh -c").arg(format!("command -v {program}"))).is_err();
+    let Some(missing) = programs.iter().find(is_missing) else {
+        return true;
+    };
     skip_outside_ci(format_args!("{missing} is not installed; run `make setup`"));
     false
 }
@@ -51,7 +61,10 @@ pub fn has_programs(programs: &[&str]) -> bool {
 pub fn has_file(path: &Path) -> bool {
     let exists = path.exists();
     if !exists {
-        skip_outside_ci(format_args!("{} is missing; run `make setup`", path.display()));
+        skip_outside_ci(format_args!(
+            "{} is missing; run `make setup`",
+            path.display()
+        ));
     }
     exists
 }

@@ -15,7 +15,10 @@ const GENERATED: &[&str] = &[".git", "target", "dist", "bench-out", "chaos-out"]
 fn relative_links_and_anchors_resolve() {
     let pages = files(&root(), &["md"]);
     assert!(pages.contains(&root().join("README.md")));
-    let broken: Vec<String> = pages.iter().flat_map(|page| broken_links(page, &root())).collect();
+    let broken: Vec<String> = pages
+        .iter()
+        .flat_map(|page| broken_links(page, &root()))
+        .collect();
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 
@@ -23,41 +26,80 @@ fn relative_links_and_anchors_resolve() {
 #[test]
 fn book_pages_link_only_within_the_book() {
     let book = root().join("docs");
-    let broken: Vec<String> = files(&book, &["md"]).iter().flat_map(|page| broken_links(page, &book)).collect();
-    assert!(broken.is_empty(), "links that are broken in the book:\n{}", broken.join("\n"));
+    let broken: Vec<String> = files(&book, &["md"])
+        .iter()
+        .flat_map(|page| broken_links(page, &book))
+        .collect();
+    assert!(
+        broken.is_empty(),
+        "links that are broken in the book:\n{}",
+        broken.join("\n")
+    );
 }
 
 #[test]
 fn summary_lists_every_page() {
     let book = root().join("docs");
     let summary = book.join("SUMMARY.md");
-    let listed: BTreeSet<PathBuf> = links(&read(&summary)).iter().map(|link| book.join(link)).collect();
+    let listed: BTreeSet<PathBuf> = links(&read(&summary))
+        .iter()
+        .map(|link| book.join(link))
+        .collect();
     let mut missing = files(&book, &["md"]);
     missing.retain(|page| *page != summary && !listed.contains(page));
-    assert!(missing.is_empty(), "pages that are missing from docs/SUMMARY.md: {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "pages that are missing from docs/SUMMARY.md: {missing:#?}"
+    );
 }
 
 #[test]
 fn pages_cited_by_path_exist() {
     let mut missing = Vec::new();
-    for path in files(&root(), &["rs", "js", "py", "sh", "toml", "yml", "yaml", "json", "service", "conf", "md"]) {
+    for path in files(
+        &root(),
+        &[
+            "rs", "js", "py", "sh", "toml", "yml", "yaml", "json", "service", "conf", "md",
+        ],
+    ) {
         let text = read(&path);
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/-_.".contains(c));
-        let cited = words.map(|word| word.trim_matches(['.', '/'])).filter(|word| word.starts_with("docs/"));
+        let cited = words
+            .map(|word| word.trim_matches(['.', '/']))
+            .filter(|word| word.starts_with("docs/"));
         for page in cited.filter(|word| word.ends_with(".md") && !root().join(word).exists()) {
             missing.push(format!("{}: {page}", path.display()));
         }
     }
-    assert!(missing.is_empty(), "references to missing pages:\n{}", missing.join("\n"));
+    assert!(
+        missing.is_empty(),
+        "references to missing pages:\n{}",
+        missing.join("\n")
+    );
 }
 
 #[test]
 fn tests_cited_by_threat_model_exist() {
-    let sources: String = files(&root(), &["rs"]).iter().map(|path| read(path)).collect();
+    let sources: String = files(&root(), &["rs"])
+        .iter()
+        .map(|path| read(path))
+        .collect();
     let page = read(&root().join("docs/concepts/threat-model.md"));
-    let cited = Vec::from_iter(page.split('`').skip(1).step_by(2).filter_map(|code| Some(code.rsplit_once("::")?.1)));
-    let missing = Vec::from_iter(cited.iter().filter(|name| !sources.contains(&format!("fn {name}("))));
-    assert!(!cited.is_empty() && missing.is_empty(), "tests that do not exist: {missing:#?}");
+    let cited = Vec::from_iter(
+        page.split('`')
+            .skip(1)
+            .step_by(2)
+            .filter_map(|code| Some(code.rsplit_once("::")?.1)),
+    );
+    let missing = Vec::from_iter(
+        cited
+            .iter()
+            .filter(|name| !sources.contains(&format!("fn {name}("))),
+    );
+    assert!(
+        !cited.is_empty() && missing.is_empty(),
+        "tests that do not exist: {missing:#?}"
+    );
 }
 
 #[test]
@@ -67,41 +109,75 @@ fn link_check_reports_missing_files_missing_anchors_and_escapes() {
     let book = top.join("book");
     fs::create_dir(&book).unwrap();
     fs::write(top.join("outside.md"), "").unwrap();
-    fs::write(book.join("b.md"), "# Run `vatra node`, twice\n## Again\n## Again\n").unwrap();
+    fs::write(
+        book.join("b.md"),
+        "# Run `vatra node`, twice\n## Again\n## Again\n",
+    )
+    .unwrap();
     let valid = "[a](b.md) [b](b.md#run-vatra-node-twice) [c](b.md#again-1) [d](https://example.org) `[e](code)`";
-    fs::write(book.join("a.md"), format!("{valid} [f](c.md) ![g](c.png) [h](b.md#no) [i](#no) [j](../outside.md)"))
-        .unwrap();
+    fs::write(
+        book.join("a.md"),
+        format!("{valid} [f](c.md) ![g](c.png) [h](b.md#no) [i](#no) [j](../outside.md)"),
+    )
+    .unwrap();
     let broken = broken_links(&book.join("a.md"), &book);
-    let targets: Vec<&str> = broken.iter().filter_map(|line| line.rsplit(' ').next()).collect();
-    assert_eq!(targets, ["c.md", "c.png", "b.md#no", "#no", "../outside.md"]);
+    let targets: Vec<&str> = broken
+        .iter()
+        .filter_map(|line| line.rsplit(' ').next())
+        .collect();
+    assert_eq!(
+        targets,
+        ["c.md", "c.png", "b.md#no", "#no", "../outside.md"]
+    );
 }
 
 #[test]
 fn console_catalogue_matches_its_uses() {
     let script = root().join("chaos-tests/clients/console_messages.py");
-    let output = Command::new("python3").arg("-B").arg(script).output().expect("python3 is installed");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+    let output = Command::new("python3")
+        .arg("-B")
+        .arg(script)
+        .output()
+        .expect("python3 is installed");
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+    );
 }
 
 /// Returns the relative links of `page` whose file or anchor does not exist below `boundary`.
 fn broken_links(page: &Path, boundary: &Path) -> Vec<String> {
     let resolves = |link: &str| {
         let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-        let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
+        let target = if file.is_empty() {
+            page.to_owned()
+        } else {
+            page.with_file_name(file)
+        };
         target.canonicalize().is_ok_and(|target| {
-            target.starts_with(boundary) && (anchor.is_empty() || anchors(&read(&target)).contains(anchor))
+            target.starts_with(boundary)
+                && (anchor.is_empty() || anchors(&read(&target)).contains(anchor))
         })
     };
-    let broken = links(&read(page)).into_iter().filter(|link| !link.contains(':') && !resolves(link));
-    broken.map(|link| format!("{}: {link}", page.display())).collect()
+    let broken = links(&read(page))
+        .into_iter()
+        .filter(|link| !link.contains(':') && !resolves(link));
+    broken
+        .map(|link| format!("{}: {link}", page.display()))
+        .collect()
 }
 
 fn links(markdown: &str) -> Vec<String> {
     let destination = |event| match event {
-        Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => Some(dest_url.into_string()),
+        Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
+            Some(dest_url.into_string())
+        }
         _ => None,
     };
-    Parser::new_ext(markdown, Options::ENABLE_TABLES).filter_map(destination).collect()
+    Parser::new_ext(markdown, Options::ENABLE_TABLES)
+        .filter_map(destination)
+        .collect()
 }
 
 /// Returns the anchors that GitHub and mdBook derive from the headings of a page.
@@ -116,7 +192,8 @@ fn anchors(markdown: &str) -> BTreeSet<String> {
                 let mut slug = text.to_lowercase().replace(' ', "-");
                 slug.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
                 // Repeated headings get the suffixes -1, -2 and so on.
-                let mut candidates = std::iter::once(slug.clone()).chain((1..).map(|n| format!("{slug}-{n}")));
+                let mut candidates =
+                    std::iter::once(slug.clone()).chain((1..).map(|n| format!("{slug}-{n}")));
                 anchors.extend(candidates.find(|anchor| !anchors.contains(anchor)));
             }
             _ => {}
@@ -132,7 +209,10 @@ fn files(dir: &Path, extensions: &[&str]) -> Vec<PathBuf> {
         let path = item.expect("the directory is readable").path();
         if path.is_dir() && !GENERATED.iter().any(|name| path.ends_with(name)) {
             found.extend(files(&path, extensions));
-        } else if extensions.iter().any(|extension| path.extension() == Some(extension.as_ref())) {
+        } else if extensions
+            .iter()
+            .any(|extension| path.extension() == Some(extension.as_ref()))
+        {
             found.push(path);
         }
     }
@@ -140,9 +220,13 @@ fn files(dir: &Path, extensions: &[&str]) -> Vec<PathBuf> {
 }
 
 fn read(path: &Path) -> String {
-    fs::read_to_string(path).unwrap_or_else(|error| panic!("failed to read {}: {error}", path.display()))
+    fs::read_to_string(path)
+        .unwrap_or_else(|error| panic!("failed to read {}: {error}", path.display()))
 }
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().expect("the workspace exists")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("..")
+        .canonicalize()
+        .expect("the workspace exists")
 }

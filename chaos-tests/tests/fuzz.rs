@@ -8,12 +8,31 @@ use chaos_tests::fuzz::{Target, fuzz, replay, saved_inputs};
 const FUZZ_TIME: Duration = Duration::from_secs(3);
 
 fn check(target: Target) {
-    assert!(!saved_inputs(target).expect("the saved inputs are readable").is_empty(), "{target} has no saved inputs");
-    assert!(replay(target).expect("the saved inputs are readable").inputs > 0, "{target} has no inputs");
+    assert!(
+        !saved_inputs(target)
+            .expect("the saved inputs are readable")
+            .is_empty(),
+        "{target} has no saved inputs"
+    );
+    assert!(
+        replay(target)
+            .expect("the saved inputs are readable")
+            .inputs
+            > 0,
+        "{target} has no inputs"
+    );
     let findings_dir = tempfile::tempdir().expect("a temporary directory can be created");
-    let outcome = fuzz(target, FUZZ_TIME, 1, findings_dir.path()).expect("the findings directory is writable");
-    assert!(outcome.findings.is_empty(), "{target}: see the panics above, or run `vatra-fuzz {target} --seconds 10`");
-    assert!(outcome.inputs > 100, "{target}: only {} inputs were tried", outcome.inputs);
+    let outcome = fuzz(target, FUZZ_TIME, 1, findings_dir.path())
+        .expect("the findings directory is writable");
+    assert!(
+        outcome.findings.is_empty(),
+        "{target}: see the panics above, or run `vatra-fuzz {target} --seconds 10`"
+    );
+    assert!(
+        outcome.inputs > 100,
+        "{target}: only {} inputs were tried",
+        outcome.inputs
+    );
 }
 
 #[test]

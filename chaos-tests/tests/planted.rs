@@ -24,7 +24,10 @@ fn all_violations(mut world: World, more: Vec<String>) -> Vec<String> {
 
 /// Runs edits, responses and cancellations while nodes lose power and restart.
 fn crashes(setup: Setup) -> Vec<String> {
-    let mut world = World::new(Setup { sync_us: (2_000, 30_000), ..setup });
+    let mut world = World::new(Setup {
+        sync_us: (2_000, 30_000),
+        ..setup
+    });
     world.run_for(1_000);
     for round in 0..6 {
         world.work_for(25, 20);
@@ -42,7 +45,10 @@ fn crashes(setup: Setup) -> Vec<String> {
 
 /// Cuts the power of nodes during writes, each time leaving a torn batch.
 fn torn_writes(setup: Setup) -> Vec<String> {
-    let mut world = World::new(Setup { sync_us: (20_000, 60_000), ..setup });
+    let mut world = World::new(Setup {
+        sync_us: (20_000, 60_000),
+        ..setup
+    });
     world.run_for(1_000);
     for round in 0..12 {
         world.isolate(&[round % 4]);
@@ -55,7 +61,10 @@ fn torn_writes(setup: Setup) -> Vec<String> {
         world.run_for(1_000);
     }
     assert!(
-        world.fault_counts().get("torn_writes_found").is_some_and(|count| *count >= 3),
+        world
+            .fault_counts()
+            .get("torn_writes_found")
+            .is_some_and(|count| *count >= 3),
         "{:?}",
         world.fault_counts()
     );
@@ -82,15 +91,44 @@ fn reordering(setup: Setup) -> Vec<String> {
     world.run_for(3_000);
     world.work_for(60, 60);
     world.run_for(1_000);
-    let mut entries: Vec<_> = world.nodes[0].disk.durable().entries.values().cloned().collect();
+    let mut entries: Vec<_> = world.nodes[0]
+        .disk
+        .durable()
+        .entries
+        .values()
+        .cloned()
+        .collect();
     SimRng::new(world.setup.seed, "disorder").shuffle(&mut entries);
-    let descriptors: Vec<_> = world.nodes[0].disk.durable().logs.values().map(|row| row.descriptor.clone()).collect();
+    let descriptors: Vec<_> = world.nodes[0]
+        .disk
+        .durable()
+        .logs
+        .values()
+        .map(|row| row.descriptor.clone())
+        .collect();
     for (number, entry) in entries.iter().enumerate() {
-        let trust = world.nodes[3].replica().expect("the node is running").trust();
-        let logs =
-            descriptors.iter().map(|log| trust.check_log(log.clone()).expect("the logs belong to members")).collect();
+        let trust = world.nodes[3]
+            .replica()
+            .expect("the node is running")
+            .trust();
+        let logs = descriptors
+            .iter()
+            .map(|log| {
+                trust
+                    .check_log(log.clone())
+                    .expect("the logs belong to members")
+            })
+            .collect();
         let entries = vec![entry.clone()];
-        world.feed(3, Input::Entries { peer: None, request: None, logs, entries });
+        world.feed(
+            3,
+            Input::Entries {
+                peer: None,
+                request: None,
+                logs,
+                entries,
+            },
+        );
         world.run_for(7);
         if number % 8 == 0 {
             world.check_all();
@@ -150,7 +188,9 @@ fn stale_backup(setup: Setup) -> Vec<String> {
     world.isolate(&[0, 1]);
     world.restore(0, old);
     world.start(0);
-    world.run_until(10_000, |world| world.is_up(0, 1) && world.is_up(1, 0)).expect("the nodes connect");
+    world
+        .run_until(10_000, |world| world.is_up(0, 1) && world.is_up(1, 0))
+        .expect("the nodes connect");
     world.run_for(1_000);
     for _ in 0..5 {
         world.publish(0, Class::Priority);
@@ -189,8 +229,19 @@ fn catch_up(setup: Setup) -> Vec<String> {
 
 /// Saturates a slow link with bulk alerts, then publishes a flash alert.
 fn flash_after_bulk(setup: Setup) -> Vec<String> {
-    let mut world = World::new(Setup { nodes: 2, views: false, ..setup });
-    world.reshape(0, 1, Shape { rate: Some(10_000), ..Shape::SATELLITE });
+    let mut world = World::new(Setup {
+        nodes: 2,
+        views: false,
+        ..setup
+    });
+    world.reshape(
+        0,
+        1,
+        Shape {
+            rate: Some(10_000),
+            ..Shape::SATELLITE
+        },
+    );
     world.run_for(3_000);
     for _ in 0..1_500 {
         world.publish(0, Class::Bulk);
@@ -198,7 +249,10 @@ fn flash_after_bulk(setup: Setup) -> Vec<String> {
     }
     world.publish(0, Class::Flash);
     world.run_for(20);
-    let log = world.nodes[0].replica().expect("the node is running").own_log();
+    let log = world.nodes[0]
+        .replica()
+        .expect("the node is running")
+        .own_log();
     let seq = world.nodes[0].disk.durable().height(&log) - 1;
     world.run_for(3_000);
     let late = l3_no_storm::check_urgent_delivery(&world, &[1], log, seq, 3_000);
@@ -223,7 +277,13 @@ fn bit_rot(setup: Setup) -> Vec<String> {
 
 /// Runs a workload over links that corrupt frames.
 fn corrupt_link(setup: Setup) -> Vec<String> {
-    let mut world = World::new(Setup { shape: Shape { corrupt_deep_permille: 100, ..Shape::NEAR }, ..setup });
+    let mut world = World::new(Setup {
+        shape: Shape {
+            corrupt_deep_permille: 100,
+            ..Shape::NEAR
+        },
+        ..setup
+    });
     world.run_for(1_000);
     world.work_for(40, 50);
     world.settle(10_000);
@@ -237,15 +297,26 @@ fn retroactive_revocation(setup: Setup) -> Vec<String> {
     world.publish(3, Class::Routine);
     world.settle(5_000);
     let (key, disk) = (world.nodes[3].key(), world.nodes[3].disk.durable());
-    let own = disk.logs.keys().filter(|log| disk.origin(log).is_some_and(|(_, origin)| origin == key));
-    let heads = own.map(|log| (*log, disk.trunk(log))).filter(|(_, head)| head.height > 0);
-    let last_valid: Vec<_> = heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)).collect();
+    let own = disk
+        .logs
+        .keys()
+        .filter(|log| disk.origin(log).is_some_and(|(_, origin)| origin == key));
+    let heads = own
+        .map(|log| (*log, disk.trunk(log)))
+        .filter(|(_, head)| head.height > 0);
+    let last_valid: Vec<_> = heads
+        .map(|(log, head)| (log, Seq(head.height - 1), head.head))
+        .collect();
     world.work_for(20, 50);
     world.publish(3, Class::Routine);
     world.settle(5_000);
     world.federation.next_epoch(|epoch| {
-        epoch.revocations =
-            vec![Revocation { name: String::new(), only_of: None, key, cut: last_valid.into_iter().collect() }]
+        epoch.revocations = vec![Revocation {
+            name: String::new(),
+            only_of: None,
+            key,
+            cut: last_valid.into_iter().collect(),
+        }]
     });
     world.install_charter(0);
     world.run_for(3_000);
@@ -268,7 +339,10 @@ fn erasure(setup: Setup) -> Vec<String> {
 }
 
 fn setup(seed: u64) -> Setup {
-    Setup { fidelity: Fidelity::Fast, ..Setup::new(seed, 4) }
+    Setup {
+        fidelity: Fidelity::Fast,
+        ..Setup::new(seed, 4)
+    }
 }
 
 /// Runs `scenario` with `bug` injected, seed by seed, until one of the invariants in `codes` reports a violation.
@@ -277,11 +351,16 @@ fn assert_caught(bug: Bug, codes: &[&str], scenario: fn(Setup) -> Vec<String>) {
     for seed in 1..=SEEDS {
         let violations = scenario(setup(seed).with_bug(bug));
         others.extend(violations.iter().filter_map(|line| code_of(line)));
-        if violations.iter().any(|line| code_of(line).is_some_and(|code| codes.contains(&code))) {
+        if violations
+            .iter()
+            .any(|line| code_of(line).is_some_and(|code| codes.contains(&code)))
+        {
             return;
         }
     }
-    panic!("{bug:?} was not caught by {codes:?} within {SEEDS} seeds; other invariants reported: {others:?}");
+    panic!(
+        "{bug:?} was not caught by {codes:?} within {SEEDS} seeds; other invariants reported: {others:?}"
+    );
 }
 
 macro_rules! injected_bug_tests {

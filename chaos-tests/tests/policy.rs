@@ -16,20 +16,40 @@ const REGISTRY: &str = "registry+https://github.com/rust-lang/crates.io-index";
 fn all_packages_come_from_crates_io() {
     let foreign: Vec<String> = locked()
         .into_iter()
-        .filter(|package| package.source.as_ref().is_some_and(|source| source != REGISTRY))
-        .map(|package| format!("{} {} from {}", package.name, package.version, package.source.unwrap_or_default()))
+        .filter(|package| {
+            package
+                .source
+                .as_ref()
+                .is_some_and(|source| source != REGISTRY)
+        })
+        .map(|package| {
+            format!(
+                "{} {} from {}",
+                package.name,
+                package.version,
+                package.source.unwrap_or_default()
+            )
+        })
         .collect();
-    assert!(foreign.is_empty(), "packages from other sources: {foreign:#?}");
+    assert!(
+        foreign.is_empty(),
+        "packages from other sources: {foreign:#?}"
+    );
 }
 
 #[test]
 fn duplicate_crate_versions_are_listed_with_reason() {
     let mut versions: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for package in locked() {
-        versions.entry(package.name).or_default().push(package.version);
+        versions
+            .entry(package.name)
+            .or_default()
+            .push(package.version);
     }
     // The order of the versions does not matter: all but one of them must be listed with a reason.
-    let several = versions.into_iter().filter(|(_, versions)| versions.len() > 1);
+    let several = versions
+        .into_iter()
+        .filter(|(_, versions)| versions.len() > 1);
     let skipped = skipped();
     let mut older = BTreeSet::new();
     for (name, versions) in several {
@@ -44,29 +64,48 @@ fn duplicate_crate_versions_are_listed_with_reason() {
         );
         older.extend(named);
     }
-    assert_eq!(skipped, older, "deny.toml lists versions that are no longer duplicates");
+    assert_eq!(
+        skipped, older,
+        "deny.toml lists versions that are no longer duplicates"
+    );
 }
 
 #[test]
 fn dependencies_have_no_wildcard_versions() {
     let manifest = table("Cargo.toml");
-    let dependencies = manifest["workspace"]["dependencies"].as_table().expect("workspace.dependencies is a table");
+    let dependencies = manifest["workspace"]["dependencies"]
+        .as_table()
+        .expect("workspace.dependencies is a table");
     let loose: Vec<&String> = dependencies
         .iter()
         .filter(|(_, wanted)| match wanted {
-            Value::Table(wanted) => wanted.get("version").map_or(!wanted.contains_key("path"), is_wildcard),
+            Value::Table(wanted) => wanted
+                .get("version")
+                .map_or(!wanted.contains_key("path"), is_wildcard),
             wanted => is_wildcard(wanted),
         })
         .map(|(name, _)| name)
         .collect();
-    assert!(loose.is_empty(), "dependencies without a version: {loose:?}");
+    assert!(
+        loose.is_empty(),
+        "dependencies without a version: {loose:?}"
+    );
 
     // Workspace members must inherit every dependency from that table.
     for member in members() {
         let manifest = table(&member);
         for kind in ["dependencies", "dev-dependencies", "build-dependencies"] {
-            for (name, wanted) in manifest.get(kind).and_then(Value::as_table).into_iter().flatten() {
-                assert_eq!(wanted.get("workspace"), Some(&Value::Boolean(true)), "{member}: {name}");
+            for (name, wanted) in manifest
+                .get(kind)
+                .and_then(Value::as_table)
+                .into_iter()
+                .flatten()
+            {
+                assert_eq!(
+                    wanted.get("workspace"),
+                    Some(&Value::Boolean(true)),
+                    "{member}: {name}"
+                );
             }
         }
     }
@@ -75,12 +114,19 @@ fn dependencies_have_no_wildcard_versions() {
 #[test]
 fn all_licences_are_allowed() {
     let policy = table("deny.toml");
-    let allowed = policy["licenses"]["allow"].as_array().expect("licenses.allow is an array");
-    let allowed: BTreeSet<&str> =
-        allowed.iter().map(|licence| licence.as_str().expect("a licence is a string")).collect();
+    let allowed = policy["licenses"]["allow"]
+        .as_array()
+        .expect("licenses.allow is an array");
+    let allowed: BTreeSet<&str> = allowed
+        .iter()
+        .map(|licence| licence.as_str().expect("a licence is a string"))
+        .collect();
     let mut disallowed = BTreeSet::new();
     let mut count = 0;
-    for line in packages_with_licences().lines().filter(|line| !line.is_empty()) {
+    for line in packages_with_licences()
+        .lines()
+        .filter(|line| !line.is_empty())
+    {
         let (package, licence) = line.split_once('|').expect("the line has two columns");
         let licence = licence.trim_end_matches("(*)").trim();
         count += 1;
@@ -88,8 +134,14 @@ fn all_licences_are_allowed() {
             disallowed.insert(format!("{package}: {licence:?}"));
         }
     }
-    assert!(count > 100, "found only {count} packages; check the arguments of `cargo tree`");
-    assert!(disallowed.is_empty(), "licences that deny.toml does not allow: {disallowed:#?}");
+    assert!(
+        count > 100,
+        "found only {count} packages; check the arguments of `cargo tree`"
+    );
+    assert!(
+        disallowed.is_empty(),
+        "licences that deny.toml does not allow: {disallowed:#?}"
+    );
 }
 
 #[test]
@@ -120,8 +172,15 @@ fn spdx_expressions_are_evaluated_conservatively() {
 /// allowed.
 fn permits(expression: &str, allowed: &BTreeSet<&str>) -> bool {
     let flat = expression.replace('/', " OR ").replace(['(', ')'], " ");
-    let alternatives = if flat.contains(" AND ") { flat.replace(" OR ", " AND ") } else { flat };
-    alternatives.split(" OR ").any(|all| all.split(" AND ").all(|licence| allowed.contains(licence.trim())))
+    let alternatives = if flat.contains(" AND ") {
+        flat.replace(" OR ", " AND ")
+    } else {
+        flat
+    };
+    alternatives.split(" OR ").any(|all| {
+        all.split(" AND ")
+            .all(|licence| allowed.contains(licence.trim()))
+    })
 }
 
 /// Lists the normal and build dependencies for all targets, one `<package>|<licence>` line each.
@@ -140,16 +199,32 @@ fn packages_with_licences() -> String {
 
 fn tree(target: &str) -> Result<String, String> {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.args(["tree", "--locked", "--workspace", "--all-features", "--edges", "no-dev", "--prefix", "none"]);
-    cargo.args(["--format", "{p}|{l}", "--manifest-path"]).arg(root().join("Cargo.toml"));
+    cargo.args([
+        "tree",
+        "--locked",
+        "--workspace",
+        "--all-features",
+        "--edges",
+        "no-dev",
+        "--prefix",
+        "none",
+    ]);
+    cargo
+        .args(["--format", "{p}|{l}", "--manifest-path"])
+        .arg(root().join("Cargo.toml"));
     if target == "all" {
         cargo.args(["--target", "all"]);
     } else {
         cargo.arg("--offline");
     }
-    let output = cargo.output().map_err(|error| format!("failed to run cargo: {error}"))?;
+    let output = cargo
+        .output()
+        .map_err(|error| format!("failed to run cargo: {error}"))?;
     if !output.status.success() {
-        return Err(format!("cargo tree: {}", String::from_utf8_lossy(&output.stderr)));
+        return Err(format!(
+            "cargo tree: {}",
+            String::from_utf8_lossy(&output.stderr)
+        ));
     }
     String::from_utf8(output.stdout).map_err(|error| error.to_string())
 }
@@ -165,7 +240,8 @@ struct Package {
 fn locked() -> Vec<Package> {
     let lock = table("Cargo.lock");
     let packages = lock["package"].as_array().expect("package is an array");
-    let text = |package: &Value, key: &str| package.get(key).and_then(Value::as_str).map(str::to_owned);
+    let text =
+        |package: &Value, key: &str| package.get(key).and_then(Value::as_str).map(str::to_owned);
     packages
         .iter()
         .map(|package| Package {
@@ -179,11 +255,22 @@ fn locked() -> Vec<Package> {
 /// Returns the duplicate versions that `deny.toml` allows, as `<crate>@<version>`.
 fn skipped() -> BTreeSet<String> {
     let policy = table("deny.toml");
-    let skipped = policy["bans"]["skip"].as_array().expect("bans.skip is an array").iter();
+    let skipped = policy["bans"]["skip"]
+        .as_array()
+        .expect("bans.skip is an array")
+        .iter();
     skipped
         .map(|item| {
-            assert!(item["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{item} has no reason");
-            item["crate"].as_str().expect("crate is a string").to_owned()
+            assert!(
+                item["reason"]
+                    .as_str()
+                    .is_some_and(|reason| !reason.is_empty()),
+                "{item} has no reason"
+            );
+            item["crate"]
+                .as_str()
+                .expect("crate is a string")
+                .to_owned()
         })
         .collect()
 }
@@ -199,7 +286,9 @@ fn members() -> Vec<String> {
         .map(|item| {
             format!(
                 "crates/{}/Cargo.toml",
-                item.expect("the directory entry is readable").file_name().to_string_lossy()
+                item.expect("the directory entry is readable")
+                    .file_name()
+                    .to_string_lossy()
             )
         })
         .collect();
@@ -208,10 +297,14 @@ fn members() -> Vec<String> {
 }
 
 fn table(path: &str) -> Table {
-    let text = fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
-    text.parse().unwrap_or_else(|error| panic!("{path}: {error}"))
+    let text =
+        fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
+    text.parse()
+        .unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is inside the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("the crate is inside the workspace")
 }

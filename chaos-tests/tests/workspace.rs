@@ -23,14 +23,39 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-stream", &["vatra-model", "vatra-store"]),
     (
         "vatra-projection",
-        &["vatra-model", "vatra-formats", "vatra-seal", "vatra-record", "vatra-replica", "vatra-store", "vatra-stream"],
+        &[
+            "vatra-model",
+            "vatra-formats",
+            "vatra-seal",
+            "vatra-record",
+            "vatra-replica",
+            "vatra-store",
+            "vatra-stream",
+        ],
     ),
     ("vatra-transport", &["vatra-model"]),
     ("vatra-site", &["vatra-model"]),
     ("vatra-api-types", &["vatra-model"]),
-    ("vatra-sinks", &["vatra-model", "vatra-api-types", "vatra-stream", "vatra-store"]),
+    (
+        "vatra-sinks",
+        &[
+            "vatra-model",
+            "vatra-api-types",
+            "vatra-stream",
+            "vatra-store",
+        ],
+    ),
     ("vatra-client", &["vatra-model", "vatra-api-types"]),
-    ("vatra-sources", &["vatra-model", "vatra-api-types", "vatra-client", "vatra-formats", "vatra-sinks"]),
+    (
+        "vatra-sources",
+        &[
+            "vatra-model",
+            "vatra-api-types",
+            "vatra-client",
+            "vatra-formats",
+            "vatra-sinks",
+        ],
+    ),
     (
         "vatra-api",
         &[
@@ -119,8 +144,15 @@ const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
 ];
 
 /// The crates that perform no I/O.
-const SANS_IO: &[&str] =
-    &["vatra-model", "vatra-seal", "vatra-record", "vatra-replica", "vatra-bundle", "vatra-formats", "vatra-api-types"];
+const SANS_IO: &[&str] = &[
+    "vatra-model",
+    "vatra-seal",
+    "vatra-record",
+    "vatra-replica",
+    "vatra-bundle",
+    "vatra-formats",
+    "vatra-api-types",
+];
 
 /// Identifiers that must not appear in a sans-I/O crate, except in its unit tests.
 const IO_NAMES: &[&str] = &[
@@ -154,21 +186,32 @@ const IO_NAMES: &[&str] = &[
 #[test]
 fn crate_dependencies_match_allowed_table() {
     let dependencies = declared_dependencies();
-    let allowed: BTreeMap<&str, BTreeSet<&str>> =
-        ALLOWED_DEPENDENCIES.iter().map(|(name, used)| (*name, used.iter().copied().collect())).collect();
+    let allowed: BTreeMap<&str, BTreeSet<&str>> = ALLOWED_DEPENDENCIES
+        .iter()
+        .map(|(name, used)| (*name, used.iter().copied().collect()))
+        .collect();
     let actual: BTreeSet<&str> = dependencies.keys().map(String::as_str).collect();
     let listed: BTreeSet<&str> = allowed.keys().copied().collect();
-    assert_eq!(actual, listed, "the workspace and the dependency table list different crates");
+    assert_eq!(
+        actual, listed,
+        "the workspace and the dependency table list different crates"
+    );
 
     let mut wrong = Vec::new();
     for (name, used) in &dependencies {
-        for other in used.iter().filter(|other| allowed.contains_key(other.as_str())) {
+        for other in used
+            .iter()
+            .filter(|other| allowed.contains_key(other.as_str()))
+        {
             if !allowed[name.as_str()].contains(other.as_str()) {
                 wrong.push(format!("{name} -> {other}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "dependencies that the table does not allow: {wrong:?}");
+    assert!(
+        wrong.is_empty(),
+        "dependencies that the table does not allow: {wrong:?}"
+    );
 }
 
 #[test]
@@ -180,14 +223,22 @@ fn heavy_dependency_is_used_by_one_crate() {
             if dependencies.contains(*library) {
                 used.insert(*library);
                 if name != *owner {
-                    wrong.push(format!("{library} is used by {name}, but only {owner} may use it"));
+                    wrong.push(format!(
+                        "{library} is used by {name}, but only {owner} may use it"
+                    ));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "heavy dependencies outside their designated crate: {wrong:?}");
+    assert!(
+        wrong.is_empty(),
+        "heavy dependencies outside their designated crate: {wrong:?}"
+    );
     for library in ["automerge", "redb", "quinn", "axum"] {
-        assert!(used.contains(library), "no crate uses {library}; check that this test reads the right manifests");
+        assert!(
+            used.contains(library),
+            "no crate uses {library}; check that this test reads the right manifests"
+        );
     }
 }
 
@@ -199,12 +250,23 @@ fn sans_io_crates_use_no_io_or_clock() {
         assert!(!files.is_empty(), "{name} has no sources");
         // A file named `tests.rs` is the body of a test module.
         for path in files.into_iter().filter(|path| !path.ends_with("tests.rs")) {
-            wrong.extend(io_names_in(&fs::read_to_string(&path).unwrap()).into_iter().map(|(line, word)| {
-                format!("{}:{line}: {word}", path.strip_prefix(root()).unwrap_or(&path).display())
-            }));
+            wrong.extend(
+                io_names_in(&fs::read_to_string(&path).unwrap())
+                    .into_iter()
+                    .map(|(line, word)| {
+                        format!(
+                            "{}:{line}: {word}",
+                            path.strip_prefix(root()).unwrap_or(&path).display()
+                        )
+                    }),
+            );
         }
     }
-    assert!(wrong.is_empty(), "I/O in a sans-I/O crate:\n{}", wrong.join("\n"));
+    assert!(
+        wrong.is_empty(),
+        "I/O in a sans-I/O crate:\n{}",
+        wrong.join("\n")
+    );
 }
 
 #[test]
@@ -213,12 +275,17 @@ fn production_code_signs_only_with_ed25519() {
     for path in rust_files(&root().join("crates")) {
         let source = fs::read_to_string(&path).unwrap();
         let code = source.split("#[cfg(test)]").next().unwrap_or_default();
-        let injects_scheme = ["Scheme for", "with_scheme(Some"].iter().any(|word| code.contains(word));
+        let injects_scheme = ["Scheme for", "with_scheme(Some"]
+            .iter()
+            .any(|word| code.contains(word));
         if injects_scheme && !path.components().any(|part| part.as_os_str() == "tests") {
             injected.push(path);
         }
     }
-    assert!(injected.is_empty(), "a signature scheme other than Ed25519 in production code: {injected:?}");
+    assert!(
+        injected.is_empty(),
+        "a signature scheme other than Ed25519 in production code: {injected:?}"
+    );
 }
 
 #[test]
@@ -230,16 +297,32 @@ fn sans_io_crates_share_clippy_bans() {
             fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
         })
         .collect();
-    assert_eq!(texts.len(), 1, "the clippy.toml files of the sans-IO crates differ");
+    assert_eq!(
+        texts.len(),
+        1,
+        "the clippy.toml files of the sans-IO crates differ"
+    );
     let text = texts.first().unwrap();
-    for banned in
-        ["std::time::Instant::now", "std::time::SystemTime::now", "std::collections::HashMap", "std::fs::File"]
-    {
-        assert!(text.contains(banned), "clippy.toml of the sans-IO crates does not ban {banned}");
+    for banned in [
+        "std::time::Instant::now",
+        "std::time::SystemTime::now",
+        "std::collections::HashMap",
+        "std::fs::File",
+    ] {
+        assert!(
+            text.contains(banned),
+            "clippy.toml of the sans-IO crates does not ban {banned}"
+        );
     }
     // A crate's clippy.toml replaces the root one, so it must repeat the root's settings.
-    for line in fs::read_to_string(root().join("clippy.toml")).unwrap().lines() {
-        assert!(text.contains(line), "the root clippy.toml's {line:?} is missing in the sans-IO crates");
+    for line in fs::read_to_string(root().join("clippy.toml"))
+        .unwrap()
+        .lines()
+    {
+        assert!(
+            text.contains(line),
+            "the root clippy.toml's {line:?} is missing in the sans-IO crates"
+        );
     }
 }
 
@@ -248,28 +331,62 @@ fn io_scan_skips_comments_and_test_modules() {
     let source = "//! std::fs in a comment\nfn a() { let t = std::time::Instant::now(); } // tokio\n\
         let s = \"std::net\";\n#[cfg(test)]\nmod tests {\n    use std::fs;\n}\nuse std::env;\n";
     let found: Vec<(usize, &str)> = io_names_in(source);
-    assert_eq!(found, [(2, "Instant::now"), (2, "std::time::Instant"), (3, "std::net"), (8, "std::env")]);
+    assert_eq!(
+        found,
+        [
+            (2, "Instant::now"),
+            (2, "std::time::Instant"),
+            (3, "std::net"),
+            (8, "std::env")
+        ]
+    );
 }
 
 /// Returns the dependencies in the manifest of each workspace crate, including development dependencies.
 fn declared_dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
-        .args(["metadata", "--no-deps", "--format-version", "1", "--offline", "--manifest-path"])
+        .args([
+            "metadata",
+            "--no-deps",
+            "--format-version",
+            "1",
+            "--offline",
+            "--manifest-path",
+        ])
         .arg(root().join("Cargo.toml"))
         .output()
         .expect("cargo runs");
-    assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
-    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON");
+    assert!(
+        output.status.success(),
+        "cargo metadata: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let metadata: Value =
+        serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON");
     let packages = metadata["packages"].as_array().expect("packages is a list");
     packages
         .iter()
         .map(|package| {
-            let names = package["dependencies"].as_array().expect("dependencies is a list").iter();
+            let names = package["dependencies"]
+                .as_array()
+                .expect("dependencies is a list")
+                .iter();
             let names = names
-                .map(|dependency| dependency["name"].as_str().expect("a dependency has a name").to_owned())
+                .map(|dependency| {
+                    dependency["name"]
+                        .as_str()
+                        .expect("a dependency has a name")
+                        .to_owned()
+                })
                 .collect();
-            (package["name"].as_str().expect("a package has a name").to_owned(), names)
+            (
+                package["name"]
+                    .as_str()
+                    .expect("a package has a name")
+                    .to_owned(),
+                names,
+            )
         })
         .collect()
 }
@@ -284,7 +401,12 @@ fn io_names_in(source: &str) -> Vec<(usize, &'static str)> {
             continue;
         }
         let code = line.split("//").next().unwrap_or_default();
-        found.extend(IO_NAMES.iter().filter(|name| code.contains(**name)).map(|name| (index + 1, *name)));
+        found.extend(
+            IO_NAMES
+                .iter()
+                .filter(|name| code.contains(**name))
+                .map(|name| (index + 1, *name)),
+        );
     }
     found
 }
@@ -304,30 +426,50 @@ fn skip_item<'a>(lines: &mut impl Iterator<Item = (usize, &'a str)>) {
 /// Checks that the documented guarantees match the invariant descriptions in the simulator's reports.
 #[test]
 fn every_invariant_is_documented() {
-    let page = fs::read_to_string(root().join("docs/concepts/guarantees.md")).expect("the guarantees page is readable");
-    for invariant in INVARIANTS.iter().filter(|invariant| !invariant.id.starts_with('P')) {
+    let page = fs::read_to_string(root().join("docs/concepts/guarantees.md"))
+        .expect("the guarantees page is readable");
+    for invariant in INVARIANTS
+        .iter()
+        .filter(|invariant| !invariant.id.starts_with('P'))
+    {
         let row = format!("| {} | {}", invariant.id, invariant.statement);
-        assert!(page.contains(&row), "docs/concepts/guarantees.md lacks the line {row:?}");
+        assert!(
+            page.contains(&row),
+            "docs/concepts/guarantees.md lacks the line {row:?}"
+        );
     }
 }
 
 /// Checks the crate dependency table of the architecture page against [`ALLOWED_DEPENDENCIES`]. `make reference` rewrites it.
 #[test]
 fn generated_reference_is_up_to_date() {
-    let mut table = String::from("<!-- dependencies: begin -->\n| Crate | Depends on |\n|---|---|\n");
+    let mut table =
+        String::from("<!-- dependencies: begin -->\n| Crate | Depends on |\n|---|---|\n");
     for (name, dependencies) in ALLOWED_DEPENDENCIES {
-        let list = if dependencies.is_empty() { "none".to_owned() } else { format!("`{}`", dependencies.join("`, `")) };
+        let list = if dependencies.is_empty() {
+            "none".to_owned()
+        } else {
+            format!("`{}`", dependencies.join("`, `"))
+        };
         table.push_str(&format!("| `{name}` | {list} |\n"));
     }
     let path = root().join("docs/internals/architecture.md");
     let page = fs::read_to_string(&path).unwrap();
-    let start = page.find("<!-- dependencies: begin -->").expect("the page has the begin marker");
-    let end = page.find("<!-- dependencies: end -->").expect("the page has the end marker");
+    let start = page
+        .find("<!-- dependencies: begin -->")
+        .expect("the page has the begin marker");
+    let end = page
+        .find("<!-- dependencies: end -->")
+        .expect("the page has the end marker");
     let expected = format!("{}{table}\n{}", &page[..start], &page[end..]);
     if std::env::var_os("VATRA_UPDATE_REFERENCE").is_some() {
         fs::write(&path, &expected).unwrap();
     }
-    assert!(fs::read_to_string(&path).unwrap() == expected, "{} is out of date; run `make reference`", path.display());
+    assert!(
+        fs::read_to_string(&path).unwrap() == expected,
+        "{} is out of date; run `make reference`",
+        path.display()
+    );
 }
 
 /// The groups of `mod` lines in the crate root are the layers.
@@ -335,13 +477,28 @@ fn generated_reference_is_up_to_date() {
 fn api_modules_use_only_lower_layers() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/vatra-api/src");
     let root = fs::read_to_string(src.join("lib.rs")).unwrap();
-    let layer_of = |module: &str| root.split("\n\n").position(|group| group.contains(&format!("mod {module};")));
-    for path in rust_files(&src).into_iter().filter(|path| !path.ends_with("lib.rs")) {
+    let layer_of = |module: &str| {
+        root.split("\n\n")
+            .position(|group| group.contains(&format!("mod {module};")))
+    };
+    for path in rust_files(&src)
+        .into_iter()
+        .filter(|path| !path.ends_with("lib.rs"))
+    {
         let relative = path.strip_prefix(&src).unwrap().to_str().unwrap();
-        let (own, text) = (relative.split(['/', '.']).next().unwrap(), fs::read_to_string(&path).unwrap());
-        for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
+        let (own, text) = (
+            relative.split(['/', '.']).next().unwrap(),
+            fs::read_to_string(&path).unwrap(),
+        );
+        for line in text
+            .lines()
+            .filter(|line| !line.trim_start().starts_with("//"))
+        {
             for rest in line.split("crate::").skip(1) {
-                let used = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+                let used = rest
+                    .split(|c: char| !c.is_alphanumeric() && c != '_')
+                    .next()
+                    .unwrap();
                 assert!(
                     used == own || layer_of(used).is_some_and(|layer| Some(layer) < layer_of(own)),
                     "{relative}: {line}"
@@ -355,7 +512,8 @@ fn rust_files(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     let mut pending = vec![dir.to_owned()];
     while let Some(dir) = pending.pop() {
-        for item in fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display())) {
+        for item in fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()))
+        {
             let path = item.expect("the directory entry is readable").path();
             if path.is_dir() && path.file_name().is_some_and(|name| name != "target") {
                 pending.push(path);
@@ -369,5 +527,7 @@ fn rust_files(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is inside the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("the crate is inside the workspace")
 }

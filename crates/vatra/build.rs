@@ -14,15 +14,24 @@ fn main() {
         Ok(build) => Some(build),
         Err(_) => commit(&root),
     };
-    let build = build.filter(|build| !build.is_empty()).map_or_else(String::new, |build| format!("+{build}"));
-    println!("cargo::rustc-env=VATRA_VERSION={}{build}", env!("CARGO_PKG_VERSION"));
+    let build = build
+        .filter(|build| !build.is_empty())
+        .map_or_else(String::new, |build| format!("+{build}"));
+    println!(
+        "cargo::rustc-env=VATRA_VERSION={}{build}",
+        env!("CARGO_PKG_VERSION")
+    );
 }
 
 /// Returns the short commit hash, with a `-dirty` suffix if the working tree is modified, or `None` outside a
 /// repository.
 fn commit(root: &Path) -> Option<String> {
     // A change to any crate rebuilds the binary anyway, so watching all their sources is free.
-    for source in fs::read_dir(root.join("crates")).into_iter().flatten().flatten() {
+    for source in fs::read_dir(root.join("crates"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
         watch(&source.path().join("src"));
     }
     // Ignore enclosing repositories: a tarball may have been unpacked inside another project.
@@ -31,7 +40,15 @@ fn commit(root: &Path) -> Option<String> {
     }
     // Watch the commit only in release builds. Otherwise every commit would force developers to rebuild.
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
-        let path = git(root, &["rev-parse", "--path-format=absolute", "--git-path", "logs/HEAD"])?;
+        let path = git(
+            root,
+            &[
+                "rev-parse",
+                "--path-format=absolute",
+                "--git-path",
+                "logs/HEAD",
+            ],
+        )?;
         watch(&PathBuf::from(path));
     }
     git(root, &["describe", "--always", "--dirty", "--exclude=*"])
@@ -46,7 +63,15 @@ fn watch(path: &Path) {
 }
 
 fn git(root: &Path, arguments: &[&str]) -> Option<String> {
-    let output = Command::new("git").arg("--no-optional-locks").arg("-C").arg(root).args(arguments).output().ok()?;
-    let text = String::from_utf8(output.stdout).ok().filter(|_| output.status.success())?;
+    let output = Command::new("git")
+        .arg("--no-optional-locks")
+        .arg("-C")
+        .arg(root)
+        .args(arguments)
+        .output()
+        .ok()?;
+    let text = String::from_utf8(output.stdout)
+        .ok()
+        .filter(|_| output.status.success())?;
     Some(text.trim().to_owned())
 }

@@ -24,13 +24,18 @@ pub fn prepare(target: Target) {
     let corpus = manifest_dir.join("corpus").join(target.name());
     fs::create_dir_all(&corpus).expect("the corpus directory is writable");
     for (index, seed) in target.seeds().iter().enumerate() {
-        fs::write(corpus.join(format!("seed-{index}")), seed).expect("the corpus directory is writable");
+        fs::write(corpus.join(format!("seed-{index}")), seed)
+            .expect("the corpus directory is writable");
     }
     for kind in ["corpus", "crashes"] {
-        let saved = manifest_dir.join("../chaos-tests/fuzz").join(kind).join(target.name());
+        let saved = manifest_dir
+            .join("../chaos-tests/fuzz")
+            .join(kind)
+            .join(target.name());
         for file in fs::read_dir(saved).into_iter().flatten() {
             let file = file.expect("the directory entry is readable");
-            fs::copy(file.path(), corpus.join(file.file_name())).expect("the corpus directory is writable");
+            fs::copy(file.path(), corpus.join(file.file_name()))
+                .expect("the corpus directory is writable");
         }
     }
 }

@@ -20,7 +20,10 @@ pub(super) fn measure_announcement(dir: Option<&Path>) -> anyhow::Result<Vec<(Fi
     let mut lab = Lab::new(&plan)?;
     let mut link = lab.emulate_link(0, 1)?;
     for direction in link.directions() {
-        link.set_conditions(direction, serde_json::from_value(json!({"rate": "256kbit", "delay": "50ms"}))?);
+        link.set_conditions(
+            direction,
+            serde_json::from_value(json!({"rate": "256kbit", "delay": "50ms"}))?,
+        );
     }
     (0..2).try_for_each(|node| lab.start(node).map(drop))?;
     let (ua, lt) = (lab.client(0), lab.client(1));
@@ -29,18 +32,30 @@ pub(super) fn measure_announcement(dir: Option<&Path>) -> anyhow::Result<Vec<(Fi
             "kind": "incident", "title": "Wiper", "severity": "extreme", "sectors": ["energy"], "tlp": "amber", "audience": audience,
         });
         let (begin, id) = (Instant::now(), ua.publish(&alert)?.id);
-        lab.wait_until(60, "the sealed alert", || lt.has_alert(&id)).map(|_| milliseconds(begin.elapsed()))
+        lab.wait_until(60, "the sealed alert", || lt.has_alert(&id))
+            .map(|_| milliseconds(begin.elapsed()))
     };
     // The first delivery includes the handshake, so use another audience for it.
     deliver(&["LT"])?;
-    Ok(vec![(Figure::NewAudience, deliver(&ALL_MEMBERS)?), (Figure::KnownAudience, deliver(&ALL_MEMBERS)?)])
+    Ok(vec![
+        (Figure::NewAudience, deliver(&ALL_MEMBERS)?),
+        (Figure::KnownAudience, deliver(&ALL_MEMBERS)?),
+    ])
 }
 
 /// Compares the latency of the cheapest request with a session and with a token, in alternation.
 pub(super) fn measure_session(lab: &Lab) -> anyhow::Result<Vec<(Figure, f64)>> {
     let token = lab.client(0);
-    let code = token.post("/api/v1/login-codes", &json!({}))?.expect_status(200)?["code"].take();
-    let session = token.with_token(&text(&token.post("/login", &json!({"code": code}))?.expect_status(200)?, "token"));
+    let code = token
+        .post("/api/v1/login-codes", &json!({}))?
+        .expect_status(200)?["code"]
+        .take();
+    let session = token.with_token(&text(
+        &token
+            .post("/login", &json!({"code": code}))?
+            .expect_status(200)?,
+        "token",
+    ));
     let mut times: [Vec<Duration>; 2] = Default::default();
     for _ in 0..REQUESTS {
         for (client, times) in [token, &session].into_iter().zip(&mut times) {
@@ -49,6 +64,7 @@ pub(super) fn measure_session(lab: &Lab) -> anyhow::Result<Vec<(Figure, f64)>> {
             times.push(begin.elapsed());
         }
     }
-    let [token, session] = times.map(|mut times| milliseconds(*times.select_nth_unstable(REQUESTS / 2).1));
+    let [token, session] =
+        times.map(|mut times| milliseconds(*times.select_nth_unstable(REQUESTS / 2).1));
     Ok(vec![(Figure::SessionRatio, session / token)])
 }

@@ -25,7 +25,10 @@ pub(super) fn measure(dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> 
     let mut lab = Lab::new(&plan)?;
     let mut link = lab.emulate_link(0, 1)?;
     for direction in link.directions() {
-        link.set_conditions(direction, serde_json::from_value(json!({"rate": "256kbit", "delay": "50ms"}))?);
+        link.set_conditions(
+            direction,
+            serde_json::from_value(json!({"rate": "256kbit", "delay": "50ms"}))?,
+        );
     }
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
@@ -35,10 +38,18 @@ pub(super) fn measure(dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> 
     });
     let path = format!("/api/v1/alerts/{}/attachments", ua.publish(&alert)?.id);
     let mut rng = SimRng::new(1, "file");
-    let file = std::iter::repeat_with(|| rng.next_u64().to_le_bytes()).flatten().take(FILE_BYTES_MAX).collect();
+    let file = std::iter::repeat_with(|| rng.next_u64().to_le_bytes())
+        .flatten()
+        .take(FILE_BYTES_MAX)
+        .collect();
     let begin = Instant::now();
-    ua.send(Method::POST, &format!("{path}?name=capture.pcap"), "application/vnd.tcpdump.pcap", file)?
-        .expect_status(200)?;
+    ua.send(
+        Method::POST,
+        &format!("{path}?name=capture.pcap"),
+        "application/vnd.tcpdump.pcap",
+        file,
+    )?
+    .expect_status(200)?;
     let (upload, mut slowest) = (begin.elapsed(), Duration::ZERO);
     for _ in 0..ALERTS {
         let (begin, id) = (Instant::now(), ua.publish(&alert)?.id);
@@ -46,10 +57,15 @@ pub(super) fn measure(dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> 
         slowest = slowest.max(begin.elapsed());
         std::thread::sleep(PAUSE);
     }
-    let received = lt.get(&path)?.expect_status(200)?["items"][0]["received"].as_u64().unwrap_or(0);
+    let received = lt.get(&path)?.expect_status(200)?["items"][0]["received"]
+        .as_u64()
+        .unwrap_or(0);
     ensure!(
         (1..FILE_BYTES_MAX as u64).contains(&received),
         "the file is not in transit: {received} bytes have arrived"
     );
-    Ok(vec![(Figure::AttachmentUpload, milliseconds(upload)), (Figure::FlashBehindAttachment, milliseconds(slowest))])
+    Ok(vec![
+        (Figure::AttachmentUpload, milliseconds(upload)),
+        (Figure::FlashBehindAttachment, milliseconds(slowest)),
+    ])
 }

@@ -50,20 +50,32 @@ fn reimport(lab: &Lab) -> anyhow::Result<Duration> {
     let import = |text: String| -> anyhow::Result<(Value, Duration)> {
         fs::write(&file, text)?;
         let begin = Instant::now();
-        let outcome = lab.cli(0).run(["alert".as_ref(), "import".as_ref(), "--json".as_ref(), file.as_os_str()])?;
+        let outcome = lab.cli(0).run([
+            "alert".as_ref(),
+            "import".as_ref(),
+            "--json".as_ref(),
+            file.as_os_str(),
+        ])?;
         let elapsed = begin.elapsed();
         Ok((outcome.expect_code(0)?.json()?, elapsed))
     };
     import(catalogue("2026-12-01", 0))?;
     let (summary, elapsed) = import(catalogue("2026-12-02", CHANGED))?;
     let (updated, new) = (&summary["updated"], &summary["new"]);
-    ensure!((updated, new) == (&json!(CHANGED), &json!(0)), "unexpected result of the second import: {summary}");
+    ensure!(
+        (updated, new) == (&json!(CHANGED), &json!(0)),
+        "unexpected result of the second import: {summary}"
+    );
     Ok(elapsed)
 }
 
 fn catalogue(day: &str, changed: usize) -> String {
     let entry = |number: usize| {
-        let due = if number < changed { "2026-12-24" } else { "2026-12-22" };
+        let due = if number < changed {
+            "2026-12-24"
+        } else {
+            "2026-12-22"
+        };
         json!({
             "cveID": format!("CVE-2026-{:05}", 10_000 + number), "vendorProject": "Example", "product": "Gateway",
             "vulnerabilityName": "Example Gateway Command Injection Vulnerability", "dateAdded": "2026-12-01",
@@ -118,15 +130,27 @@ fn unread_pages(lab: &Lab, corpus: &Corpus) -> anyhow::Result<u64> {
 /// Opens `count` connections that each send `request` and leave the response unread.
 ///
 /// If `reads_head` is set, each connection reads the start of the status line and checks for status 200.
-fn open(lab: &Lab, request: &str, count: usize, reads_head: bool) -> anyhow::Result<Vec<TcpStream>> {
+fn open(
+    lab: &Lab,
+    request: &str,
+    count: usize,
+    reads_head: bool,
+) -> anyhow::Result<Vec<TcpStream>> {
     let (address, token) = (lab.node(0).api(), lab.client(0).token().to_owned());
     let open = |_| {
         let mut socket = TcpStream::connect(address).context("failed to connect to the node")?;
-        write!(socket, "{request}\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\r\n")?;
+        write!(
+            socket,
+            "{request}\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\r\n"
+        )?;
         if reads_head {
             let mut status = [0; 12];
             socket.read_exact(&mut status)?;
-            ensure!(status.ends_with(b"200"), "request rejected: {:?}", String::from_utf8_lossy(&status));
+            ensure!(
+                status.ends_with(b"200"),
+                "request rejected: {:?}",
+                String::from_utf8_lossy(&status)
+            );
         }
         Ok(socket)
     };

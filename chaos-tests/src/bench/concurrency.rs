@@ -24,7 +24,10 @@ const DRAFTS: u64 = 200;
 /// Number of subscribers on the node.
 pub(super) const SUBSCRIBERS: usize = 1_000;
 /// Number and rate of the alerts delivered to the subscribers.
-const PACE: Pace = Pace { alerts: 750, per_second: 50 };
+const PACE: Pace = Pace {
+    alerts: 750,
+    per_second: 50,
+};
 /// Timeout for the remaining deliveries after the last publish.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,17 +46,26 @@ pub(super) fn measure_publishers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<V
 
 /// Runs `clients` closed-loop publishers. Returns their total rate in alerts per second and the median latency in
 /// milliseconds.
-async fn publish_closed_loop(lab: &Lab, corpus: &Corpus, clients: usize) -> anyhow::Result<(f64, f64)> {
+async fn publish_closed_loop(
+    lab: &Lab,
+    corpus: &Corpus,
+    clients: usize,
+) -> anyhow::Result<(f64, f64)> {
     let mut ready = Vec::new();
     for first in (0..).step_by(DRAFTS as usize).take(clients) {
-        let requests: Vec<String> =
-            (first..first + DRAFTS).map(|number| publish_request(lab, corpus, number)).collect();
+        let requests: Vec<String> = (first..first + DRAFTS)
+            .map(|number| publish_request(lab, corpus, number))
+            .collect();
         ready.push((Connection::open(lab).await?, requests));
     }
     let begin = Instant::now();
     let publish = |(mut connection, requests): (Connection, Vec<String>)| async move {
         let mut latencies = Vec::new();
-        for request in requests.iter().cycle().take_while(move |_| begin.elapsed() < PUBLISH_DURATION) {
+        for request in requests
+            .iter()
+            .cycle()
+            .take_while(move |_| begin.elapsed() < PUBLISH_DURATION)
+        {
             let sent = Instant::now();
             connection.send(request, "201").await?;
             latencies.push(milliseconds(sent.elapsed()));
@@ -61,7 +73,10 @@ async fn publish_closed_loop(lab: &Lab, corpus: &Corpus, clients: usize) -> anyh
         anyhow::Ok(latencies)
     };
     let mut latencies = Vec::new();
-    let clients: Vec<_> = ready.into_iter().map(|client| tokio::task::spawn_local(publish(client))).collect();
+    let clients: Vec<_> = ready
+        .into_iter()
+        .map(|client| tokio::task::spawn_local(publish(client)))
+        .collect();
     for client in clients {
         latencies.extend(client.await??);
     }
@@ -70,9 +85,15 @@ async fn publish_closed_loop(lab: &Lab, corpus: &Corpus, clients: usize) -> anyh
     Ok((rate, quantile(&latencies, 0.5)))
 }
 
-pub(super) fn measure_subscribers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
+pub(super) fn measure_subscribers(
+    lab: &Lab,
+    corpus: &Corpus,
+) -> anyhow::Result<Vec<(Figure, f64)>> {
     block_on_local(async {
-        let follow = format!("GET /api/v1/stream?from=now HTTP/1.1\r\n{}\r\n", headers(lab));
+        let follow = format!(
+            "GET /api/v1/stream?from=now HTTP/1.1\r\n{}\r\n",
+            headers(lab)
+        );
         let mut subscribers = JoinSet::new();
         for _ in 0..SUBSCRIBERS {
             let mut connection = Connection::open(lab).await?;
@@ -90,8 +111,15 @@ pub(super) fn measure_subscribers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<
         let all = tokio::time::timeout(DELIVERY_TIMEOUT, subscribers.join_all()).await;
         let load = (cpu_microseconds(lab)? - cpu) / 1e6 / begin.elapsed().as_secs_f64();
         let mut delivered = Vec::new();
-        for arrivals in all.context("timed out waiting for all subscribers to receive all alerts")? {
-            delivered.extend(arrivals?.iter().zip(&sent).map(|(at, sent)| milliseconds(at.duration_since(*sent))));
+        for arrivals in
+            all.context("timed out waiting for all subscribers to receive all alerts")?
+        {
+            delivered.extend(
+                arrivals?
+                    .iter()
+                    .zip(&sent)
+                    .map(|(at, sent)| milliseconds(at.duration_since(*sent))),
+            );
         }
         delivered.sort_by(f64::total_cmp);
         Ok(vec![
@@ -103,12 +131,18 @@ pub(super) fn measure_subscribers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<
 }
 
 fn block_on_local<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     tokio::task::LocalSet::new().block_on(&runtime, work)
 }
 
 fn headers(lab: &Lab) -> String {
-    format!("Host: {}\r\nAuthorization: Bearer {}\r\n", lab.node(0).api(), lab.client(0).token())
+    format!(
+        "Host: {}\r\nAuthorization: Bearer {}\r\n",
+        lab.node(0).api(),
+        lab.client(0).token()
+    )
 }
 
 /// Builds the HTTP request that publishes alert `number` of the corpus.
@@ -128,16 +162,24 @@ struct Connection {
 
 impl Connection {
     async fn open(lab: &Lab) -> anyhow::Result<Connection> {
-        let socket = TcpStream::connect(lab.node(0).api()).await.context("failed to connect to the node")?;
+        let socket = TcpStream::connect(lab.node(0).api())
+            .await
+            .context("failed to connect to the node")?;
         socket.set_nodelay(true)?;
-        Ok(Connection { socket: BufReader::new(socket), line: String::new() })
+        Ok(Connection {
+            socket: BufReader::new(socket),
+            line: String::new(),
+        })
     }
 
     /// Sends `request` and checks that the response has `status`. Consumes the body if it has a `content-length`.
     async fn send(&mut self, request: &str, status: &str) -> anyhow::Result<()> {
         self.socket.write_all(request.as_bytes()).await?;
         let line = self.next_line().await?;
-        ensure!(line.split(' ').nth(1) == Some(status), "unexpected response: {line}");
+        ensure!(
+            line.split(' ').nth(1) == Some(status),
+            "unexpected response: {line}"
+        );
         let mut length = 0;
         while !self.next_line().await?.is_empty() {
             if let Some(number) = self.line.strip_prefix("content-length: ") {
@@ -152,7 +194,11 @@ impl Connection {
     async fn arrivals(mut self, count: u64) -> anyhow::Result<Vec<Instant>> {
         let mut arrivals = Vec::new();
         while (arrivals.len() as u64) < count {
-            if self.next_line().await?.contains(r#""type":"vatra.alert.created""#) {
+            if self
+                .next_line()
+                .await?
+                .contains(r#""type":"vatra.alert.created""#)
+            {
                 arrivals.push(Instant::now());
             }
         }
@@ -161,7 +207,10 @@ impl Connection {
 
     async fn next_line(&mut self) -> anyhow::Result<&str> {
         self.line.clear();
-        ensure!(self.socket.read_line(&mut self.line).await? > 0, "the node closed the connection");
+        ensure!(
+            self.socket.read_line(&mut self.line).await? > 0,
+            "the node closed the connection"
+        );
         Ok(self.line.trim_end())
     }
 }

@@ -227,119 +227,473 @@ impl Figure {
     pub fn spec(self) -> FigureSpec {
         use Target::{AtLeast, AtMost};
         let (scenario, description, unit, required, goal) = match self {
-            Figure::AckP50 => ("latency", "publish -> acknowledged, p50", "ms", Some(AtMost(0.8)), Some(AtMost(0.5))),
-            Figure::AckP99 => ("latency", "publish -> acknowledged, p99", "ms", None, Some(AtMost(1.5))),
+            Figure::AckP50 => (
+                "latency",
+                "publish -> acknowledged, p50",
+                "ms",
+                Some(AtMost(0.8)),
+                Some(AtMost(0.5)),
+            ),
+            Figure::AckP99 => (
+                "latency",
+                "publish -> acknowledged, p99",
+                "ms",
+                None,
+                Some(AtMost(1.5)),
+            ),
             Figure::AckMax => ("latency", "publish -> acknowledged, max", "ms", None, None),
-            Figure::DeliveredP50 => {
-                ("latency", "publish -> delivered, p50", "ms", Some(AtMost(2.0)), Some(AtMost(1.0)))
-            }
-            Figure::DeliveredP99 => ("latency", "publish -> delivered, p99", "ms", None, Some(AtMost(2.2))),
+            Figure::DeliveredP50 => (
+                "latency",
+                "publish -> delivered, p50",
+                "ms",
+                Some(AtMost(2.0)),
+                Some(AtMost(1.0)),
+            ),
+            Figure::DeliveredP99 => (
+                "latency",
+                "publish -> delivered, p99",
+                "ms",
+                None,
+                Some(AtMost(2.2)),
+            ),
             Figure::DeliveredMax => ("latency", "publish -> delivered, max", "ms", None, None),
-            Figure::SingleWire => ("latency", "network per alert, link counters", "B", None, None),
-            Figure::SingleWireInterface => {
-                ("latency", "network per alert, interface", "B", None, Some(AtMost(1_500.0)))
-            }
+            Figure::SingleWire => (
+                "latency",
+                "network per alert, link counters",
+                "B",
+                None,
+                None,
+            ),
+            Figure::SingleWireInterface => (
+                "latency",
+                "network per alert, interface",
+                "B",
+                None,
+                Some(AtMost(1_500.0)),
+            ),
             Figure::SingleCpu => ("latency", "CPU per alert, all nodes", "us", None, None),
-            Figure::OneClientRate => {
-                ("publishers", "1 client", "alerts/s", Some(AtLeast(2_500.0)), Some(AtLeast(4_000.0)))
-            }
+            Figure::OneClientRate => (
+                "publishers",
+                "1 client",
+                "alerts/s",
+                Some(AtLeast(2_500.0)),
+                Some(AtLeast(4_000.0)),
+            ),
             Figure::OneClientP50 => ("publishers", "1 client, p50", "ms", None, None),
-            Figure::ManyClientsRate => {
-                ("publishers", "32 clients", "alerts/s", Some(AtLeast(25_000.0)), Some(AtLeast(40_000.0)))
-            }
-            Figure::ManyClientsP50 => ("publishers", "32 clients, p50", "ms", Some(AtMost(1.2)), None),
-            Figure::SubscribersP50 => ("subscribers", "publish -> each of 1,000, p50", "ms", None, None),
-            Figure::SubscribersP99 => ("subscribers", "publish -> each of 1,000, p99", "ms", Some(AtMost(15.0)), None),
-            Figure::SubscribersCpu => ("subscribers", "CPU of the node", "% of a core", Some(AtMost(60.0)), None),
-            Figure::MembersP50 => ("members", "publish -> delivered, p50", "ms", Some(AtMost(5.0)), Some(AtMost(3.0))),
-            Figure::MembersP99 => ("members", "publish -> delivered, p99", "ms", Some(AtMost(10.0)), Some(AtMost(5.0))),
-            Figure::MembersCpu => ("members", "CPU per alert, 13 nodes", "ms", Some(AtMost(12.0)), Some(AtMost(7.0))),
-            Figure::IdleCpu => ("members", "CPU of an idle node", "% of a core", Some(AtMost(0.4)), Some(AtMost(0.2))),
-            Figure::LastTenth => ("throughput", "rate of last tenth / first tenth", "x", Some(AtLeast(1.0)), None),
-            Figure::Rate => {
-                ("throughput", "replicated to all nodes", "alerts/s", Some(AtLeast(10_000.0)), Some(AtLeast(20_000.0)))
-            }
+            Figure::ManyClientsRate => (
+                "publishers",
+                "32 clients",
+                "alerts/s",
+                Some(AtLeast(25_000.0)),
+                Some(AtLeast(40_000.0)),
+            ),
+            Figure::ManyClientsP50 => (
+                "publishers",
+                "32 clients, p50",
+                "ms",
+                Some(AtMost(1.2)),
+                None,
+            ),
+            Figure::SubscribersP50 => (
+                "subscribers",
+                "publish -> each of 1,000, p50",
+                "ms",
+                None,
+                None,
+            ),
+            Figure::SubscribersP99 => (
+                "subscribers",
+                "publish -> each of 1,000, p99",
+                "ms",
+                Some(AtMost(15.0)),
+                None,
+            ),
+            Figure::SubscribersCpu => (
+                "subscribers",
+                "CPU of the node",
+                "% of a core",
+                Some(AtMost(60.0)),
+                None,
+            ),
+            Figure::MembersP50 => (
+                "members",
+                "publish -> delivered, p50",
+                "ms",
+                Some(AtMost(5.0)),
+                Some(AtMost(3.0)),
+            ),
+            Figure::MembersP99 => (
+                "members",
+                "publish -> delivered, p99",
+                "ms",
+                Some(AtMost(10.0)),
+                Some(AtMost(5.0)),
+            ),
+            Figure::MembersCpu => (
+                "members",
+                "CPU per alert, 13 nodes",
+                "ms",
+                Some(AtMost(12.0)),
+                Some(AtMost(7.0)),
+            ),
+            Figure::IdleCpu => (
+                "members",
+                "CPU of an idle node",
+                "% of a core",
+                Some(AtMost(0.4)),
+                Some(AtMost(0.2)),
+            ),
+            Figure::LastTenth => (
+                "throughput",
+                "rate of last tenth / first tenth",
+                "x",
+                Some(AtLeast(1.0)),
+                None,
+            ),
+            Figure::Rate => (
+                "throughput",
+                "replicated to all nodes",
+                "alerts/s",
+                Some(AtLeast(10_000.0)),
+                Some(AtLeast(20_000.0)),
+            ),
             Figure::AckRate => ("throughput", "acknowledged", "alerts/s", None, None),
-            Figure::Cpu => ("throughput", "CPU per alert, all nodes", "us", None, Some(AtMost(90.0))),
-            Figure::Wire => ("throughput", "network per alert, link counters", "B", None, None),
-            Figure::WireInterface => {
-                ("throughput", "network per alert, interface", "B", Some(AtMost(900.0)), Some(AtMost(500.0)))
-            }
-            Figure::Memory => ("throughput", "peak memory of a node", "MB", Some(AtMost(200.0)), Some(AtMost(128.0))),
-            Figure::Disk => ("throughput", "disk per alert and node", "B", None, Some(AtMost(450.0))),
+            Figure::Cpu => (
+                "throughput",
+                "CPU per alert, all nodes",
+                "us",
+                None,
+                Some(AtMost(90.0)),
+            ),
+            Figure::Wire => (
+                "throughput",
+                "network per alert, link counters",
+                "B",
+                None,
+                None,
+            ),
+            Figure::WireInterface => (
+                "throughput",
+                "network per alert, interface",
+                "B",
+                Some(AtMost(900.0)),
+                Some(AtMost(500.0)),
+            ),
+            Figure::Memory => (
+                "throughput",
+                "peak memory of a node",
+                "MB",
+                Some(AtMost(200.0)),
+                Some(AtMost(128.0)),
+            ),
+            Figure::Disk => (
+                "throughput",
+                "disk per alert and node",
+                "B",
+                None,
+                Some(AtMost(450.0)),
+            ),
             Figure::Relinked => ("heal", "heal -> reconnected", "s", None, None),
-            Figure::Healed => ("heal", "heal -> converged", "s", Some(AtMost(3.0)), Some(AtMost(2.0))),
-            Figure::HealWire => ("heal", "network / missing payload, link counters", "", None, None),
-            Figure::HealWireInterface => {
-                ("heal", "network / missing payload, interface", "", Some(AtMost(0.6)), Some(AtMost(0.4)))
-            }
-            Figure::RestartStopped => {
-                ("restart", "start after stop -> ready", "s", Some(AtMost(1.0)), Some(AtMost(0.5)))
-            }
-            Figure::RestartKilled => {
-                ("restart", "start after kill -> ready", "s", Some(AtMost(1.0)), Some(AtMost(0.5)))
-            }
+            Figure::Healed => (
+                "heal",
+                "heal -> converged",
+                "s",
+                Some(AtMost(3.0)),
+                Some(AtMost(2.0)),
+            ),
+            Figure::HealWire => (
+                "heal",
+                "network / missing payload, link counters",
+                "",
+                None,
+                None,
+            ),
+            Figure::HealWireInterface => (
+                "heal",
+                "network / missing payload, interface",
+                "",
+                Some(AtMost(0.6)),
+                Some(AtMost(0.4)),
+            ),
+            Figure::RestartStopped => (
+                "restart",
+                "start after stop -> ready",
+                "s",
+                Some(AtMost(1.0)),
+                Some(AtMost(0.5)),
+            ),
+            Figure::RestartKilled => (
+                "restart",
+                "start after kill -> ready",
+                "s",
+                Some(AtMost(1.0)),
+                Some(AtMost(0.5)),
+            ),
             Figure::RestartMemory => ("restart", "memory when ready", "MB", None, None),
-            Figure::ImportAgain => ("callers", "re-import of 1,404 entries, 40 changed", "s", Some(AtMost(0.3)), None),
-            Figure::UnreadPages => {
-                ("callers", "memory for 60 unread pages of large alerts", "MB", Some(AtMost(150.0)), None)
+            Figure::ImportAgain => (
+                "callers",
+                "re-import of 1,404 entries, 40 changed",
+                "s",
+                Some(AtMost(0.3)),
+                None,
+            ),
+            Figure::UnreadPages => (
+                "callers",
+                "memory for 60 unread pages of large alerts",
+                "MB",
+                Some(AtMost(150.0)),
+                None,
+            ),
+            Figure::AckP99Alone => (
+                "callers",
+                "publish -> acknowledged, p99, baseline",
+                "ms",
+                None,
+                None,
+            ),
+            Figure::AckP99WithIdle => (
+                "callers",
+                "p99 with 1,000 idle subscribers",
+                "ms",
+                None,
+                None,
+            ),
+            Figure::IdleSlowdown => (
+                "callers",
+                "p99 with idle subscribers / baseline",
+                "",
+                Some(AtMost(2.0)),
+                None,
+            ),
+            Figure::BoardP50 => (
+                "console",
+                "board of 1,000 alerts, 13 members, p50",
+                "ms",
+                None,
+                None,
+            ),
+            Figure::BoardP99 => (
+                "console",
+                "board of 1,000 alerts, 13 members, p99",
+                "ms",
+                Some(AtMost(20.0)),
+                None,
+            ),
+            Figure::ArrivalP50 => (
+                "console",
+                "remote acknowledgement -> on the board, p50",
+                "ms",
+                Some(AtMost(50.0)),
+                None,
+            ),
+            Figure::ArrivalMax => (
+                "console",
+                "remote acknowledgement -> on the board, max",
+                "ms",
+                None,
+                None,
+            ),
+            Figure::TaxiiPage => (
+                "outputs",
+                "TAXII page of 1,000 objects, p99",
+                "ms",
+                Some(AtMost(40.0)),
+                None,
+            ),
+            Figure::Webhooks => (
+                "outputs",
+                "webhooks to one receiver",
+                "/s",
+                Some(AtLeast(2000.0)),
+                None,
+            ),
+            Figure::SinksCost => (
+                "outputs",
+                "bulk import overhead of 100 sinks",
+                "%",
+                Some(AtMost(10.0)),
+                None,
+            ),
+            Figure::SealedBulk => (
+                "outputs",
+                "bulk import rate, sealed / unsealed",
+                "x",
+                Some(AtLeast(0.8)),
+                None,
+            ),
+            Figure::ListNewestRate => (
+                "lists",
+                "newest 100 restricted alerts",
+                "alerts/s",
+                None,
+                None,
+            ),
+            Figure::ListNewestLoss => (
+                "lists",
+                "newest 100, loss against baseline",
+                "%",
+                Some(AtMost(5.0)),
+                None,
+            ),
+            Figure::ListAllRate => (
+                "lists",
+                "all pages of restricted alerts",
+                "alerts/s",
+                None,
+                None,
+            ),
+            Figure::ListAllLoss => (
+                "lists",
+                "all pages, loss against baseline",
+                "%",
+                Some(AtMost(5.0)),
+                None,
+            ),
+            Figure::OpenConsole => (
+                "console",
+                "node CPU for an open console",
+                "% of a core",
+                Some(AtMost(0.5)),
+                None,
+            ),
+            Figure::ConsoleStart => (
+                "console",
+                "reload -> board shown, 200,000 alerts",
+                "ms",
+                Some(AtMost(1_000.0)),
+                None,
+            ),
+            Figure::ConsoleStartRatio => (
+                "console",
+                "board shown, 200,000 alerts / 100",
+                "x",
+                Some(AtMost(1.5)),
+                None,
+            ),
+            Figure::AttachmentUpload => {
+                ("attachment", "upload of 16 MiB, sealed", "ms", None, None)
             }
-            Figure::AckP99Alone => ("callers", "publish -> acknowledged, p99, baseline", "ms", None, None),
-            Figure::AckP99WithIdle => ("callers", "p99 with 1,000 idle subscribers", "ms", None, None),
-            Figure::IdleSlowdown => ("callers", "p99 with idle subscribers / baseline", "", Some(AtMost(2.0)), None),
-            Figure::BoardP50 => ("console", "board of 1,000 alerts, 13 members, p50", "ms", None, None),
-            Figure::BoardP99 => ("console", "board of 1,000 alerts, 13 members, p99", "ms", Some(AtMost(20.0)), None),
-            Figure::ArrivalP50 => {
-                ("console", "remote acknowledgement -> on the board, p50", "ms", Some(AtMost(50.0)), None)
-            }
-            Figure::ArrivalMax => ("console", "remote acknowledgement -> on the board, max", "ms", None, None),
-            Figure::TaxiiPage => ("outputs", "TAXII page of 1,000 objects, p99", "ms", Some(AtMost(40.0)), None),
-            Figure::Webhooks => ("outputs", "webhooks to one receiver", "/s", Some(AtLeast(2000.0)), None),
-            Figure::SinksCost => ("outputs", "bulk import overhead of 100 sinks", "%", Some(AtMost(10.0)), None),
-            Figure::SealedBulk => ("outputs", "bulk import rate, sealed / unsealed", "x", Some(AtLeast(0.8)), None),
-            Figure::ListNewestRate => ("lists", "newest 100 restricted alerts", "alerts/s", None, None),
-            Figure::ListNewestLoss => ("lists", "newest 100, loss against baseline", "%", Some(AtMost(5.0)), None),
-            Figure::ListAllRate => ("lists", "all pages of restricted alerts", "alerts/s", None, None),
-            Figure::ListAllLoss => ("lists", "all pages, loss against baseline", "%", Some(AtMost(5.0)), None),
-            Figure::OpenConsole => ("console", "node CPU for an open console", "% of a core", Some(AtMost(0.5)), None),
-            Figure::ConsoleStart => {
-                ("console", "reload -> board shown, 200,000 alerts", "ms", Some(AtMost(1_000.0)), None)
-            }
-            Figure::ConsoleStartRatio => ("console", "board shown, 200,000 alerts / 100", "x", Some(AtMost(1.5)), None),
-            Figure::AttachmentUpload => ("attachment", "upload of 16 MiB, sealed", "ms", None, None),
-            Figure::FlashBehindAttachment => {
-                ("attachment", "flash behind it at 256 kbit/s, max", "ms", Some(AtMost(3_000.0)), None)
-            }
-            Figure::NewAudience => ("announcement", "first alert to 13 readers", "ms", Some(AtMost(3_000.0)), None),
+            Figure::FlashBehindAttachment => (
+                "attachment",
+                "flash behind it at 256 kbit/s, max",
+                "ms",
+                Some(AtMost(3_000.0)),
+                None,
+            ),
+            Figure::NewAudience => (
+                "announcement",
+                "first alert to 13 readers",
+                "ms",
+                Some(AtMost(3_000.0)),
+                None,
+            ),
             Figure::KnownAudience => ("announcement", "second alert", "ms", None, None),
-            Figure::SessionRatio => ("session", "latency with a session / a token", "x", Some(AtMost(1.1)), None),
+            Figure::SessionRatio => (
+                "session",
+                "latency with a session / a token",
+                "x",
+                Some(AtMost(1.1)),
+                None,
+            ),
             Figure::SearchImportRate => ("search", "import, until durable", "alerts/s", None, None),
-            Figure::SearchImportRatio => ("search", "import rate / baseline", "x", Some(AtLeast(0.85)), None),
+            Figure::SearchImportRatio => (
+                "search",
+                "import rate / baseline",
+                "x",
+                Some(AtLeast(0.85)),
+                None,
+            ),
             Figure::IndexCatchUp => ("search", "end of import -> index complete", "s", None, None),
             Figure::SearchUnit => ("search", "GET /api/v1/me (the unit x)", "ms", None, None),
             Figure::RareWordTime => ("search", "rare word, p50", "ms", None, None),
             Figure::IndicatorTime => ("search", "indicator by value, p50", "ms", None, None),
             Figure::RareWord => ("search", "rare word", "x", Some(AtMost(10.0)), None),
-            Figure::IndicatorByValue => ("search", "indicator by value", "x", Some(AtMost(5.0)), None),
+            Figure::IndicatorByValue => {
+                ("search", "indicator by value", "x", Some(AtMost(5.0)), None)
+            }
             Figure::Duty => ("search", "duty report", "x", Some(AtMost(50.0)), None),
-            Figure::TaxiiNoMatch => ("search", "TAXII filter that matches nothing", "x", Some(AtMost(25.0)), None),
-            Figure::Lookup => ("search", "lookup of 10,000 values, half match", "x", Some(AtMost(500.0)), None),
-            Figure::BlocklistPoll => ("search", "unchanged blocklist", "x", Some(AtMost(10.0)), None),
-            Figure::ManifestPoll => ("search", "unchanged MISP manifest", "x", Some(AtMost(10.0)), None),
-            Figure::ManifestBuild => ("search", "first request for the MISP manifest", "s", None, None),
-            Figure::ManifestRefresh => ("search", "MISP manifest after a change", "s", Some(AtMost(0.44)), None),
-            Figure::HashesRefresh => ("search", "MISP hash list after a change", "s", Some(AtMost(0.54)), None),
-            Figure::ManifestRefreshRatio => ("search", "changed manifest / baseline", "x", Some(AtMost(0.1)), None),
-            Figure::HashesRefreshRatio => ("search", "changed hash list / baseline", "x", Some(AtMost(0.1)), None),
+            Figure::TaxiiNoMatch => (
+                "search",
+                "TAXII filter that matches nothing",
+                "x",
+                Some(AtMost(25.0)),
+                None,
+            ),
+            Figure::Lookup => (
+                "search",
+                "lookup of 10,000 values, half match",
+                "x",
+                Some(AtMost(500.0)),
+                None,
+            ),
+            Figure::BlocklistPoll => (
+                "search",
+                "unchanged blocklist",
+                "x",
+                Some(AtMost(10.0)),
+                None,
+            ),
+            Figure::ManifestPoll => (
+                "search",
+                "unchanged MISP manifest",
+                "x",
+                Some(AtMost(10.0)),
+                None,
+            ),
+            Figure::ManifestBuild => (
+                "search",
+                "first request for the MISP manifest",
+                "s",
+                None,
+                None,
+            ),
+            Figure::ManifestRefresh => (
+                "search",
+                "MISP manifest after a change",
+                "s",
+                Some(AtMost(0.44)),
+                None,
+            ),
+            Figure::HashesRefresh => (
+                "search",
+                "MISP hash list after a change",
+                "s",
+                Some(AtMost(0.54)),
+                None,
+            ),
+            Figure::ManifestRefreshRatio => (
+                "search",
+                "changed manifest / baseline",
+                "x",
+                Some(AtMost(0.1)),
+                None,
+            ),
+            Figure::HashesRefreshRatio => (
+                "search",
+                "changed hash list / baseline",
+                "x",
+                Some(AtMost(0.1)),
+                None,
+            ),
             Figure::BlocklistBuild => ("search", "first request for domain.txt", "s", None, None),
             Figure::SearchImportMemory => ("search", "peak memory after import", "MB", None, None),
             Figure::IndexMemory => ("search", "peak memory after indexing", "MB", None, None),
-            Figure::IndexMemoryRatio => {
-                ("search", "peak memory after indexing / baseline", "x", Some(AtMost(1.5)), None)
-            }
+            Figure::IndexMemoryRatio => (
+                "search",
+                "peak memory after indexing / baseline",
+                "x",
+                Some(AtMost(1.5)),
+                None,
+            ),
             Figure::SearchMemory => ("search", "peak memory after searches", "MB", None, None),
             Figure::BlocklistMemory => ("search", "peak memory after domain.txt", "MB", None, None),
         };
-        FigureSpec { scenario, description, unit, required, goal }
+        FigureSpec {
+            scenario,
+            description,
+            unit,
+            required,
+            goal,
+        }
     }
 }

@@ -27,14 +27,22 @@ const MAJORITY_PUBLISHER: usize = 1;
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
     let mut meter = WireMeter::start(lab)?;
-    lab.client(ISOLATED).cut(json!("all"), CUT_SECONDS_MAX, "benchmark")?;
+    lab.client(ISOLATED)
+        .cut(json!("all"), CUT_SECONDS_MAX, "benchmark")?;
     let begin = Instant::now();
-    lab.wait_until(DISCONNECT_SECONDS_MAX, "cut", || Ok(lab.client(ISOLATED).links_up()?.is_empty()))?;
+    lab.wait_until(DISCONNECT_SECONDS_MAX, "cut", || {
+        Ok(lab.client(ISOLATED).links_up()?.is_empty())
+    })?;
     let (isolated_bytes, majority_bytes) = std::thread::scope(|scope| {
         let isolated_bytes = scope.spawn(|| write(lab.client(ISOLATED), corpus, 0));
-        let majority_bytes = scope.spawn(|| write(lab.client(MAJORITY_PUBLISHER), corpus, 1_000_000));
-        let isolated_bytes = isolated_bytes.join().map_err(|_| anyhow!("publisher thread panicked"))??;
-        let majority_bytes = majority_bytes.join().map_err(|_| anyhow!("publisher thread panicked"))??;
+        let majority_bytes =
+            scope.spawn(|| write(lab.client(MAJORITY_PUBLISHER), corpus, 1_000_000));
+        let isolated_bytes = isolated_bytes
+            .join()
+            .map_err(|_| anyhow!("publisher thread panicked"))??;
+        let majority_bytes = majority_bytes
+            .join()
+            .map_err(|_| anyhow!("publisher thread panicked"))??;
         anyhow::Ok((isolated_bytes, majority_bytes))
     })?;
     let others: Vec<usize> = (1..lab.len()).collect();
@@ -44,7 +52,9 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
     meter.reset()?;
     let healed = Instant::now();
     lab.client(ISOLATED).heal()?;
-    lab.wait_until(HEAL_SECONDS_MAX, "links", || Ok(lab.client(ISOLATED).links_up()?.len() == others.len()))?;
+    lab.wait_until(HEAL_SECONDS_MAX, "links", || {
+        Ok(lab.client(ISOLATED).links_up()?.len() == others.len())
+    })?;
     let relinked = healed.elapsed().as_secs_f64();
     lab.wait_alert_count(u64::from(ALERTS_PER_SIDE) * 2, HEAL_SECONDS_MAX)?;
     let equal = healed.elapsed().as_secs_f64();
@@ -52,7 +62,12 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
     // Every connected node is missing the isolated node's alerts, and the isolated node is missing theirs.
     let missing = isolated_bytes * others.len() as u64 + majority_bytes;
     let mut figures = vec![(Figure::Relinked, relinked), (Figure::Healed, equal)];
-    figures.extend(wire_figures(Figure::HealWire, Figure::HealWireInterface, wire, missing as f64));
+    figures.extend(wire_figures(
+        Figure::HealWire,
+        Figure::HealWireInterface,
+        wire,
+        missing as f64,
+    ));
     Ok(figures)
 }
 

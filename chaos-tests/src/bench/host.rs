@@ -32,11 +32,20 @@ impl Host {
     pub(super) fn inspect(parent: &Path) -> anyhow::Result<Host> {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let after = |text: &str, name: &str| {
-            let line = text.lines().find(|line| line.starts_with(name)).unwrap_or_default();
-            line.split_once(':').map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
+            let line = text
+                .lines()
+                .find(|line| line.starts_with(name))
+                .unwrap_or_default();
+            line.split_once(':')
+                .map(|(_, value)| value.trim().to_owned())
+                .unwrap_or_default()
         };
         let memory = after(&read("/proc/meminfo"), "MemTotal");
-        let memory_kib: u64 = memory.split(' ').next().and_then(|number| number.parse().ok()).unwrap_or_default();
+        let memory_kib: u64 = memory
+            .split(' ')
+            .next()
+            .and_then(|number| number.parse().ok())
+            .unwrap_or_default();
         Ok(Host {
             processor: after(&read("/proc/cpuinfo"), "model name"),
             processors: std::thread::available_parallelism()?.get(),
@@ -46,7 +55,9 @@ impl Host {
             fsync_p50_ms: fsync_p50_ms(parent)?,
             load_average: read("/proc/loadavg").trim().to_owned(),
             commit: commit(),
-            date: jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+            date: jiff::Timestamp::now()
+                .strftime("%Y-%m-%dT%H:%M:%SZ")
+                .to_string(),
         })
     }
 }
@@ -77,7 +88,10 @@ fn file_system(dir: &Path, mounts: &str) -> String {
         Some((fields.next()?, fields.next()?))
     });
     let above = mounts.filter(|(point, _)| dir.starts_with(point));
-    above.max_by_key(|(point, _)| point.len()).map(|(_, kind)| kind.to_owned()).unwrap_or_default()
+    above
+        .max_by_key(|(point, _)| point.len())
+        .map(|(_, kind)| kind.to_owned())
+        .unwrap_or_default()
 }
 
 fn fsync_p50_ms(parent: &Path) -> anyhow::Result<f64> {
@@ -97,12 +111,26 @@ fn fsync_p50_ms(parent: &Path) -> anyhow::Result<f64> {
 /// Returns the abbreviated commit of the checkout, followed by `+changes` if the working tree is dirty.
 fn commit() -> String {
     let git = |arguments: &[&str]| {
-        let output = Command::new("git").arg("-C").arg(env!("CARGO_MANIFEST_DIR")).args(arguments).output().ok()?;
-        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        let output = Command::new("git")
+            .arg("-C")
+            .arg(env!("CARGO_MANIFEST_DIR"))
+            .args(arguments)
+            .output()
+            .ok()?;
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else { return "unknown".to_owned() };
+    let Some(commit) = git(&["rev-parse", "--short=12", "HEAD"]) else {
+        return "unknown".to_owned();
+    };
     let changed = git(&["status", "--porcelain"]).is_some_and(|text| !text.is_empty());
-    if changed { format!("{commit}+changes") } else { commit }
+    if changed {
+        format!("{commit}+changes")
+    } else {
+        commit
+    }
 }
 
 #[cfg(test)]

@@ -10,7 +10,10 @@ use crate::corpus::Corpus;
 use crate::lab::{Lab, Start, StreamSubscriber};
 
 /// Number and rate of the measured alerts.
-pub(super) const PACE: Pace = Pace { alerts: 1_500, per_second: 50 };
+pub(super) const PACE: Pace = Pace {
+    alerts: 1_500,
+    per_second: 50,
+};
 /// Number of warm-up alerts, which are not measured.
 const WARM_UP: u64 = 100;
 /// Maximum time to wait for the remaining deliveries, in seconds.
@@ -49,7 +52,12 @@ struct Publication {
 }
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
-    let LatencySamples { acknowledged, delivered, cpu, wire } = publish_and_follow(lab, corpus, PACE)?;
+    let LatencySamples {
+        acknowledged,
+        delivered,
+        cpu,
+        wire,
+    } = publish_and_follow(lab, corpus, PACE)?;
     let mut figures = vec![
         (Figure::AckP50, quantile(&acknowledged, 0.5)),
         (Figure::AckP99, quantile(&acknowledged, 0.99)),
@@ -59,16 +67,28 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
         (Figure::DeliveredMax, quantile(&delivered, 1.0)),
         (Figure::SingleCpu, cpu),
     ];
-    figures.extend(wire_figures(Figure::SingleWire, Figure::SingleWireInterface, wire, PACE.alerts as f64));
+    figures.extend(wire_figures(
+        Figure::SingleWire,
+        Figure::SingleWireInterface,
+        wire,
+        PACE.alerts as f64,
+    ));
     Ok(figures)
 }
 
 /// Publishes round-robin on all nodes after a warm-up, and measures delivery to one subscriber per node.
-pub(super) fn publish_and_follow(lab: &Lab, corpus: &Corpus, pace: Pace) -> anyhow::Result<LatencySamples> {
+pub(super) fn publish_and_follow(
+    lab: &Lab,
+    corpus: &Corpus,
+    pace: Pace,
+) -> anyhow::Result<LatencySamples> {
     publish(lab, corpus, 0..WARM_UP, pace)?;
     lab.wait_alert_count(WARM_UP, DELIVERY_SECONDS_MAX)?;
-    let followers: Vec<StreamSubscriber> =
-        lab.nodes().iter().map(|node| node.client().follow(Start::Now)).collect::<Result<_, _>>()?;
+    let followers: Vec<StreamSubscriber> = lab
+        .nodes()
+        .iter()
+        .map(|node| node.client().follow(Start::Now))
+        .collect::<Result<_, _>>()?;
     let meter = WireMeter::start(lab)?;
     let cpu = cpu_microseconds(lab)?;
 
@@ -81,11 +101,20 @@ pub(super) fn publish_and_follow(lab: &Lab, corpus: &Corpus, pace: Pace) -> anyh
 
     let cpu = cpu_microseconds(lab)? - cpu;
     let wire = meter.read()?;
-    let mut acknowledged: Vec<f64> = sent.values().map(|sent| milliseconds(sent.acknowledged)).collect();
+    let mut acknowledged: Vec<f64> = sent
+        .values()
+        .map(|sent| milliseconds(sent.acknowledged))
+        .collect();
     let mut delivered = Vec::new();
     for (index, follower) in followers.iter().enumerate() {
-        for event in follower.events().iter().filter(|event| event.is_new_alert()) {
-            let sent = sent.get(&event.subject).context("received an alert that was never published")?;
+        for event in follower
+            .events()
+            .iter()
+            .filter(|event| event.is_new_alert())
+        {
+            let sent = sent
+                .get(&event.subject)
+                .context("received an alert that was never published")?;
             if sent.node != index {
                 delivered.push(milliseconds(event.at.saturating_duration_since(sent.at)));
             }
@@ -93,7 +122,12 @@ pub(super) fn publish_and_follow(lab: &Lab, corpus: &Corpus, pace: Pace) -> anyh
     }
     acknowledged.sort_by(f64::total_cmp);
     delivered.sort_by(f64::total_cmp);
-    Ok(LatencySamples { acknowledged, delivered, cpu: cpu / sent.len() as f64, wire })
+    Ok(LatencySamples {
+        acknowledged,
+        delivered,
+        cpu: cpu / sent.len() as f64,
+        wire,
+    })
 }
 
 /// Publishes alerts round-robin on all nodes at the rate of `pace`. Returns the publications by alert ID.
@@ -112,7 +146,14 @@ fn publish(
         let node = index % lab.len();
         let at = Instant::now();
         let published = lab.client(node).publish(&draft)?;
-        sent.insert(published.id, Publication { node, at, acknowledged: at.elapsed() });
+        sent.insert(
+            published.id,
+            Publication {
+                node,
+                at,
+                acknowledged: at.elapsed(),
+            },
+        );
     }
     Ok(sent)
 }
@@ -124,7 +165,10 @@ pub(super) fn milliseconds(time: Duration) -> f64 {
 /// Returns the `fraction` quantile of `sorted` by the nearest-rank method, or NaN if the slice is empty.
 pub(super) fn quantile(sorted: &[f64], fraction: f64) -> f64 {
     let rank = (sorted.len() as f64 * fraction).ceil() as usize;
-    sorted.get(rank.saturating_sub(1)).copied().unwrap_or(f64::NAN)
+    sorted
+        .get(rank.saturating_sub(1))
+        .copied()
+        .unwrap_or(f64::NAN)
 }
 
 #[cfg(test)]
@@ -134,7 +178,10 @@ mod tests {
     #[test]
     fn quantile_uses_nearest_rank() {
         let values: Vec<f64> = (1..=200).map(f64::from).collect();
-        assert_eq!([0.5, 0.99, 1.0].map(|share| quantile(&values, share)), [100.0, 198.0, 200.0]);
+        assert_eq!(
+            [0.5, 0.99, 1.0].map(|share| quantile(&values, share)),
+            [100.0, 198.0, 200.0]
+        );
         assert_eq!(quantile(&[5.0], 0.5), 5.0);
         assert!(quantile(&[], 0.5).is_nan());
     }

@@ -32,18 +32,32 @@ pub(super) fn measure(
     dir: Option<&Path>,
 ) -> anyhow::Result<Vec<(Figure, f64)>> {
     let mut subjects = vec![Subject::start(corpus, None, dir)?];
-    subjects.extend(baseline.map(|binary| Subject::start(corpus, Some(binary), dir)).transpose()?);
+    subjects.extend(
+        baseline
+            .map(|binary| Subject::start(corpus, Some(binary), dir))
+            .transpose()?,
+    );
     let newest = [format!("/api/v1/alerts?limit={NEWEST_ALERTS}")];
-    let polling = compare(&subjects, |subject| Ok(subject.passes_per_second(&newest)? * NEWEST_ALERTS as f64))?;
-    let paging = compare(&subjects, |subject| Ok(subject.passes_per_second(&subject.pages)? * ALERTS as f64))?;
-    let mut figures = vec![(Figure::ListNewestRate, polling.0), (Figure::ListAllRate, paging.0)];
+    let polling = compare(&subjects, |subject| {
+        Ok(subject.passes_per_second(&newest)? * NEWEST_ALERTS as f64)
+    })?;
+    let paging = compare(&subjects, |subject| {
+        Ok(subject.passes_per_second(&subject.pages)? * ALERTS as f64)
+    })?;
+    let mut figures = vec![
+        (Figure::ListNewestRate, polling.0),
+        (Figure::ListAllRate, paging.0),
+    ];
     figures.extend(polling.1.map(|loss| (Figure::ListNewestLoss, loss)));
     figures.extend(paging.1.map(|loss| (Figure::ListAllLoss, loss)));
     Ok(figures)
 }
 
 /// Returns the median rate of the first subject, and its median loss in percent against the second, if there is one.
-fn compare(subjects: &[Subject], rate: impl Fn(&Subject) -> anyhow::Result<f64>) -> anyhow::Result<(f64, Option<f64>)> {
+fn compare(
+    subjects: &[Subject],
+    rate: impl Fn(&Subject) -> anyhow::Result<f64>,
+) -> anyhow::Result<(f64, Option<f64>)> {
     let (mut rates, mut losses) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         let mut measured = vec![0.0; subjects.len()];
@@ -51,28 +65,52 @@ fn compare(subjects: &[Subject], rate: impl Fn(&Subject) -> anyhow::Result<f64>)
             measured[index] = rate(&subjects[index])?;
         }
         rates.push(measured[0]);
-        losses.extend(measured.get(1).map(|baseline| (1.0 - measured[0] / baseline) * 100.0));
+        losses.extend(
+            measured
+                .get(1)
+                .map(|baseline| (1.0 - measured[0] / baseline) * 100.0),
+        );
     }
     rates.sort_by(f64::total_cmp);
     losses.sort_by(f64::total_cmp);
-    Ok((quantile(&rates, 0.5), (!losses.is_empty()).then(|| quantile(&losses, 0.5))))
+    Ok((
+        quantile(&rates, 0.5),
+        (!losses.is_empty()).then(|| quantile(&losses, 0.5)),
+    ))
 }
 
 impl Subject {
-    fn start(corpus: &Corpus, binary: Option<&Path>, dir: Option<&Path>) -> anyhow::Result<Subject> {
+    fn start(
+        corpus: &Corpus,
+        binary: Option<&Path>,
+        dir: Option<&Path>,
+    ) -> anyhow::Result<Subject> {
         let (binary, parent) = (binary.map(Path::to_owned), dir.map(Path::to_owned));
-        let lab = Lab::running(&LabConfig { binary, parent, ..LabConfig::of(&["UA"]) })?;
+        let lab = Lab::running(&LabConfig {
+            binary,
+            parent,
+            ..LabConfig::of(&["UA"])
+        })?;
         let line = |number: u64| {
             let mut alert = corpus.alert(number);
-            (alert["tlp"], alert["audience"]) = (json!(["amber", "red"][number as usize % 2]), json!(["@all"]));
+            (alert["tlp"], alert["audience"]) = (
+                json!(["amber", "red"][number as usize % 2]),
+                json!(["@all"]),
+            );
             format!("{alert}\n")
         };
-        lab.client(0).bulk(String::from_iter((0..ALERTS).map(line)).into_bytes())?;
-        ensure!(lab.client(0).alert_count()? == ALERTS, "restricted alerts were rejected");
+        lab.client(0)
+            .bulk(String::from_iter((0..ALERTS).map(line)).into_bytes())?;
+        ensure!(
+            lab.client(0).alert_count()? == ALERTS,
+            "restricted alerts were rejected"
+        );
         let (mut pages, mut next) = (Vec::new(), Some(String::new()));
         while let Some(cursor) = next {
             let path = format!("/api/v1/alerts?limit=1000{cursor}");
-            next = lab.client(0).get(&path)?.expect_status(200)?["next"].as_str().map(|next| format!("&cursor={next}"));
+            next = lab.client(0).get(&path)?.expect_status(200)?["next"]
+                .as_str()
+                .map(|next| format!("&cursor={next}"));
             pages.push(path);
         }
         Ok(Subject { lab, pages })

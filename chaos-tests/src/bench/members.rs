@@ -8,7 +8,10 @@ use crate::corpus::Corpus;
 use crate::lab::Lab;
 
 /// Number and rate of the measured alerts.
-pub(super) const PACE: Pace = Pace { alerts: 600, per_second: 20 };
+pub(super) const PACE: Pace = Pace {
+    alerts: 600,
+    per_second: 20,
+};
 /// Time allowed for the nodes to announce their new links to each other.
 const SETTLE_DURATION: Duration = Duration::from_secs(10);
 /// Duration of the idle measurement.
@@ -18,7 +21,8 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
     std::thread::sleep(SETTLE_DURATION);
     let (begin, cpu) = (Instant::now(), cpu_microseconds(lab)?);
     std::thread::sleep(IDLE);
-    let idle = (cpu_microseconds(lab)? - cpu) / 1e6 / begin.elapsed().as_secs_f64() / lab.len() as f64;
+    let idle =
+        (cpu_microseconds(lab)? - cpu) / 1e6 / begin.elapsed().as_secs_f64() / lab.len() as f64;
     let samples = publish_and_follow(lab, corpus, PACE)?;
     Ok(vec![
         (Figure::MembersP50, quantile(&samples.delivered, 0.5)),

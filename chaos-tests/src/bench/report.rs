@@ -15,12 +15,17 @@ use super::{Options, Samples};
 pub(super) fn print(values: &Samples) {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["scenario", "figure", "median", "unit", "range", "required", "goal"]);
+    table.set_header([
+        "scenario", "figure", "median", "unit", "range", "required", "goal",
+    ]);
     for (figure, runs) in values {
         let spec = figure.spec();
         let [low, median, high] = spread(runs);
-        let spread =
-            if runs.len() > 1 { format!("{} .. {}", format_number(low), format_number(high)) } else { String::new() };
+        let spread = if runs.len() > 1 {
+            format!("{} .. {}", format_number(low), format_number(high))
+        } else {
+            String::new()
+        };
         table.add_row(vec![
             Cell::new(spec.scenario),
             Cell::new(spec.description),
@@ -35,7 +40,12 @@ pub(super) fn print(values: &Samples) {
 }
 
 /// Writes the figures, the options and the host description to `path` as JSON.
-pub(super) fn write(path: &Path, options: &Options, host: &Host, values: &Samples) -> anyhow::Result<()> {
+pub(super) fn write(
+    path: &Path,
+    options: &Options,
+    host: &Host,
+    values: &Samples,
+) -> anyhow::Result<()> {
     let figures: Vec<Value> = values
         .iter()
         .map(|(figure, runs)| {
@@ -55,7 +65,10 @@ pub(super) fn write(path: &Path, options: &Options, host: &Host, values: &Sample
         "runs": options.runs,
         "figures": figures,
     });
-    if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+    if let Some(parent) = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+    {
         fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
     }
     let text = serde_json::to_string_pretty(&report)? + "\n";
@@ -81,8 +94,11 @@ fn spread(runs: &[f64]) -> [f64; 3] {
     let mut sorted = runs.to_vec();
     sorted.sort_by(f64::total_cmp);
     let middle = sorted.len() / 2;
-    let median =
-        if sorted.len().is_multiple_of(2) { (sorted[middle - 1] + sorted[middle]) / 2.0 } else { sorted[middle] };
+    let median = if sorted.len().is_multiple_of(2) {
+        (sorted[middle - 1] + sorted[middle]) / 2.0
+    } else {
+        sorted[middle]
+    };
     [sorted[0], median, sorted[sorted.len() - 1]]
 }
 

@@ -18,13 +18,25 @@ pub(super) fn measure(lab: &mut Lab, alerts: u64) -> anyhow::Result<Vec<(Figure,
     Ok(vec![
         (Figure::RestartStopped, stopped.as_secs_f64()),
         (Figure::RestartKilled, killed.as_secs_f64()),
-        (Figure::RestartMemory, lab.node(RESTARTED).usage()?.rss_bytes as f64 / 1e6),
+        (
+            Figure::RestartMemory,
+            lab.node(RESTARTED).usage()?.rss_bytes as f64 / 1e6,
+        ),
     ])
 }
 
 fn check(lab: &Lab, alerts: u64, digest: &str) -> anyhow::Result<()> {
-    let (stored, actual) = (lab.client(RESTARTED).alert_count()?, lab.client(RESTARTED).digest()?);
-    ensure!(stored == alerts, "the restarted node serves {stored} of {alerts} alerts");
-    ensure!(actual == digest, "the node's digest changed across the restart");
+    let (stored, actual) = (
+        lab.client(RESTARTED).alert_count()?,
+        lab.client(RESTARTED).digest()?,
+    );
+    ensure!(
+        stored == alerts,
+        "the restarted node serves {stored} of {alerts} alerts"
+    );
+    ensure!(
+        actual == digest,
+        "the node's digest changed across the restart"
+    );
     Ok(())
 }

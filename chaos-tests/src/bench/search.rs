@@ -48,7 +48,9 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
         baseline = Some(summary(&loaded)?);
         // The baseline may have no filters.
         let is_comparable = has_reads && options.search_alerts <= MISP_ALERTS_MAX;
-        baseline_misp = is_comparable.then(|| measure_misp(&loaded.lab, options.search_alerts)).transpose()?;
+        baseline_misp = is_comparable
+            .then(|| measure_misp(&loaded.lab, options.search_alerts))
+            .transpose()?;
     }
     let loaded = load(options, None)?;
     let (rate, memory) = summary(&loaded)?;
@@ -84,8 +86,17 @@ fn measure_misp(lab: &Lab, alerts: u64) -> anyhow::Result<[f64; 3]> {
     let client = lab.client(0);
     // The client buffers a response, so a larger archive is measured on the part that a filter selects.
     let is_whole = alerts <= MISP_ALERTS_MAX;
-    let (directory, events) = if is_whole { ("misp", alerts) } else { ("misp/kind=incident", alerts.div_ceil(5)) };
-    let id = text(&client.get("/api/v1/alerts?limit=1&kind=incident")?.expect_status(200)?["items"][0], "id");
+    let (directory, events) = if is_whole {
+        ("misp", alerts)
+    } else {
+        ("misp/kind=incident", alerts.div_ceil(5))
+    };
+    let id = text(
+        &client
+            .get("/api/v1/alerts?limit=1&kind=incident")?
+            .expect_status(200)?["items"][0],
+        "id",
+    );
     let download = |file: &str, title: &str| {
         client.update(&id, &json!({"title": title}))?;
         let began = Instant::now();
@@ -93,39 +104,68 @@ fn measure_misp(lab: &Lab, alerts: u64) -> anyhow::Result<[f64; 3]> {
         let seconds = began.elapsed().as_secs_f64();
         let is_complete = match file {
             "hashes.csv" => response.text.lines().count() as u64 == 5 * events,
-            _ => response.text.contains(title) && response.text.matches("\"Orgc\"").count() as u64 == events,
+            _ => {
+                response.text.contains(title)
+                    && response.text.matches("\"Orgc\"").count() as u64 == events
+            }
         };
-        ensure!(response.status == 200 && is_complete, "{file} is incomplete");
+        ensure!(
+            response.status == 200 && is_complete,
+            "{file} is incomplete"
+        );
         Ok(seconds)
     };
-    Ok([download("manifest.json", "Edit 1")?, download("manifest.json", "Edit 2")?, download("hashes.csv", "Edit 3")?])
+    Ok([
+        download("manifest.json", "Edit 1")?,
+        download("manifest.json", "Edit 2")?,
+        download("hashes.csv", "Edit 3")?,
+    ])
 }
 
 /// Starts a node and imports the alerts. This also works with a binary that has no search index.
 fn load(options: &Options, binary: Option<&Path>) -> anyhow::Result<Loaded> {
-    let word = |_| String::from_iter((0..rand::random_range(4..12)).map(|_| rand::random_range('a'..='z')));
+    let word = |_| {
+        String::from_iter((0..rand::random_range(4..12)).map(|_| rand::random_range('a'..='z')))
+    };
     let vocabulary = Vec::from_iter((0..VOCABULARY_WORDS).map(word));
     let numbers = Vec::from_iter(0..options.search_alerts);
-    let request = |numbers: &[u64]| String::from_iter(numbers.iter().map(|n| line(*n, &vocabulary))).into_bytes();
+    let request = |numbers: &[u64]| {
+        String::from_iter(numbers.iter().map(|n| line(*n, &vocabulary))).into_bytes()
+    };
     let requests = Vec::from_iter(numbers.chunks(ALERTS_PER_REQUEST).map(request));
 
     let (binary, parent) = (binary.map(Path::to_owned), options.dir.clone());
-    let mut lab = Lab::new(&LabConfig { binary, parent, ..LabConfig::of(&["UA", "LT"]) })?;
+    let mut lab = Lab::new(&LabConfig {
+        binary,
+        parent,
+        ..LabConfig::of(&["UA", "LT"])
+    })?;
     lab.start(0)?;
     let began = Instant::now();
     throughput::send(lab.client(0), requests)?;
     let alerts_per_second = options.search_alerts as f64 / began.elapsed().as_secs_f64();
     let import_peak_mb = peak_mb(&lab)?;
     let catch_up = lab.wait_until(BUILD_SECONDS_MAX, "the index", || {
-        Ok(lab.client(0).get(&format!("/api/v1/alerts?text={RARE_WORD}"))?.expect_status(200)?["index_behind"] != true)
+        Ok(lab
+            .client(0)
+            .get(&format!("/api/v1/alerts?text={RARE_WORD}"))?
+            .expect_status(200)?["index_behind"]
+            != true)
     })?;
-    Ok(Loaded { lab, alerts_per_second, import_peak_mb, catch_up })
+    Ok(Loaded {
+        lab,
+        alerts_per_second,
+        import_peak_mb,
+        catch_up,
+    })
 }
 
 fn line(number: u64, vocabulary: &[String]) -> String {
-    let words = (0..BODY_WORDS).map(|_| vocabulary[rand::random_range(0..vocabulary.len())].as_str());
+    let words =
+        (0..BODY_WORDS).map(|_| vocabulary[rand::random_range(0..vocabulary.len())].as_str());
     let body = Vec::from_iter(words.chain((number == RARE_ALERT).then_some(RARE_WORD))).join(" ");
-    let domain = |part| json!({"iid": format!("i{part}"), "type": "domain", "value": host(number, part)});
+    let domain =
+        |part| json!({"iid": format!("i{part}"), "type": "domain", "value": host(number, part)});
     let hash = json!({"iid": "i4", "type": "sha256", "value": hex::encode(Sha256::digest(number.to_string()))});
     let kind = ["incident", "outage", "threat", "vulnerability", "request"][number as usize % 5];
     let alert = json!({
@@ -151,19 +191,37 @@ fn measure_reads(lab: &Lab, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
     let find_ms = |condition: String| {
         let path = format!("/api/v1/alerts?limit=50&{condition}");
         let page = client.get(&path)?.expect_status(200)?;
-        ensure!(page["total"] == 1 && page["items"][0]["title"] == title(RARE_ALERT), "{path}: wrong result: {page}");
+        ensure!(
+            page["total"] == 1 && page["items"][0]["title"] == title(RARE_ALERT),
+            "{path}: wrong result: {page}"
+        );
         get_ms(&path)
     };
     let poll_ms = |path: &str| {
         let etag = client.send_with(Method::HEAD, path, &[], Vec::new())?.etag;
-        median_ms(304, || client.send_with(Method::GET, path, &[("if-none-match", &etag)], Vec::new()))
+        median_ms(304, || {
+            client.send_with(Method::GET, path, &[("if-none-match", &etag)], Vec::new())
+        })
     };
     let count = LOOKUP_VALUES_MAX as u64;
-    let values = Vec::from_iter((0..count).map(|index| host(index * alerts / count, 3 + index % 2)));
+    let values =
+        Vec::from_iter((0..count).map(|index| host(index * alerts / count, 3 + index % 2)));
     let body = json!({"values": values}).to_string().into_bytes();
-    let look_up = || client.send(Method::POST, "/api/v1/indicators/lookup", "application/json", body.clone());
-    let matches = look_up()?.expect_status(200)?["items"].as_array().map(Vec::len);
-    ensure!(matches == Some(LOOKUP_VALUES_MAX / 2), "the lookup matched {matches:?} values instead of half");
+    let look_up = || {
+        client.send(
+            Method::POST,
+            "/api/v1/indicators/lookup",
+            "application/json",
+            body.clone(),
+        )
+    };
+    let matches = look_up()?.expect_status(200)?["items"]
+        .as_array()
+        .map(Vec::len);
+    ensure!(
+        matches == Some(LOOKUP_VALUES_MAX / 2),
+        "the lookup matched {matches:?} values instead of half"
+    );
 
     let unit_ms = get_ms("/api/v1/me")?;
     let word_ms = find_ms(format!("text={RARE_WORD}"))?;
@@ -175,7 +233,10 @@ fn measure_reads(lab: &Lab, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
         (Figure::RareWord, word_ms / unit_ms),
         (Figure::IndicatorByValue, indicator_ms / unit_ms),
         (Figure::Duty, get_ms("/api/v1/duty")? / unit_ms),
-        (Figure::TaxiiNoMatch, get_ms("/api/ops/collections/alerts/objects/?match[type]=malware")? / unit_ms),
+        (
+            Figure::TaxiiNoMatch,
+            get_ms("/api/ops/collections/alerts/objects/?match[type]=malware")? / unit_ms,
+        ),
         (Figure::Lookup, median_ms(200, look_up)? / unit_ms),
         (Figure::SearchMemory, peak_mb(lab)?),
     ];
@@ -186,24 +247,38 @@ fn measure_reads(lab: &Lab, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
         list = response.text;
         Ok(response.status == 200)
     })?;
-    ensure!(list.lines().count() as u64 == 4 * alerts + 1, "the blocklist is incomplete");
+    ensure!(
+        list.lines().count() as u64 == 4 * alerts + 1,
+        "the blocklist is incomplete"
+    );
     figures.extend([
         (Figure::BlocklistBuild, build.as_secs_f64()),
         (Figure::BlocklistMemory, peak_mb(lab)?),
         (Figure::BlocklistPoll, poll_ms(blocklist)? / unit_ms),
-        (Figure::ManifestPoll, poll_ms("/feeds/misp/manifest.json")? / unit_ms),
+        (
+            Figure::ManifestPoll,
+            poll_ms("/feeds/misp/manifest.json")? / unit_ms,
+        ),
     ]);
     Ok(figures)
 }
 
 /// Returns the median latency of `request` in milliseconds. Fails if a response has another status than `status`.
-fn median_ms(status: u16, request: impl Fn() -> anyhow::Result<HttpResponse>) -> anyhow::Result<f64> {
+fn median_ms(
+    status: u16,
+    request: impl Fn() -> anyhow::Result<HttpResponse>,
+) -> anyhow::Result<f64> {
     let (began, mut latencies) = (Instant::now(), Vec::new());
     while latencies.is_empty() || (latencies.len() < SAMPLES && began.elapsed() < SAMPLING_MAX) {
         let sent = Instant::now();
         let response = request()?;
         latencies.push(milliseconds(sent.elapsed()));
-        ensure!(response.status == status, "HTTP {}, expected {status}: {:.200}", response.status, response.text);
+        ensure!(
+            response.status == status,
+            "HTTP {}, expected {status}: {:.200}",
+            response.status,
+            response.text
+        );
     }
     latencies.sort_by(f64::total_cmp);
     Ok(quantile(&latencies, 0.5))

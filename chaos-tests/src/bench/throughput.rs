@@ -24,10 +24,17 @@ pub(super) struct RequestTiming {
     alerts: usize,
 }
 
-pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
+pub(super) fn measure(
+    lab: &Lab,
+    corpus: &Corpus,
+    alerts: u64,
+) -> anyhow::Result<Vec<(Figure, f64)>> {
     let shares = shares(alerts, lab.len() as u64);
     // Build the requests before starting the clock, so that only the nodes' work is measured.
-    let requests: Vec<Vec<Vec<u8>>> = shares.iter().map(|share| requests(corpus, share.clone())).collect();
+    let requests: Vec<Vec<Vec<u8>>> = shares
+        .iter()
+        .map(|share| requests(corpus, share.clone()))
+        .collect();
     let meter = WireMeter::start(lab)?;
     let cpu = cpu_microseconds(lab)?;
     let begin = Instant::now();
@@ -39,7 +46,11 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result
             .collect();
         senders
             .into_iter()
-            .map(|sender| sender.join().map_err(|_| anyhow!("sender thread panicked"))?)
+            .map(|sender| {
+                sender
+                    .join()
+                    .map_err(|_| anyhow!("sender thread panicked"))?
+            })
             .collect::<anyhow::Result<_>>()
     })?;
     let acknowledged = begin.elapsed().as_secs_f64();
@@ -62,7 +73,10 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result
         (Figure::Disk, disk as f64 / per),
     ];
     if alerts >= LAST_TENTH_ALERTS_MIN {
-        figures.push((Figure::LastTenth, last_tenth_over_first(begin, &timings.concat())));
+        figures.push((
+            Figure::LastTenth,
+            last_tenth_over_first(begin, &timings.concat()),
+        ));
     }
     figures.extend(wire_figures(Figure::Wire, Figure::WireInterface, wire, per));
     Ok(figures)
@@ -75,18 +89,29 @@ fn last_tenth_over_first(begin: Instant, timings: &[RequestTiming]) -> f64 {
     let done_by = |ms: u32| -> f64 {
         let at = begin + Duration::from_millis(ms.into());
         let share = |timing: &RequestTiming| {
-            at.saturating_duration_since(timing.sent).div_duration_f64(timing.elapsed).min(1.0)
+            at.saturating_duration_since(timing.sent)
+                .div_duration_f64(timing.elapsed)
+                .min(1.0)
         };
-        timings.iter().map(|timing| share(timing) * timing.alerts as f64).sum()
+        timings
+            .iter()
+            .map(|timing| share(timing) * timing.alerts as f64)
+            .sum()
     };
     let all = timings.iter().map(|timing| timing.alerts).sum::<usize>() as f64;
-    let ms_until = |alerts: f64| (0..).find(|ms| done_by(*ms) >= alerts).map_or(f64::NAN, f64::from);
+    let ms_until = |alerts: f64| {
+        (0..)
+            .find(|ms| done_by(*ms) >= alerts)
+            .map_or(f64::NAN, f64::from)
+    };
     ms_until(0.1 * all) / (ms_until(all) - ms_until(0.9 * all))
 }
 
 /// Splits `0..alerts` into one contiguous range per node.
 fn shares(alerts: u64, nodes: u64) -> Vec<std::ops::Range<u64>> {
-    (0..nodes).map(|node| alerts * node / nodes..alerts * (node + 1) / nodes).collect()
+    (0..nodes)
+        .map(|node| alerts * node / nodes..alerts * (node + 1) / nodes)
+        .collect()
 }
 
 fn requests(corpus: &Corpus, numbers: std::ops::Range<u64>) -> Vec<Vec<u8>> {
@@ -106,11 +131,19 @@ pub(super) fn send(client: &Client, requests: Vec<Vec<u8>>) -> anyhow::Result<Ve
         let sent = lines.iter().filter(|byte| **byte == b'\n').count();
         let begin = Instant::now();
         let results = client.bulk(lines)?;
-        ensure!(results.len() == sent, "sent {sent} lines but received {} results", results.len());
+        ensure!(
+            results.len() == sent,
+            "sent {sent} lines but received {} results",
+            results.len()
+        );
         if let Some(rejected) = results.iter().find(|result| !result["id"].is_string()) {
             anyhow::bail!("bulk import rejected a line: {rejected}");
         }
-        timings.push(RequestTiming { sent: begin, elapsed: begin.elapsed(), alerts: sent });
+        timings.push(RequestTiming {
+            sent: begin,
+            elapsed: begin.elapsed(),
+            alerts: sent,
+        });
     }
     Ok(timings)
 }
@@ -127,7 +160,13 @@ mod tests {
             let (mut sent, mut timings) = (begin, Vec::new());
             for index in 0..34 {
                 let elapsed = Duration::from_millis(if index < 17 { 100 } else { later_ms });
-                timings.extend([RequestTiming { sent, elapsed, alerts: 5_000 }; 3]);
+                timings.extend(
+                    [RequestTiming {
+                        sent,
+                        elapsed,
+                        alerts: 5_000,
+                    }; 3],
+                );
                 sent += elapsed;
             }
             (last_tenth_over_first(begin, &timings) * 100.0).round()

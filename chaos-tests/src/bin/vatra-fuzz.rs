@@ -34,8 +34,16 @@ fn main() -> anyhow::Result<ExitCode> {
     let mut all_passed = true;
     for target in targets {
         let replayed = replay(target)?;
-        let found = arguments.found.clone().unwrap_or_else(|| crashes_dir(target));
-        let outcome = fuzz(target, Duration::from_secs(arguments.seconds), arguments.seed, &found)?;
+        let found = arguments
+            .found
+            .clone()
+            .unwrap_or_else(|| crashes_dir(target));
+        let outcome = fuzz(
+            target,
+            Duration::from_secs(arguments.seconds),
+            arguments.seed,
+            &found,
+        )?;
         println!(
             "{target}: {} saved inputs replayed, {} generated, {} findings",
             replayed.inputs,
@@ -47,5 +55,9 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         all_passed &= outcome.findings.is_empty();
     }
-    Ok(if all_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if all_passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

@@ -50,7 +50,11 @@ impl Feed {
         self.stop.store(true, Ordering::Relaxed);
         let mut acked = Vec::new();
         for thread in self.threads.drain(..) {
-            acked.extend(thread.join().map_err(|_| anyhow!("publisher thread panicked"))??);
+            acked.extend(
+                thread
+                    .join()
+                    .map_err(|_| anyhow!("publisher thread panicked"))??,
+            );
         }
         Ok(acked)
     }
@@ -79,8 +83,13 @@ fn publish(
         }
         let sent = Instant::now();
         let published = client.publish(&corpus.alert(first + u64::from(number)));
-        let published = published.with_context(|| format!("failed to publish on {}", client.url()))?;
-        acked.push(AckedAlert { node, id: published.id, latency: sent.elapsed() });
+        let published =
+            published.with_context(|| format!("failed to publish on {}", client.url()))?;
+        acked.push(AckedAlert {
+            node,
+            id: published.id,
+            latency: sent.elapsed(),
+        });
     }
     Ok(acked)
 }

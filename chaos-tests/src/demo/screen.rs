@@ -65,7 +65,9 @@ impl Screen {
             live: std::io::stdout().is_terminal(),
             lines_drawn: 0,
         };
-        let thread = std::thread::Builder::new().name("screen".to_owned()).spawn(move || board.run(&inbox))?;
+        let thread = std::thread::Builder::new()
+            .name("screen".to_owned())
+            .spawn(move || board.run(&inbox))?;
         Ok(Screen { messages, thread })
     }
 
@@ -108,7 +110,11 @@ struct Renderer {
 
 impl Renderer {
     fn run(mut self, inbox: &Receiver<Message>) {
-        let every = if self.live { REDRAW_INTERVAL } else { PROGRESS_INTERVAL };
+        let every = if self.live {
+            REDRAW_INTERVAL
+        } else {
+            PROGRESS_INTERVAL
+        };
         let mut due = Instant::now();
         loop {
             match inbox.recv_timeout(due.saturating_duration_since(Instant::now())) {
@@ -137,7 +143,10 @@ impl Renderer {
                 if !self.live {
                     println!("  - {text}");
                 }
-                self.notes.push_back(format!("{:>5.1} s  {text}", self.begin.elapsed().as_secs_f64()));
+                self.notes.push_back(format!(
+                    "{:>5.1} s  {text}",
+                    self.begin.elapsed().as_secs_f64()
+                ));
                 if self.notes.len() > NOTES_SHOWN {
                     self.notes.pop_front();
                 }
@@ -152,11 +161,16 @@ impl Renderer {
             node.status = node.client.status().unwrap_or(Value::Null);
             let events = node.follower.events_after(node.seen);
             node.seen += events.len();
-            let alerts = events.into_iter().filter(|event| event.kind.starts_with("vatra.alert."));
-            arrived.extend(alerts.map(|event| (event.at, format_arrival(&node.name, &event, self.begin))));
+            let alerts = events
+                .into_iter()
+                .filter(|event| event.kind.starts_with("vatra.alert."));
+            arrived.extend(
+                alerts.map(|event| (event.at, format_arrival(&node.name, &event, self.begin))),
+            );
         }
         arrived.sort();
-        self.arrivals.extend(arrived.into_iter().map(|(_, line)| line));
+        self.arrivals
+            .extend(arrived.into_iter().map(|(_, line)| line));
         let surplus = self.arrivals.len().saturating_sub(ARRIVALS_SHOWN);
         self.arrivals.drain(..surplus);
     }
@@ -168,7 +182,12 @@ impl Renderer {
                 .iter()
                 .map(|node| {
                     let digest = short_digest(&text(&node.status, "digest"));
-                    format!("{} {} alerts, {}, {digest}", node.name, node.status["alerts"], links(&node.status, false))
+                    format!(
+                        "{} {} alerts, {}, {digest}",
+                        node.name,
+                        node.status["alerts"],
+                        links(&node.status, false)
+                    )
                 })
                 .collect();
             println!("  {}", clip(&nodes.join(" | "), WIDTH + 40));
@@ -195,11 +214,16 @@ impl Renderer {
         let clock = format!("{:>5.1} s", self.begin.elapsed().as_secs_f64());
         let mut lines = vec![
             String::new(),
-            format!("{BOLD}Vatra demo{BOLD:#}  UA, LT and PL: three processes, QUIC links, separate stores    {clock}"),
+            format!(
+                "{BOLD}Vatra demo{BOLD:#}  UA, LT and PL: three processes, QUIC links, separate stores    {clock}"
+            ),
             String::new(),
             format!("  {BOLD}{}{BOLD:#}", clip(&self.step, WIDTH - 2)),
             String::new(),
-            format!("  {FAINT}{:<6} {:<24} {:>7}  {:<30} {:<12}{FAINT:#}", "node", "links", "alerts", "lag", "digest"),
+            format!(
+                "  {FAINT}{:<6} {:<24} {:>7}  {:<30} {:<12}{FAINT:#}",
+                "node", "links", "alerts", "lag", "digest"
+            ),
         ];
         for node in &self.nodes {
             // Compute the padding from the plain text, because colour codes have no width.
@@ -216,7 +240,10 @@ impl Renderer {
         }
         lines.push(String::new());
         for index in 0..ARRIVALS_SHOWN {
-            lines.push(format!("  {}", self.arrivals.get(index).map_or("", String::as_str)));
+            lines.push(format!(
+                "  {}",
+                self.arrivals.get(index).map_or("", String::as_str)
+            ));
         }
         lines.push(String::new());
         for index in 0..NOTES_SHOWN {
@@ -235,48 +262,83 @@ fn format_arrival(node: &str, event: &Event, begin: Instant) -> String {
     let verb = event.kind.rsplit('.').next().unwrap_or_default();
     let at = event.at.saturating_duration_since(begin).as_secs_f64();
     let (owner, severity) = (text(view, "owner"), text(view, "severity"));
-    clip(&format!("{at:>5.1} s  {node:<5} {verb:<9} {owner:<3} {severity:<8} {}", text(view, "title")), WIDTH - 2)
+    clip(
+        &format!(
+            "{at:>5.1} s  {node:<5} {verb:<9} {owner:<3} {severity:<8} {}",
+            text(view, "title")
+        ),
+        WIDTH - 2,
+    )
 }
 
 fn links(status: &Value, coloured: bool) -> String {
-    let Some(mut links) = status["links"].as_array().cloned() else { return "not responding".to_owned() };
+    let Some(mut links) = status["links"].as_array().cloned() else {
+        return "not responding".to_owned();
+    };
     links.sort_by_key(|link| text(link, "member"));
     let labels: Vec<String> = links
         .iter()
         .map(|link| {
             let up = link["state"] == "up";
-            let plain = format!("{} {}", text(link, "member"), if up { "up" } else { "down" });
+            let plain = format!(
+                "{} {}",
+                text(link, "member"),
+                if up { "up" } else { "down" }
+            );
             let style = if up { GOOD } else { BAD };
-            if coloured { format!("{style}{plain}{style:#}") } else { plain }
+            if coloured {
+                format!("{style}{plain}{style:#}")
+            } else {
+                plain
+            }
         })
         .collect();
-    if labels.is_empty() { "no links".to_owned() } else { labels.join("  ") }
+    if labels.is_empty() {
+        "no links".to_owned()
+    } else {
+        labels.join("  ")
+    }
 }
 
 /// Formats the node's replication lag behind each other member, in entries and seconds.
 fn format_lag(status: &Value, own_member: &str) -> String {
     let entry = |member: String, lag: &Value| {
-        let (entries, seconds) = (lag["entries"].as_f64().unwrap_or(0.0), lag["seconds"].as_f64().unwrap_or(0.0));
+        let (entries, seconds) = (
+            lag["entries"].as_f64().unwrap_or(0.0),
+            lag["seconds"].as_f64().unwrap_or(0.0),
+        );
         let shown = member != own_member && (entries > 0.0 || seconds >= 1.0);
         shown.then(|| format!("{member} {entries:.0} entries {seconds:.0} s"))
     };
     let shown: Vec<String> = match &status["behind"] {
-        Value::Object(members) => members.iter().filter_map(|(member, lag)| entry(member.clone(), lag)).collect(),
-        Value::Array(items) => items.iter().filter_map(|lag| entry(text(lag, "member"), lag)).collect(),
+        Value::Object(members) => members
+            .iter()
+            .filter_map(|(member, lag)| entry(member.clone(), lag))
+            .collect(),
+        Value::Array(items) => items
+            .iter()
+            .filter_map(|lag| entry(text(lag, "member"), lag))
+            .collect(),
         _ => Vec::new(),
     };
     let links = status["links"].as_array().map_or(&[][..], Vec::as_slice);
     match shown.is_empty() {
         false => shown.join(", "),
         // An isolated node cannot know how far behind it is.
-        true if !links.is_empty() && links.iter().all(|link| link["state"] != "up") => "unknown (isolated)".to_owned(),
+        true if !links.is_empty() && links.iter().all(|link| link["state"] != "up") => {
+            "unknown (isolated)".to_owned()
+        }
         true => "none".to_owned(),
     }
 }
 
 /// Truncates `text` to `width` characters and removes control characters, which could move the cursor.
 fn clip(text: &str, width: usize) -> String {
-    let mut clean: String = text.chars().filter(|character| !character.is_control()).take(width + 1).collect();
+    let mut clean: String = text
+        .chars()
+        .filter(|character| !character.is_control())
+        .take(width + 1)
+        .collect();
     if clean.chars().count() > width {
         clean = clean.chars().take(width.saturating_sub(1)).collect();
         clean.push('…');

@@ -37,15 +37,39 @@ impl Summary {
              converged.\n"
         );
         for (label, figure) in [
-            ("partition detected by UA", format_duration(self.detected_by_ua)),
-            ("partition detected by LT and PL", format_duration(self.detected_by_others)),
-            ("alerts published during partition", format!("UA {ua}, LT {lt}, PL {pl}")),
-            ("maximum publish latency in partition", format_duration(self.slowest_publish)),
-            ("time to reconnect after heal", format_duration(self.reconnected)),
-            ("time to converge after heal", format_duration(self.converged)),
-            ("bytes sent per missing alert", format!("{per_missing} ({} deliveries outstanding)", self.missing)),
+            (
+                "partition detected by UA",
+                format_duration(self.detected_by_ua),
+            ),
+            (
+                "partition detected by LT and PL",
+                format_duration(self.detected_by_others),
+            ),
+            (
+                "alerts published during partition",
+                format!("UA {ua}, LT {lt}, PL {pl}"),
+            ),
+            (
+                "maximum publish latency in partition",
+                format_duration(self.slowest_publish),
+            ),
+            (
+                "time to reconnect after heal",
+                format_duration(self.reconnected),
+            ),
+            (
+                "time to converge after heal",
+                format_duration(self.converged),
+            ),
+            (
+                "bytes sent per missing alert",
+                format!("{per_missing} ({} deliveries outstanding)", self.missing),
+            ),
             ("alerts on every node", self.alerts.to_string()),
-            ("digest on every node", format!("{}…", short_digest(&self.digest))),
+            (
+                "digest on every node",
+                format!("{}…", short_digest(&self.digest)),
+            ),
         ] {
             println!("  {label:<37} {figure}");
         }

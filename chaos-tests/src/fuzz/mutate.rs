@@ -8,9 +8,28 @@ const INPUT_BYTES_MAX: usize = 96 * 1024;
 /// Maximum number of mutations applied to one input.
 const STEPS_MAX: u32 = 6;
 /// Boundary values that often expose bugs.
-const EDGES: &[u64] = &[0, 1, 127, 128, 250, 251, 252, 253, 255, 256, 4095, 4096, 65_535, 65_536, 1 << 31, u64::MAX];
+const EDGES: &[u64] = &[
+    0,
+    1,
+    127,
+    128,
+    250,
+    251,
+    252,
+    253,
+    255,
+    256,
+    4095,
+    4096,
+    65_535,
+    65_536,
+    1 << 31,
+    u64::MAX,
+];
 /// Initial bytes of CBOR items: large and indefinite lengths, tags and simple values.
-const CBOR_HEADS: &[u8] = &[0x1b, 0x3b, 0x5b, 0x5f, 0x7b, 0x7f, 0x9b, 0x9f, 0xbb, 0xbf, 0xc0, 0xdb, 0xf6, 0xfb, 0xff];
+const CBOR_HEADS: &[u8] = &[
+    0x1b, 0x3b, 0x5b, 0x5f, 0x7b, 0x7f, 0x9b, 0x9f, 0xbb, 0xbf, 0xc0, 0xdb, 0xf6, 0xfb, 0xff,
+];
 /// Headers of Automerge chunks: a document, a change and a compressed change.
 const AUTOMERGE: &[&[u8]] = &[
     &[0x85, 0x6f, 0x4a, 0x83, 0, 0, 0, 0, 0],
@@ -20,7 +39,11 @@ const AUTOMERGE: &[&[u8]] = &[
 
 /// Returns a mutation of a random input from `corpus`, possibly spliced with parts of other inputs.
 pub(super) fn mutate(rng: &mut StdRng, corpus: &[Vec<u8>]) -> Vec<u8> {
-    let pick = |rng: &mut StdRng| corpus.get(rng.random_range(0..corpus.len().max(1))).cloned();
+    let pick = |rng: &mut StdRng| {
+        corpus
+            .get(rng.random_range(0..corpus.len().max(1)))
+            .cloned()
+    };
     let mut bytes = pick(rng).unwrap_or_default();
     for _ in 0..rng.random_range(1..=STEPS_MAX) {
         let other = pick(rng).unwrap_or_default();
@@ -90,13 +113,19 @@ mod tests {
         let corpus = vec![vec![7; 200], b"another input".to_vec()];
         let generate = |seed| {
             let mut rng = StdRng::seed_from_u64(seed);
-            (0..2_000).map(|_| mutate(&mut rng, &corpus)).collect::<Vec<_>>()
+            (0..2_000)
+                .map(|_| mutate(&mut rng, &corpus))
+                .collect::<Vec<_>>()
         };
         let first = generate(1);
         assert_eq!(first, generate(1));
         assert_ne!(first, generate(2));
         let distinct: std::collections::BTreeSet<_> = first.iter().collect();
-        assert!(distinct.len() > 1_500, "only {} of 2000 inputs are distinct", distinct.len());
+        assert!(
+            distinct.len() > 1_500,
+            "only {} of 2000 inputs are distinct",
+            distinct.len()
+        );
         assert!(first.iter().all(|bytes| bytes.len() <= INPUT_BYTES_MAX));
         assert!(
             mutate(&mut StdRng::seed_from_u64(3), &[]).len() <= INPUT_BYTES_MAX,

@@ -30,7 +30,10 @@ pub struct Outcome {
 }
 
 fn dir(kind: &str, target: Target) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz").join(kind).join(target.name())
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("fuzz")
+        .join(kind)
+        .join(target.name())
 }
 
 /// Returns the directory of the regression inputs of `target`.
@@ -42,7 +45,9 @@ pub fn crashes_dir(target: Target) -> PathBuf {
 pub fn saved_inputs(target: Target) -> anyhow::Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut inputs = Vec::new();
     for input_dir in [dir("corpus", target), crashes_dir(target)] {
-        let Ok(files) = fs::read_dir(&input_dir) else { continue };
+        let Ok(files) = fs::read_dir(&input_dir) else {
+            continue;
+        };
         for file in files {
             let path = file?.path();
             let bytes = fs::read(&path).with_context(|| path.display().to_string())?;
@@ -75,27 +80,42 @@ pub fn replay(target: Target) -> anyhow::Result<Outcome> {
 /// Fuzzes `target` with mutations of its saved inputs and seeds, and writes failing inputs to `findings_dir`.
 ///
 /// Stops after `duration` or after 10 findings.
-pub fn fuzz(target: Target, duration: Duration, seed: u64, findings_dir: &Path) -> anyhow::Result<Outcome> {
+pub fn fuzz(
+    target: Target,
+    duration: Duration,
+    seed: u64,
+    findings_dir: &Path,
+) -> anyhow::Result<Outcome> {
     const FINDINGS_MAX: usize = 10;
-    let mut corpus: Vec<Vec<u8>> = saved_inputs(target)?.into_iter().map(|(_, bytes)| bytes).collect();
+    let mut corpus: Vec<Vec<u8>> = saved_inputs(target)?
+        .into_iter()
+        .map(|(_, bytes)| bytes)
+        .collect();
     corpus.extend(target.seeds());
     fs::create_dir_all(findings_dir).with_context(|| findings_dir.display().to_string())?;
     // Write each input to disk before running it, so that it survives a crash that cannot be caught.
     let current_path = findings_dir.join(format!("{target}-at-work"));
-    let current = fs::File::create(&current_path).with_context(|| current_path.display().to_string())?;
+    let current =
+        fs::File::create(&current_path).with_context(|| current_path.display().to_string())?;
     let mut rng = StdRng::seed_from_u64(seed);
     let mut outcome = Outcome::default();
     let end = Instant::now() + duration;
     while Instant::now() < end && outcome.findings.len() < FINDINGS_MAX {
         let bytes = mutate(&mut rng, &corpus);
-        let bytes = if target == Target::Frame { repack(&mut rng, bytes) } else { bytes };
+        let bytes = if target == Target::Frame {
+            repack(&mut rng, bytes)
+        } else {
+            bytes
+        };
         current.set_len(0)?;
         current.write_all_at(&bytes, 0)?;
         let begin = Instant::now();
         let passed = catch_unwind(AssertUnwindSafe(|| target.run(&bytes))).is_ok();
         outcome.inputs += 1;
         if !passed || begin.elapsed() > INPUT_TIME_MAX {
-            outcome.findings.push(save_finding(findings_dir, target, &bytes)?);
+            outcome
+                .findings
+                .push(save_finding(findings_dir, target, &bytes)?);
         }
     }
     drop(current);

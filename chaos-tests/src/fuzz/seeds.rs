@@ -3,18 +3,20 @@
 use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleId, BundleWriter, ImportCounts, Manifest, Receipt};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::change::{Change, Create, Edit, IdSource, LogOpen, Op, RecordKind, Seen, Source, Value, record_id};
+use vatra_model::change::{
+    Change, Create, Edit, IdSource, LogOpen, Op, RecordKind, Seen, Source, Value, record_id,
+};
 use vatra_model::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
 };
 use vatra_model::pack::Packer;
 use vatra_model::wire::{
-    Beacon, EntriesFrame, FrontierDigest, Hello, LogDescriptor, Message, Neighbour, Run, SignedBeacon, Want,
-    WantClasses,
+    Beacon, EntriesFrame, FrontierDigest, Hello, LogDescriptor, Message, Neighbour, Run,
+    SignedBeacon, Want, WantClasses,
 };
 use vatra_model::{
-    ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode,
-    NodeKey, Realm, RecordId, Secret, SectionId, Seq, WallMs, codec,
+    ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Head, Hlc, Incarnation,
+    LogId, MemberCode, NodeKey, Realm, RecordId, Secret, SectionId, Seq, WallMs, codec,
 };
 use vatra_seal::{ContentKey, Readers, public_key};
 
@@ -96,13 +98,18 @@ pub(super) fn charter(epochs: u64) -> Charter {
             cut: last_valid.into_iter().collect(),
         }];
         (epoch.epoch, epoch.previous) = (number, charter.hash());
-        charter.extend(sign(&epoch)).expect("the epoch extends the charter");
+        charter
+            .extend(sign(&epoch))
+            .expect("the epoch extends the charter");
     }
     charter
 }
 
 fn set(field: &str, value: Value) -> Op {
-    Op::Set { field: field.into(), value }
+    Op::Set {
+        field: field.into(),
+        value,
+    }
 }
 
 fn text(field: &str, value: &str) -> Op {
@@ -115,8 +122,16 @@ fn create() -> Create {
         text("title", "Grid control down"),
         text("severity", "severe"),
         text("tlp", "green"),
-        Op::Add { set: "sectors".into(), key: "energy".into(), value: Value::Bool(true) },
-        Op::Add { set: "indicators".into(), key: "ip 192.0.2.1".into(), value: Value::Text("{}".into()) },
+        Op::Add {
+            set: "sectors".into(),
+            key: "energy".into(),
+            value: Value::Bool(true),
+        },
+        Op::Add {
+            set: "indicators".into(),
+            key: "ip 192.0.2.1".into(),
+            value: Value::Text("{}".into()),
+        },
         set("starts", Value::Int(1_800_000_000_000)),
     ];
     Create {
@@ -162,14 +177,29 @@ pub(super) fn changes() -> Vec<Change> {
     vec![
         first_change(),
         Change::Create(contact),
-        edit(SectionId::Core, vec![ChangeId([1; 16])], vec![text("status", "cancelled"), set("title", Value::Null)]),
-        edit(SectionId::Core, Vec::new(), vec![Op::Remove { set: "sectors".into(), key: "energy".into() }]),
+        edit(
+            SectionId::Core,
+            vec![ChangeId([1; 16])],
+            vec![text("status", "cancelled"), set("title", Value::Null)],
+        ),
+        edit(
+            SectionId::Core,
+            Vec::new(),
+            vec![Op::Remove {
+                set: "sectors".into(),
+                key: "energy".into(),
+            }],
+        ),
         edit(
             SectionId::Response(member()),
             Vec::new(),
             vec![text("note", "seen"), set("acknowledged", Value::Bool(true))],
         ),
-        edit(SectionId::Core, vec![ChangeId([1; 16]), ChangeId([2; 16])], vec![Op::Unknown { code: 99 }]),
+        edit(
+            SectionId::Core,
+            vec![ChangeId([1; 16]), ChangeId([2; 16])],
+            vec![Op::Unknown { code: 99 }],
+        ),
         Change::Open(LogOpen {
             certificate: certificate().encode(),
             incarnation: INCARNATION,
@@ -184,7 +214,11 @@ pub(super) fn entry(seq: u64, changes: Vec<Vec<u8>>) -> Option<CheckedEntry> {
         realm: Realm::OPS,
         log: log(),
         seq: Seq(seq),
-        prev: if seq == 0 { EntryHash::ZERO } else { EntryHash([1; 32]) },
+        prev: if seq == 0 {
+            EntryHash::ZERO
+        } else {
+            EntryHash([1; 32])
+        },
         hlc: Hlc(1_800_000_000_000 << 16),
         class: Class::Routine,
         expires_hours: 24,
@@ -194,7 +228,10 @@ pub(super) fn entry(seq: u64, changes: Vec<Vec<u8>>) -> Option<CheckedEntry> {
 }
 
 fn descriptor() -> LogDescriptor {
-    LogDescriptor { certificate: certificate().encode().into(), incarnation: INCARNATION }
+    LogDescriptor {
+        certificate: certificate().encode().into(),
+        incarnation: INCARNATION,
+    }
 }
 
 pub(super) fn beacon() -> Beacon {
@@ -210,7 +247,11 @@ pub(super) fn beacon() -> Beacon {
         charter_state: [0; 8],
         addresses: vec![std::net::SocketAddr::from(([192, 0, 2, 7], 4100))],
         lan_addresses: vec![std::net::SocketAddr::from(([10, 0, 1, 2], 4100))],
-        neighbours: vec![Neighbour { node: NodeKey([5; 32]), rtt_ms: 20, cost: 1 }],
+        neighbours: vec![Neighbour {
+            node: NodeKey([5; 32]),
+            rtt_ms: 20,
+            cost: 1,
+        }],
         writable: true,
         frontier_hash: [6; 32],
         heights: vec![(log(), 9)],
@@ -232,21 +273,44 @@ pub(super) fn messages() -> Vec<Message> {
         clock: WallMs(9),
         software: "vatra 0.1.0".into(),
     };
-    let want = Want { request: 1, log: log(), from: 0, to: 100, classes: WantClasses::Urgent, budget: 1 << 20 };
+    let want = Want {
+        request: 1,
+        log: log(),
+        from: 0,
+        to: 100,
+        classes: WantClasses::Urgent,
+        budget: 1 << 20,
+    };
     let encoded = changes().iter().map(Change::encode).collect();
     let entry = entry(0, encoded).expect("entry is within limits");
     let run = Run::of(&[entry.entry()]).expect("a single entry forms a run");
     vec![
         Message::Hello(hello),
         Message::WantCharter { after: 3 },
-        Message::Charter { bytes: charter(2).encode() },
-        Message::Frontier(FrontierDigest { complete: true, heads: vec![(log(), 4, EntryHash([7; 32]))] }),
+        Message::Charter {
+            bytes: charter(2).encode(),
+        },
+        Message::Frontier(FrontierDigest {
+            complete: true,
+            heads: vec![(log(), 4, EntryHash([7; 32]))],
+        }),
         Message::Beacon(SignedBeacon::sign(&beacon(), &node())),
-        Message::Have { heights: vec![(log(), 4)] },
+        Message::Have {
+            heights: vec![(log(), 4)],
+        },
         Message::Want(want),
-        Message::Entries(EntriesFrame { request: Some(1), logs: vec![descriptor()], runs: vec![run] }),
-        Message::Done { request: 1, more: true },
-        Message::Rejected { reason: "LT is not a member".into() },
+        Message::Entries(EntriesFrame {
+            request: Some(1),
+            logs: vec![descriptor()],
+            runs: vec![run],
+        }),
+        Message::Done {
+            request: 1,
+            more: true,
+        },
+        Message::Rejected {
+            reason: "LT is not a member".into(),
+        },
     ]
 }
 
@@ -264,10 +328,13 @@ pub(super) fn bundle() -> Vec<u8> {
         logs: Vec::new(),
     };
     let secret = node();
-    let mut writer =
-        BundleWriter::begin(Vec::new(), &secret, &manifest, &charter).expect("writing to memory cannot fail");
-    let entry = entry(0, changes().iter().map(Change::encode).collect()).expect("entry is within limits");
-    writer.add(entry.into_entry(), &descriptor()).expect("writing to memory cannot fail");
+    let mut writer = BundleWriter::begin(Vec::new(), &secret, &manifest, &charter)
+        .expect("writing to memory cannot fail");
+    let entry =
+        entry(0, changes().iter().map(Change::encode).collect()).expect("entry is within limits");
+    writer
+        .add(entry.into_entry(), &descriptor())
+        .expect("writing to memory cannot fail");
     writer.finish().expect("writing to memory cannot fail").0
 }
 
@@ -277,15 +344,36 @@ pub(super) fn receipt() -> Vec<u8> {
         founding: charter(1).founding_hash(),
         certificate: certificate().encode(),
         issued: WallMs(9),
-        frontier: Frontier([(log(), Head { height: 1, head: EntryHash([7; 32]) })].into()),
-        import: Some(ImportCounts { bundle: BundleId([1; 32]), new: 1, duplicate: 0, rejected: 0 }),
+        frontier: Frontier(
+            [(
+                log(),
+                Head {
+                    height: 1,
+                    head: EntryHash([7; 32]),
+                },
+            )]
+            .into(),
+        ),
+        import: Some(ImportCounts {
+            bundle: BundleId([1; 32]),
+            new: 1,
+            duplicate: 0,
+            rejected: 0,
+        }),
     };
     receipt.sign(&node())
 }
 
 /// Returns the encoded bodies of two valid beacons.
 pub(super) fn beacon_bodies() -> Vec<Vec<u8>> {
-    vec![codec::encode(&beacon()), codec::encode(&Beacon { certificate: None, complete: false, ..beacon() })]
+    vec![
+        codec::encode(&beacon()),
+        codec::encode(&Beacon {
+            certificate: None,
+            complete: false,
+            ..beacon()
+        }),
+    ]
 }
 
 /// Secret sealing key of the seed member.
@@ -301,13 +389,21 @@ pub(super) fn content_key() -> ContentKey {
 /// Returns the announcement of the content key, and one sealed change.
 pub(super) fn sealed() -> Vec<Vec<u8>> {
     let key = content_key();
-    vec![key.announcement().encode(), key.seal(&mut Packer::new(), &changes()[0].encode())]
+    vec![
+        key.announcement().encode(),
+        key.seal(&mut Packer::new(), &changes()[0].encode()),
+    ]
 }
 
 /// The seeds contain one example of each message, so they also pin the wire format of link protocol 4.
 #[test]
 fn messages_match_golden_file() {
-    let encoded = messages().into_iter().map(|message| hex::encode(vatra_model::codec::encode(&message)) + "\n");
+    let encoded = messages()
+        .into_iter()
+        .map(|message| hex::encode(vatra_model::codec::encode(&message)) + "\n");
     let actual: String = encoded.collect();
-    assert!(actual == include_str!("../../golden/messages-v4.hex"), "the encoding has changed:\n{actual}");
+    assert!(
+        actual == include_str!("../../golden/messages-v4.hex"),
+        "the encoding has changed:\n{actual}"
+    );
 }

@@ -13,12 +13,16 @@ use vatra_model::change::Change;
 use vatra_model::charter::{Charter, SignedEpoch};
 use vatra_model::entry::{HEADER_LEN, Slot};
 use vatra_model::limits::{
-    CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, FRAME_INFLATED_BYTES_MAX,
+    CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX,
+    FRAME_INFLATED_BYTES_MAX,
 };
 use vatra_model::pack::Packer;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::wire::{Beacon, Message, SignedBeacon};
-use vatra_model::{ChangeId, Class, Entry, EntryDraft, EntryHash, EntryHeader, Hlc, Public, Realm, SectionId, codec};
+use vatra_model::{
+    ChangeId, Class, Entry, EntryDraft, EntryHash, EntryHeader, Hlc, Public, Realm, SectionId,
+    codec,
+};
 use vatra_record::{ApplyOutcome, AuthoredChange, Record};
 use vatra_replica::{ReceivedDescriptors, Trust};
 use vatra_seal::{ContentKey, SealingKeys};
@@ -80,10 +84,14 @@ impl Target {
     /// Returns valid inputs for the target.
     pub fn seeds(self) -> Vec<Vec<u8>> {
         match self {
-            Target::Entry => vec![entry_bytes(0, &seeds::changes()), entry_bytes(3, &seeds::changes()[2..4])],
-            Target::Frame => {
-                seeds::messages().iter().map(|message| Packer::new().pack(&codec::encode(message))).collect()
-            }
+            Target::Entry => vec![
+                entry_bytes(0, &seeds::changes()),
+                entry_bytes(3, &seeds::changes()[2..4]),
+            ],
+            Target::Frame => seeds::messages()
+                .iter()
+                .map(|message| Packer::new().pack(&codec::encode(message)))
+                .collect(),
             Target::Change => seeds::changes().iter().map(Change::encode).collect(),
             Target::Charter => vec![
                 seeds::charter(1).encode(),
@@ -127,10 +135,26 @@ fn sealed(bytes: &[u8]) {
     }
     let (log, seq, key) = (KEY.log(), KEY.reference().announced, Some(KEY.reference()));
     let (prev, changes) = (EntryHash([1; 32]), vec![Slot::Present(bytes.into())]);
-    let draft =
-        EntryDraft { realm: Realm::OPS, log, seq, prev, hlc: Hlc(1), class: Class::Flash, expires_hours: 0, key };
-    let entry = Entry { header: draft.header_for(&changes), signature: [0; 64], changes };
-    if let Ok(key) = ContentKey::unwrap(&SealingKeys::new([&seeds::SEALING_SECRET]), &entry, seeds::member()) {
+    let draft = EntryDraft {
+        realm: Realm::OPS,
+        log,
+        seq,
+        prev,
+        hlc: Hlc(1),
+        class: Class::Flash,
+        expires_hours: 0,
+        key,
+    };
+    let entry = Entry {
+        header: draft.header_for(&changes),
+        signature: [0; 64],
+        changes,
+    };
+    if let Ok(key) = ContentKey::unwrap(
+        &SealingKeys::new([&seeds::SEALING_SECRET]),
+        &entry,
+        seeds::member(),
+    ) {
         assert_eq!(key.readers(), KEY.readers());
     }
 }
@@ -147,31 +171,59 @@ impl FromStr for Target {
     fn from_str(name: &str) -> Result<Target, String> {
         let known = Target::ALL.into_iter().find(|target| target.name() == name);
         known.ok_or_else(|| {
-            format!("unknown target {name}; expected one of {}", Target::ALL.map(Target::name).join(", "))
+            format!(
+                "unknown target {name}; expected one of {}",
+                Target::ALL.map(Target::name).join(", ")
+            )
         })
     }
 }
 
 fn entry_bytes(seq: u64, changes: &[Change]) -> Vec<u8> {
-    let entry = seeds::entry(seq, changes.iter().map(Change::encode).collect()).expect("entry is within limits");
+    let entry = seeds::entry(seq, changes.iter().map(Change::encode).collect())
+        .expect("entry is within limits");
     let entry = entry.entry();
-    [&entry.header.encode()[..], &entry.signature, &entry.encode_changes()].concat()
+    [
+        &entry.header.encode()[..],
+        &entry.signature,
+        &entry.encode_changes(),
+    ]
+    .concat()
 }
 
 fn entry(bytes: &[u8]) {
-    let Some((head, rest)) = bytes.split_first_chunk::<HEADER_LEN>() else { return };
-    let Ok(header) = EntryHeader::decode(head) else { return };
+    let Some((head, rest)) = bytes.split_first_chunk::<HEADER_LEN>() else {
+        return;
+    };
+    let Ok(header) = EntryHeader::decode(head) else {
+        return;
+    };
     assert_eq!(header.encode(), *head, "header encoding is not canonical");
-    let Some((signature, rest)) = rest.split_first_chunk::<64>() else { return };
-    let Ok(changes) = Entry::decode_changes(rest, header.change_count) else { return };
-    let entry = Entry { header, signature: *signature, changes };
-    assert_eq!(entry.encode_changes(), rest, "change encoding is not canonical");
+    let Some((signature, rest)) = rest.split_first_chunk::<64>() else {
+        return;
+    };
+    let Ok(changes) = Entry::decode_changes(rest, header.change_count) else {
+        return;
+    };
+    let entry = Entry {
+        header,
+        signature: *signature,
+        changes,
+    };
+    assert_eq!(
+        entry.encode_changes(),
+        rest,
+        "change encoding is not canonical"
+    );
     let public = Public::new(&seeds::node().node_key().0).expect("valid key");
     if let Ok(checked) = entry.check(&public) {
         assert!(checked.entry().changes.len() <= ENTRY_CHANGES_MAX);
         // The fuzzer cannot forge signatures, so this must be a seed, possibly with some changes erased.
         let good = Target::Entry.seeds();
-        assert!(good.iter().any(|good| good[..HEADER_LEN] == *head), "a forged entry passed verification");
+        assert!(
+            good.iter().any(|good| good[..HEADER_LEN] == *head),
+            "a forged entry passed verification"
+        );
     }
     // A member with a valid key can sign any change, so test the changes regardless of the signature.
     for slot in checked_changes(rest, header.change_count) {
@@ -181,15 +233,26 @@ fn entry(bytes: &[u8]) {
 
 fn checked_changes(bytes: &[u8], count: u16) -> Vec<Vec<u8>> {
     let slots = Entry::decode_changes(bytes, count).unwrap_or_default();
-    slots.iter().take(8).filter_map(|slot| slot.bytes().map(<[u8]>::to_vec)).collect()
+    slots
+        .iter()
+        .take(8)
+        .filter_map(|slot| slot.bytes().map(<[u8]>::to_vec))
+        .collect()
 }
 
 fn frame(bytes: &[u8]) {
     let mut packer = Packer::new();
-    let Ok(plain) = packer.unpack(bytes, FRAME_INFLATED_BYTES_MAX) else { return };
+    let Ok(plain) = packer.unpack(bytes, FRAME_INFLATED_BYTES_MAX) else {
+        return;
+    };
     assert!(plain.len() <= FRAME_INFLATED_BYTES_MAX);
-    let Ok(message) = codec::decode::<Message>(&plain, "a message") else { return };
-    assert_eq!(codec::decode::<Message>(&codec::encode(&message), "a message").as_ref(), Ok(&message));
+    let Ok(message) = codec::decode::<Message>(&plain, "a message") else {
+        return;
+    };
+    assert_eq!(
+        codec::decode::<Message>(&codec::encode(&message), "a message").as_ref(),
+        Ok(&message)
+    );
     if message.check().is_err() {
         return;
     }
@@ -209,7 +272,9 @@ fn frame(bytes: &[u8]) {
 }
 
 fn change(bytes: &[u8]) {
-    let Ok(change) = Change::decode(bytes) else { return };
+    let Ok(change) = Change::decode(bytes) else {
+        return;
+    };
     assert!(bytes.len() <= CHANGE_BYTES_MAX);
     let known = !matches!(&change, Change::Unknown { .. });
     let ops = match &change {
@@ -221,9 +286,15 @@ fn change(bytes: &[u8]) {
         Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => &[],
     };
     assert!(ops.len() <= CHANGE_OPS_MAX);
-    let newer = ops.iter().any(|op| matches!(op, vatra_model::Op::Unknown { .. }));
+    let newer = ops
+        .iter()
+        .any(|op| matches!(op, vatra_model::Op::Unknown { .. }));
     if known && !newer {
-        assert_eq!(Change::decode(&change.encode()).as_ref(), Ok(&change), "change does not survive a round trip");
+        assert_eq!(
+            Change::decode(&change.encode()).as_ref(),
+            Ok(&change),
+            "change does not survive a round trip"
+        );
     }
     let record = record_of(std::slice::from_ref(&change));
     let loaded = Record::load(&record.save()).expect("a saved record must load");
@@ -238,23 +309,40 @@ fn record_of(changes: &[Change]) -> Record {
     for (number, change) in std::iter::once(&first).chain(changes).enumerate() {
         let id = ChangeId([u8::try_from(number + 1).unwrap_or(u8::MAX); 16]);
         let (author, origin) = (seeds::member(), seeds::node().node_key());
-        let authored = AuthoredChange { id, author, origin, hlc: Hlc(1_000 + number as u64), change };
+        let authored = AuthoredChange {
+            id,
+            author,
+            origin,
+            hlc: Hlc(1_000 + number as u64),
+            change,
+        };
         let verdict = record.apply(authored);
         if number == 0 {
             assert_eq!(verdict, ApplyOutcome::Applied);
         }
         if verdict == ApplyOutcome::Applied {
-            assert_eq!(record.apply(authored), ApplyOutcome::Duplicate, "a repeated change must be a duplicate");
+            assert_eq!(
+                record.apply(authored),
+                ApplyOutcome::Duplicate,
+                "a repeated change must be a duplicate"
+            );
         }
     }
-    let _ = (record.view(), record.members_near_limit(), record.deps_for_edit(SectionId::Core));
+    let _ = (
+        record.view(),
+        record.members_near_limit(),
+        record.deps_for_edit(SectionId::Core),
+    );
     record
 }
 
 fn charter(bytes: &[u8]) {
     if let Ok(charter) = Charter::decode(bytes) {
         let again = Charter::decode(&charter.encode()).expect("an encoded charter must decode");
-        assert_eq!((again.hash(), again.founding_hash()), (charter.hash(), charter.founding_hash()));
+        assert_eq!(
+            (again.hash(), again.founding_hash()),
+            (charter.hash(), charter.founding_hash())
+        );
     }
     if let Ok(epoch) = SignedEpoch::decode(bytes) {
         assert_eq!(SignedEpoch::decode(&epoch.encode()).as_ref(), Ok(&epoch));
@@ -263,27 +351,46 @@ fn charter(bytes: &[u8]) {
 }
 
 fn certificate(bytes: &[u8]) {
-    let Ok(certificate) = SignedCertificate::decode(bytes) else { return };
-    assert_eq!(SignedCertificate::decode(&certificate.encode()).as_ref(), Ok(&certificate));
+    let Ok(certificate) = SignedCertificate::decode(bytes) else {
+        return;
+    };
+    assert_eq!(
+        SignedCertificate::decode(&certificate.encode()).as_ref(),
+        Ok(&certificate)
+    );
     // Only the seed certificate has a valid signature.
     let admitted = seeds::charter(1).admit(&certificate).is_ok();
-    assert!(!admitted || certificate == seeds::certificate(), "a forged certificate was admitted");
+    assert!(
+        !admitted || certificate == seeds::certificate(),
+        "a forged certificate was admitted"
+    );
 }
 
 fn beacon(bytes: &[u8]) {
-    let Ok(beacon) = codec::decode::<Beacon>(bytes, "a beacon") else { return };
-    assert_eq!(codec::decode::<Beacon>(&codec::encode(&beacon), "a beacon").as_ref(), Ok(&beacon));
+    let Ok(beacon) = codec::decode::<Beacon>(bytes, "a beacon") else {
+        return;
+    };
+    assert_eq!(
+        codec::decode::<Beacon>(&codec::encode(&beacon), "a beacon").as_ref(),
+        Ok(&beacon)
+    );
     let signed = SignedBeacon::sign(&beacon, &seeds::node());
     let trust = Trust::new(seeds::charter(1));
     if let Ok(Some(_)) = trust.check_beacon(signed) {
-        assert_eq!(beacon.node, seeds::node().node_key(), "a beacon for another node was accepted");
+        assert_eq!(
+            beacon.node,
+            seeds::node().node_key(),
+            "a beacon for another node was accepted"
+        );
     }
 }
 
 fn bundle(bytes: &[u8]) {
     const INFLATED_BYTES_MAX: u64 = 16 << 20;
     let ours = seeds::charter(1);
-    let limits = ReadLimits { inflated_bytes_max: INFLATED_BYTES_MAX };
+    let limits = ReadLimits {
+        inflated_bytes_max: INFLATED_BYTES_MAX,
+    };
     if let Ok(mut reader) = BundleReader::open(bytes, Some(&ours), limits) {
         let (mut entries, mut inflated) = (0, 0);
         let complete = loop {
@@ -304,16 +411,28 @@ fn bundle(bytes: &[u8]) {
         );
     }
     if let Ok(signed) = SignedReceipt::open(bytes) {
-        assert_eq!(signed.receipt().sign(&seeds::node()), seeds::receipt(), "a forged receipt passed verification");
+        assert_eq!(
+            signed.receipt().sign(&seeds::node()),
+            seeds::receipt(),
+            "a forged receipt passed verification"
+        );
     }
 }
 
 fn saved(bytes: &[u8]) {
-    let Ok(mut record) = Record::load(bytes) else { return };
+    let Ok(mut record) = Record::load(bytes) else {
+        return;
+    };
     let _ = (record.view(), record.members_near_limit(), record.missing());
     let change = &seeds::changes()[3];
     let (author, origin) = (seeds::member(), seeds::node().node_key());
-    record.apply(AuthoredChange { id: ChangeId([0xaa; 16]), author, origin, hlc: Hlc(9), change });
+    record.apply(AuthoredChange {
+        id: ChangeId([0xaa; 16]),
+        author,
+        origin,
+        hlc: Hlc(9),
+        change,
+    });
     let _ = record.view();
 }
 
@@ -331,11 +450,15 @@ fn import(bytes: &[u8]) {
             "import is not deterministic"
         );
         for item in imported {
-            let Ok(ImportedItem::Alert(mut draft)) = item.result else { continue };
+            let Ok(ImportedItem::Alert(mut draft)) = item.result else {
+                continue;
+            };
             assert_eq!(draft.check(), Ok(()));
             // Indicators that exceed the size of one change are stored in separate parts, so exclude them here.
             draft.indicators.clear();
-            draft.into_create(seeds::member(), [0; 16]).expect("an imported draft must fit in one change");
+            draft
+                .into_create(seeds::member(), [0; 16])
+                .expect("an imported draft must fit in one change");
         }
     }
 }

@@ -15,15 +15,23 @@ pub fn find() -> anyhow::Result<PathBuf> {
         if path.is_file() {
             return Ok(path);
         }
-        bail!("{BINARY_VARIABLE} is set to {}, which is not a file", path.display());
+        bail!(
+            "{BINARY_VARIABLE} is set to {}, which is not a file",
+            path.display()
+        );
     }
     let program = env::current_exe().context("failed to locate the current executable")?;
-    let profile = profile_dir(&program).with_context(|| format!("{} has no parent directory", program.display()))?;
+    let profile = profile_dir(&program)
+        .with_context(|| format!("{} has no parent directory", program.display()))?;
     let path = profile.join("vatra");
     if path.is_file() {
         return Ok(path);
     }
-    let release = if profile.ends_with("release") { " --release" } else { "" };
+    let release = if profile.ends_with("release") {
+        " --release"
+    } else {
+        ""
+    };
     bail!(
         "vatra binary not found at {}: build it with `cargo build -p vatra{release}`, or set {BINARY_VARIABLE}",
         path.display()
@@ -33,12 +41,18 @@ pub fn find() -> anyhow::Result<PathBuf> {
 /// Returns the Cargo profile directory of an executable. Test executables are in its `deps` subdirectory.
 fn profile_dir(program: &Path) -> Option<&Path> {
     let dir = program.parent()?;
-    if dir.ends_with("deps") { dir.parent() } else { Some(dir) }
+    if dir.ends_with("deps") {
+        dir.parent()
+    } else {
+        Some(dir)
+    }
 }
 
 /// Returns whether the path of `binary` indicates an optimised build.
 pub fn is_release(binary: &Path) -> bool {
-    binary.parent().is_some_and(|dir| dir.ends_with("release") || dir.ends_with("dist"))
+    binary
+        .parent()
+        .is_some_and(|dir| dir.ends_with("release") || dir.ends_with("dist"))
 }
 
 #[cfg(test)]

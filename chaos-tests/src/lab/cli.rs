@@ -31,7 +31,10 @@ pub struct CommandOutput {
 
 impl<'a> Cli<'a> {
     pub(super) fn new(binary: &'a Path, dir: &Path) -> Cli<'a> {
-        Cli { binary, dir: dir.to_owned() }
+        Cli {
+            binary,
+            dir: dir.to_owned(),
+        }
     }
 
     /// Runs `vatra` with `arguments` followed by `--dir` and the node's directory.
@@ -39,7 +42,10 @@ impl<'a> Cli<'a> {
         &self,
         arguments: impl IntoIterator<Item = I>,
     ) -> anyhow::Result<CommandOutput> {
-        run(Command::new(self.binary).args(arguments).arg("--dir").arg(&self.dir))
+        run(Command::new(self.binary)
+            .args(arguments)
+            .arg("--dir")
+            .arg(&self.dir))
     }
 }
 
@@ -48,8 +54,13 @@ impl<'a> Cli<'a> {
 /// Kills the command and fails if it exceeds the timeout.
 pub(crate) fn run(command: &mut Command) -> anyhow::Result<CommandOutput> {
     command.env_remove("VATRA_API").env_remove("VATRA_TOKEN");
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().with_context(|| format!("failed to run {command:?}"))?;
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = command
+        .spawn()
+        .with_context(|| format!("failed to run {command:?}"))?;
     // Drain both pipes concurrently, so that the child cannot block on a full pipe.
     let out = read_all(child.stdout.take().context("standard output is piped")?);
     let err = read_all(child.stderr.take().context("standard error is piped")?);
@@ -66,10 +77,16 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<CommandOutput> {
         std::thread::sleep(Duration::from_millis(2));
     };
     let text = |reader: JoinHandle<Vec<u8>>| {
-        let bytes = reader.join().map_err(|_| anyhow!("output reader thread panicked"))?;
+        let bytes = reader
+            .join()
+            .map_err(|_| anyhow!("output reader thread panicked"))?;
         anyhow::Ok(String::from_utf8_lossy(&bytes).into_owned())
     };
-    Ok(CommandOutput { code: status.code(), stdout: text(out)?, stderr: text(err)? })
+    Ok(CommandOutput {
+        code: status.code(),
+        stdout: text(out)?,
+        stderr: text(err)?,
+    })
 }
 
 fn read_all(mut source: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {

@@ -51,7 +51,12 @@ impl HttpResponse {
 
     /// Parses the body as JSON if the response has `status`, and otherwise returns an error that includes the body.
     pub fn expect_status(&self, status: u16) -> anyhow::Result<Value> {
-        ensure!(self.status == status, "HTTP {}, expected {status}: {}", self.status, self.text);
+        ensure!(
+            self.status == status,
+            "HTTP {}, expected {status}: {}",
+            self.status,
+            self.text
+        );
         serde_json::from_str(&self.text).with_context(|| format!("invalid JSON: {:?}", self.text))
     }
 }
@@ -86,14 +91,25 @@ impl Client {
     /// Creates a client whose requests time out after `seconds_max` seconds.
     pub(crate) fn with_timeout(address: SocketAddr, token: &str, seconds_max: u64) -> Client {
         let timeout = Duration::from_secs(seconds_max);
-        let config = Config { read_timeout: timeout, ..Config::default() };
+        let config = Config {
+            read_timeout: timeout,
+            ..Config::default()
+        };
         let anonymous = vatra_client::Client::with_config(&[&format!("http://{address}")], config);
-        Client { anonymous: anonymous.expect("a socket address forms a valid URL"), timeout, token: token.to_owned() }
+        Client {
+            anonymous: anonymous.expect("a socket address forms a valid URL"),
+            timeout,
+            token: token.to_owned(),
+        }
     }
 
     /// Returns the typed client with the same node and token. Run its calls with [`wait`].
     pub fn typed(&self) -> anyhow::Result<vatra_client::Client> {
-        Ok(if self.token.is_empty() { self.anonymous.clone() } else { self.anonymous.with_token(&self.token)? })
+        Ok(if self.token.is_empty() {
+            self.anonymous.clone()
+        } else {
+            self.anonymous.with_token(&self.token)?
+        })
     }
 
     /// Returns the base URL of the node's API.
@@ -108,11 +124,20 @@ impl Client {
 
     /// Returns a client for the same node that uses `token`.
     pub fn with_token(&self, token: &str) -> Client {
-        Client { token: token.to_owned(), ..self.clone() }
+        Client {
+            token: token.to_owned(),
+            ..self.clone()
+        }
     }
 
     /// Sends a request with a body of the given content type.
-    pub fn send(&self, method: Method, path: &str, content_type: &str, body: Vec<u8>) -> anyhow::Result<HttpResponse> {
+    pub fn send(
+        &self,
+        method: Method,
+        path: &str,
+        content_type: &str,
+        body: Vec<u8>,
+    ) -> anyhow::Result<HttpResponse> {
         self.send_with(method, path, &[("content-type", content_type)], body)
     }
 
@@ -124,13 +149,23 @@ impl Client {
         headers: &[(&str, &str)],
         body: Vec<u8>,
     ) -> anyhow::Result<HttpResponse> {
-        let headers = headers.iter().map(|(name, value)| Ok((name.parse::<HeaderName>()?, value.parse()?)));
+        let headers = headers
+            .iter()
+            .map(|(name, value)| Ok((name.parse::<HeaderName>()?, value.parse()?)));
         let headers: HeaderMap = headers.collect::<anyhow::Result<_>>()?;
         let exchange = async {
-            let mut response = self.typed()?.request(method, path, headers, body.into()).await?;
+            let mut response = self
+                .typed()?
+                .request(method, path, headers, body.into())
+                .await?;
             let text = String::from_utf8(response.bytes(RESPONSE_BYTES_MAX).await?.into())?;
             let header = |name: &str| {
-                response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+                response
+                    .headers()
+                    .get(name)
+                    .and_then(|value| value.to_str().ok())
+                    .unwrap_or_default()
+                    .to_owned()
             };
             anyhow::Ok(HttpResponse {
                 status: response.status().as_u16(),
@@ -168,12 +203,17 @@ impl Client {
     /// Returns the digest of all record views on the node.
     pub fn digest(&self) -> anyhow::Result<String> {
         let status = self.status()?;
-        Ok(status["digest"].as_str().context("the status has no digest")?.to_owned())
+        Ok(status["digest"]
+            .as_str()
+            .context("the status has no digest")?
+            .to_owned())
     }
 
     /// Returns the number of alerts on the node.
     pub fn alert_count(&self) -> anyhow::Result<u64> {
-        self.status()?["alerts"].as_u64().context("the status has no alert count")
+        self.status()?["alerts"]
+            .as_u64()
+            .context("the status has no alert count")
     }
 
     /// Returns the links that are up.
@@ -184,26 +224,53 @@ impl Client {
     /// Publishes an alert. Fails unless the node responds with status 201.
     pub fn publish(&self, draft: &Value) -> anyhow::Result<Published> {
         let response = self.post("/api/v1/alerts", draft)?.expect_status(201)?;
-        let number = |name: &str| response[name].as_u64().with_context(|| format!("no {name} in {response}"));
-        let text =
-            |name: &str| response[name].as_str().map(str::to_owned).with_context(|| format!("no {name} in {response}"));
-        Ok(Published { id: text("id")?, position: number("position")?, log: text("log")?, seq: number("seq")? })
+        let number = |name: &str| {
+            response[name]
+                .as_u64()
+                .with_context(|| format!("no {name} in {response}"))
+        };
+        let text = |name: &str| {
+            response[name]
+                .as_str()
+                .map(str::to_owned)
+                .with_context(|| format!("no {name} in {response}"))
+        };
+        Ok(Published {
+            id: text("id")?,
+            position: number("position")?,
+            log: text("log")?,
+            seq: number("seq")?,
+        })
     }
 
     /// Sends NDJSON alerts to the bulk endpoint and returns the parsed lines of the response.
     pub fn bulk(&self, lines: Vec<u8>) -> anyhow::Result<Vec<Value>> {
-        let response = self.send(Method::POST, "/api/v1/alerts/bulk", "application/x-ndjson", lines)?;
-        ensure!(response.status == 200, "bulk publish failed: HTTP {}: {}", response.status, response.text);
+        let response = self.send(
+            Method::POST,
+            "/api/v1/alerts/bulk",
+            "application/x-ndjson",
+            lines,
+        )?;
+        ensure!(
+            response.status == 200,
+            "bulk publish failed: HTTP {}: {}",
+            response.status,
+            response.text
+        );
         response
             .text
             .lines()
-            .map(|line| serde_json::from_str(line).with_context(|| format!("invalid bulk response line {line:?}")))
+            .map(|line| {
+                serde_json::from_str(line)
+                    .with_context(|| format!("invalid bulk response line {line:?}"))
+            })
             .collect()
     }
 
     /// Returns the view of an alert.
     pub fn alert(&self, id: &str) -> anyhow::Result<Value> {
-        self.get(&format!("/api/v1/alerts/{id}"))?.expect_status(200)
+        self.get(&format!("/api/v1/alerts/{id}"))?
+            .expect_status(200)
     }
 
     /// Returns whether the node serves the alert.
@@ -224,7 +291,11 @@ impl Client {
 
     /// Sets this member's response to an alert.
     pub fn respond(&self, id: &str, response: &Value) -> anyhow::Result<Value> {
-        let reply = self.json(Method::PUT, &format!("/api/v1/alerts/{id}/response"), response)?;
+        let reply = self.json(
+            Method::PUT,
+            &format!("/api/v1/alerts/{id}/response"),
+            response,
+        )?;
         reply.expect_status(200)
     }
 
@@ -269,5 +340,9 @@ pub fn links_up_in(status: &Value) -> Vec<LinkUp> {
     let field = |link: &Value, name: &str| link[name].as_str().unwrap_or_default().to_owned();
     let links = status["links"].as_array().map_or(&[][..], Vec::as_slice);
     let up = links.iter().filter(|link| link["state"] == "up");
-    up.map(|link| LinkUp { node: field(link, "node"), member: field(link, "member") }).collect()
+    up.map(|link| LinkUp {
+        node: field(link, "node"),
+        member: field(link, "member"),
+    })
+    .collect()
 }

@@ -27,7 +27,10 @@ const SECONDS_MAX: u64 = 170;
 /// # Errors
 ///
 /// Fails if `test` fails. If namespaces or programs are unavailable, it fails in CI and reports a skip elsewhere.
-pub fn isolated(programs: &[&str], test: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+pub fn isolated(
+    programs: &[&str],
+    test: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     if std::env::var_os(ISOLATED).is_some() {
         execute(&mut command("ip link set lo up"))?;
         return test();
@@ -37,19 +40,29 @@ pub fn isolated(programs: &[&str], test: impl FnOnce() -> anyhow::Result<()>) ->
     }
     let probe = "ip link add name v0 type veth; nft add table ip t";
     if let Err(error) = execute(in_new_namespaces(30).args(["sh", "-ec", probe])) {
-        skip_outside_ci(format_args!("no network namespaces; run as root, or allow user namespaces: {error:#}"));
+        skip_outside_ci(format_args!(
+            "no network namespaces; run as root, or allow user namespaces: {error:#}"
+        ));
         return Ok(());
     }
     // The test harness names each thread after its test.
-    let name = thread::current().name().context("the thread has no name")?.to_owned();
+    let name = thread::current()
+        .name()
+        .context("the thread has no name")?
+        .to_owned();
     let mut copy = in_new_namespaces(SECONDS_MAX);
-    copy.arg(std::env::current_exe()?).args(["--exact", &name, "--nocapture", "--include-ignored"]).env(ISOLATED, "1");
+    copy.arg(std::env::current_exe()?)
+        .args(["--exact", &name, "--nocapture", "--include-ignored"])
+        .env(ISOLATED, "1");
     for variable in ["HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"] {
         copy.env_remove(variable);
     }
     let output = copy.output()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    ensure!(output.status.success() && text.contains(" 1 passed"), "{text}");
+    ensure!(
+        output.status.success() && text.contains(" 1 passed"),
+        "{text}"
+    );
     print!("{text}");
     Ok(())
 }
@@ -63,9 +76,14 @@ pub struct Host {
 impl Host {
     /// Creates a host that has only a loopback interface and forwards packets. `name` has at most 10 characters.
     pub fn new(name: &str) -> anyhow::Result<Host> {
-        let host = Host { name: name.to_owned(), namespace: Namespace::new("net")? };
-        host.sh("ip link set lo up; cd /proc/sys/net/ipv4; echo 1 > ip_forward
-                 for name in all default; do echo 0 > conf/$name/rp_filter; done")?;
+        let host = Host {
+            name: name.to_owned(),
+            namespace: Namespace::new("net")?,
+        };
+        host.sh(
+            "ip link set lo up; cd /proc/sys/net/ipv4; echo 1 > ip_forward
+                 for name in all default; do echo 0 > conf/$name/rp_filter; done",
+        )?;
         Ok(host)
     }
 
@@ -82,7 +100,10 @@ impl Host {
     /// `network` is the first three octets of an IPv4 network. The router gets address 1 in it, and this host address 2.
     pub fn attach(&self, router: &Host, device: &str, network: &str) -> anyhow::Result<()> {
         let far = format!("{}-{device}", self.name);
-        self.sh(&format!("ip link add {device} type veth peer name {far} netns {}", router.namespace.pid()))?;
+        self.sh(&format!(
+            "ip link add {device} type veth peer name {far} netns {}",
+            router.namespace.pid()
+        ))?;
         for (host, device, address) in [(self, device, 2), (router, &far, 1)] {
             // Without the limit on segmentation offload, a filter would see several packets as one.
             host.sh(&format!(
@@ -106,16 +127,27 @@ impl Host {
     ///
     /// The hooks `prerouting` and `postrouting` are for NAT, and the others filter.
     pub fn nft(&self, hook: &str, rules: &str) -> anyhow::Result<()> {
-        let kind = if hook.ends_with("routing") { "nat" } else { "filter" };
+        let kind = if hook.ends_with("routing") {
+            "nat"
+        } else {
+            "filter"
+        };
         let chain = format!("chain c {{ type {kind} hook {hook} priority 0; {rules}\n}}");
-        let script = format!("table ip t_{hook}; delete table ip t_{hook}; table ip t_{hook} {{ {chain}\n}}");
+        let script = format!(
+            "table ip t_{hook}; delete table ip t_{hook}; table ip t_{hook} {{ {chain}\n}}"
+        );
         execute(self.command("nft").arg(script)).map(drop)
     }
 
     /// Returns the bytes counted by the first `counter` statement at `hook`.
     pub fn counted_bytes(&self, hook: &str) -> anyhow::Result<u64> {
         let table = self.sh(&format!("nft list table ip t_{hook}"))?;
-        Ok(table.split_whitespace().skip_while(|word| *word != "bytes").nth(1).context("no counter")?.parse()?)
+        Ok(table
+            .split_whitespace()
+            .skip_while(|word| *word != "bytes")
+            .nth(1)
+            .context("no counter")?
+            .parse()?)
     }
 
     /// Makes node `index` run on this host. Its API stays available to the test and the CLI, whatever the host's firewall.
@@ -127,7 +159,12 @@ impl Host {
                 thread::spawn(move || forward(&client, &TcpStream::connect(api)?));
             }
         })?;
-        lab.node_mut(index).set_launcher(&["nsenter", "--net", "--target", &self.namespace.pid().to_string()]);
+        lab.node_mut(index).set_launcher(&[
+            "nsenter",
+            "--net",
+            "--target",
+            &self.namespace.pid().to_string(),
+        ]);
         Ok(())
     }
 
@@ -138,7 +175,8 @@ impl Host {
     ) -> anyhow::Result<thread::JoinHandle<T>> {
         let namespace = fs::File::open(format!("/proc/{}/ns/net", self.namespace.pid()))?;
         Ok(thread::spawn(move || {
-            let entered = move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
+            let entered =
+                move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
             entered.expect("root can enter a namespace that it has created");
             work()
         }))
@@ -167,14 +205,19 @@ impl Lab {
     pub fn found(founders: &[Founder<'_>], siblings: usize) -> anyhow::Result<Lab> {
         let mut lab = Lab::empty(founders.len() + siblings, None)?;
         let codes = Vec::from_iter(founders.iter().map(|founder| founder.0.to_lowercase()));
-        for (index, (Founder(member, _, addresses), code)) in founders.iter().zip(&codes).enumerate() {
+        for (index, (Founder(member, _, addresses), code)) in
+            founders.iter().zip(&codes).enumerate()
+        {
             let (addresses, listen) = (addresses.join(" --address "), lab.listen_flags(index));
             lab.run(&format!(
                 "join request --code {member} --name {member} --address {addresses} --dir {code}-1 {listen}"
             ))?;
         }
         let requests = codes.join(".join ");
-        lab.run(&format!("charter found --federation Test --member {}-keys --out charter {requests}.join", codes[0]))?;
+        lab.run(&format!(
+            "charter found --federation Test --member {}-keys --out charter {requests}.join",
+            codes[0]
+        ))?;
         for (Founder(member, host, _), code) in founders.iter().zip(&codes) {
             lab.run(&format!("join accept charter --dir {code}-1"))?;
             lab.install(&format!("{code}-1"), member, host)?;
@@ -185,12 +228,18 @@ impl Lab {
     /// Creates another node of `member` on `host`, without naming its site or its siblings.
     pub fn add_sibling(&mut self, member: &str, name: &str, host: &Host) -> anyhow::Result<()> {
         let (code, listen) = (member.to_lowercase(), self.listen_flags(self.len()));
-        self.run(&format!("node init --member {code}-keys --node {name} --dir {name} --charter charter {listen}"))?;
+        self.run(&format!(
+            "node init --member {code}-keys --node {name} --dir {name} --charter charter {listen}"
+        ))?;
         self.install(name, member, host)
     }
 
     fn listen_flags(&self, index: usize) -> String {
-        format!("--mesh {}:4100 --api {}", Ipv4Addr::UNSPECIFIED, self.addresses(index).1)
+        format!(
+            "--mesh {}:4100 --api {}",
+            Ipv4Addr::UNSPECIFIED,
+            self.addresses(index).1
+        )
     }
 
     fn install(&mut self, name: &str, member: &str, host: &Host) -> anyhow::Result<()> {
@@ -199,6 +248,12 @@ impl Lab {
     }
 
     fn run(&self, words: &str) -> anyhow::Result<()> {
-        cli::run(Command::new(self.binary()).args(words.split(' ')).current_dir(self.dir()))?.expect_code(0).map(drop)
+        cli::run(
+            Command::new(self.binary())
+                .args(words.split(' '))
+                .current_dir(self.dir()),
+        )?
+        .expect_code(0)
+        .map(drop)
     }
 }

@@ -45,7 +45,8 @@ impl Node {
         detached: bool,
     ) -> anyhow::Result<Node> {
         let token_path = dir.join("admin.token");
-        let token = fs::read_to_string(&token_path).with_context(|| token_path.display().to_string())?;
+        let token =
+            fs::read_to_string(&token_path).with_context(|| token_path.display().to_string())?;
         Ok(Node {
             name: name.to_owned(),
             member: member.to_owned(),
@@ -105,7 +106,10 @@ impl Node {
     pub fn replace_peer_address(&self, before: SocketAddr, now: SocketAddr) -> anyhow::Result<()> {
         let path = self.dir.join("node.toml");
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let (old, new) = (format!("address = \"{before}\""), format!("address = \"{now}\""));
+        let (old, new) = (
+            format!("address = \"{before}\""),
+            format!("address = \"{now}\""),
+        );
         anyhow::ensure!(text.contains(&old), "{} has no peer at {before}", self.name);
         fs::write(&path, text.replace(&old, &new)).with_context(|| path.display().to_string())
     }
@@ -122,7 +126,10 @@ impl Node {
 
     /// Returns the CPU time and memory usage of the running process.
     pub fn usage(&self) -> anyhow::Result<Usage> {
-        usage::of_process(self.pid().with_context(|| format!("{} is not running", self.name))?)
+        usage::of_process(
+            self.pid()
+                .with_context(|| format!("{} is not running", self.name))?,
+        )
     }
 
     /// Returns the disk usage of the node's store, in bytes.
@@ -145,7 +152,10 @@ impl Node {
 
     /// Returns the node's entire log.
     pub fn log(&self) -> anyhow::Result<String> {
-        Ok(String::from_utf8_lossy(&fs::read(&self.log).with_context(|| self.log.display().to_string())?).into_owned())
+        Ok(String::from_utf8_lossy(
+            &fs::read(&self.log).with_context(|| self.log.display().to_string())?,
+        )
+        .into_owned())
     }
 
     /// Starts the node without waiting for its API.
@@ -166,14 +176,23 @@ impl Node {
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.with_context(|| self.log.display().to_string())?;
         command.args(["node", "run", "--dir"]).arg(&self.dir);
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
         // Lab nodes must not send notifications to the host's service manager.
-        command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC");
+        command
+            .env_remove("NOTIFY_SOCKET")
+            .env_remove("WATCHDOG_USEC");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         if self.detached {
             command.process_group(0);
         }
-        self.process = Some(command.spawn().with_context(|| format!("failed to start {command:?}"))?);
+        self.process = Some(
+            command
+                .spawn()
+                .with_context(|| format!("failed to start {command:?}"))?,
+        );
         Ok(())
     }
 
@@ -211,7 +230,11 @@ impl Node {
             std::thread::sleep(Duration::from_millis(5));
         }
         self.kill()?;
-        bail!("{} did not stop within {STOP_SECONDS_MAX} s of SIGTERM\n{}", self.name, self.log_tail())
+        bail!(
+            "{} did not stop within {STOP_SECONDS_MAX} s of SIGTERM\n{}",
+            self.name,
+            self.log_tail()
+        )
     }
 
     /// Kills the process with `SIGKILL`. This resembles a power failure, except that unsynced writes are not lost.
@@ -239,8 +262,12 @@ impl Node {
     }
 
     fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        let process = self.process.as_ref().with_context(|| format!("{} is not running", self.name))?;
-        kill_process(Pid::from_child(process), signal).with_context(|| format!("failed to signal {}", self.name))
+        let process = self
+            .process
+            .as_ref()
+            .with_context(|| format!("{} is not running", self.name))?;
+        kill_process(Pid::from_child(process), signal)
+            .with_context(|| format!("failed to signal {}", self.name))
     }
 
     /// Detaches the process, so that it keeps running after this value is dropped.

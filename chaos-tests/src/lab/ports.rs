@@ -30,12 +30,20 @@ impl PortBlock {
         for step in 0..BLOCKS {
             let base = FIRST_PORT + (start + step) % BLOCKS * BLOCK_PORTS;
             // Binding the last port locks the block. The other ports only need to be probed.
-            let Ok(guard) = TcpListener::bind((Ipv4Addr::LOCALHOST, base + BLOCK_PORTS - 1)) else { continue };
+            let Ok(guard) = TcpListener::bind((Ipv4Addr::LOCALHOST, base + BLOCK_PORTS - 1)) else {
+                continue;
+            };
             if all_free(base, nodes) {
-                return Ok(PortBlock { base, _guard: guard });
+                return Ok(PortBlock {
+                    base,
+                    _guard: guard,
+                });
             }
         }
-        bail!("no block of {} free ports found, starting at port {FIRST_PORT}", nodes * 2)
+        bail!(
+            "no block of {} free ports found, starting at port {FIRST_PORT}",
+            nodes * 2
+        )
     }
 
     /// Returns the first port, for `vatra lab new --base-port`.
@@ -63,7 +71,9 @@ fn all_free(base: u16, nodes: usize) -> bool {
     let nodes = u16::try_from(nodes).unwrap_or(u16::MAX);
     (0..nodes).all(|index| {
         UdpSocket::bind((Ipv4Addr::LOCALHOST, base + 2 * index)).is_ok()
-            && [0, 1].iter().all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, base + 2 * index + port)).is_ok())
+            && [0, 1].iter().all(|port| {
+                TcpListener::bind((Ipv4Addr::LOCALHOST, base + 2 * index + port)).is_ok()
+            })
     })
 }
 

@@ -33,7 +33,10 @@ impl Receiver {
         let listener = TcpListener::bind((address, 0))?;
         let receiver = Receiver {
             address: listener.local_addr()?,
-            state: Arc::new(Mutex::new(State { status_of: |_| 200, accepted: Vec::new() })),
+            state: Arc::new(Mutex::new(State {
+                status_of: |_| 200,
+                accepted: Vec::new(),
+            })),
         };
         let listening = receiver.clone();
         std::thread::spawn(move || {
@@ -52,20 +55,36 @@ impl Receiver {
     fn serve_connection(&self, mut stream: &TcpStream) -> Option<()> {
         let mut reader = BufReader::new(stream);
         loop {
-            let head =
-                Vec::from_iter(reader.by_ref().lines().map_while(|line| line.ok().filter(|line| !line.is_empty())));
-            let mut body = vec![0; head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())?];
+            let head = Vec::from_iter(
+                reader
+                    .by_ref()
+                    .lines()
+                    .map_while(|line| line.ok().filter(|line| !line.is_empty())),
+            );
+            let mut body =
+                vec![
+                    0;
+                    head.iter()
+                        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())?
+                ];
             reader.read_exact(&mut body).ok()?;
             let (body, status_of) = (String::from_utf8(body).ok()?, self.state().status_of);
             let status = Some(status_of(&body)).filter(|status| *status > 0)?;
-            self.state().accepted.extend((status == 200).then_some(body));
-            stream.write_all(format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n").as_bytes()).ok()?;
+            self.state()
+                .accepted
+                .extend((status == 200).then_some(body));
+            stream
+                .write_all(format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n").as_bytes())
+                .ok()?;
         }
     }
 
     /// Returns the configuration of a webhook sink that delivers to this receiver.
     pub fn sink(&self) -> Value {
-        let (url, secret) = (format!("http://{}/", self.address), format!("whsec_{}", "A".repeat(32)));
+        let (url, secret) = (
+            format!("http://{}/", self.address),
+            format!("whsec_{}", "A".repeat(32)),
+        );
         json!({"kind": "webhook", "url": url, "tlp": "green", "secrets": [secret], "allow_private": true})
     }
 
@@ -92,18 +111,27 @@ impl Receiver {
 
     /// Returns the accepted events.
     pub fn events(&self) -> Vec<Value> {
-        self.state().accepted.iter().map(|body| serde_json::from_str(body).unwrap_or_default()).collect()
+        self.state()
+            .accepted
+            .iter()
+            .map(|body| serde_json::from_str(body).unwrap_or_default())
+            .collect()
     }
 
     /// Removes and returns the accepted events.
     #[must_use]
     pub fn take_events(&self) -> Vec<Value> {
-        self.state().accepted.drain(..).map(|body| serde_json::from_str(&body).unwrap_or_default()).collect()
+        self.state()
+            .accepted
+            .drain(..)
+            .map(|body| serde_json::from_str(&body).unwrap_or_default())
+            .collect()
     }
 
     /// Returns whether an event was accepted for each of the records in `ids`.
     pub fn has(&self, ids: &[String]) -> bool {
         let state = self.state();
-        ids.iter().all(|id| state.accepted.iter().any(|body| body.contains(id)))
+        ids.iter()
+            .all(|id| state.accepted.iter().any(|body| body.contains(id)))
     }
 }

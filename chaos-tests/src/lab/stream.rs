@@ -86,7 +86,12 @@ pub struct StreamSubscriber {
 
 impl StreamSubscriber {
     /// Subscribes to the stream and waits for the response headers.
-    pub fn open(url: &str, token: &str, format: Format, start: &Start) -> anyhow::Result<StreamSubscriber> {
+    pub fn open(
+        url: &str,
+        token: &str,
+        format: Format,
+        start: &Start,
+    ) -> anyhow::Result<StreamSubscriber> {
         let (path, media) = match format {
             Format::Sse => ("/api/v1/stream", "text/event-stream"),
             Format::Ndjson => ("/api/v1/stream.ndjson", "application/x-ndjson"),
@@ -102,30 +107,53 @@ impl StreamSubscriber {
                 String::new()
             }
         };
-        let config = Config { read_timeout: READ_TIMEOUT, ..Config::default() };
+        let config = Config {
+            read_timeout: READ_TIMEOUT,
+            ..Config::default()
+        };
         let client = vatra_client::Client::with_config(&[url], config)?.with_token(token)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
         let download = runtime.block_on(async {
-            let mut download = client.request(Method::GET, &format!("{path}{query}"), headers, "".into()).await?;
+            let mut download = client
+                .request(Method::GET, &format!("{path}{query}"), headers, "".into())
+                .await?;
             if download.status() != 200 {
                 let body = download.bytes(LINE_BYTES_MAX as usize).await?;
-                bail!("event stream request failed: {}: {}", download.status(), String::from_utf8_lossy(&body));
+                bail!(
+                    "event stream request failed: {}: {}",
+                    download.status(),
+                    String::from_utf8_lossy(&body)
+                );
             }
             Ok(download)
         })?;
         let (stop, state) = (Arc::default(), Incoming::default());
-        let body = Body { download, unread: Cursor::default(), stop: Arc::clone(&stop), runtime };
+        let body = Body {
+            download,
+            unread: Cursor::default(),
+            stop: Arc::clone(&stop),
+            runtime,
+        };
         let shared = Arc::clone(&state);
-        let thread = std::thread::Builder::new().name(format!("follow {url}")).spawn(move || {
-            let ended = read_events(BufReader::with_capacity(256 * 1024, body), format, &shared);
-            let reason = match ended {
-                Ok(()) => "the node closed the stream".to_owned(),
-                Err(error) => format!("{error:#}"),
-            };
-            shared.0.lock().ended = Some(reason);
-            shared.1.notify_all();
-        })?;
-        Ok(StreamSubscriber { stop, state, thread: Some(thread) })
+        let thread = std::thread::Builder::new()
+            .name(format!("follow {url}"))
+            .spawn(move || {
+                let ended =
+                    read_events(BufReader::with_capacity(256 * 1024, body), format, &shared);
+                let reason = match ended {
+                    Ok(()) => "the node closed the stream".to_owned(),
+                    Err(error) => format!("{error:#}"),
+                };
+                shared.0.lock().ended = Some(reason);
+                shared.1.notify_all();
+            })?;
+        Ok(StreamSubscriber {
+            stop,
+            state,
+            thread: Some(thread),
+        })
     }
 
     /// Pauses reading for `pause` after each event, to simulate a slow consumer.
@@ -141,7 +169,13 @@ impl StreamSubscriber {
 
     /// Returns the buffered events after the first `count`.
     pub fn events_after(&self, count: usize) -> Vec<Event> {
-        self.state.0.lock().events.get(count..).unwrap_or_default().to_vec()
+        self.state
+            .0
+            .lock()
+            .events
+            .get(count..)
+            .unwrap_or_default()
+            .to_vec()
     }
 
     /// Removes and returns the buffered events.
@@ -163,7 +197,12 @@ impl StreamSubscriber {
     /// Returns the most recent cursor, or `None` if no buffered event has one.
     pub fn cursor(&self) -> Option<String> {
         let state = self.state.0.lock();
-        state.events.iter().rev().find(|event| !event.cursor.is_empty()).map(|event| event.cursor.clone())
+        state
+            .events
+            .iter()
+            .rev()
+            .find(|event| !event.cursor.is_empty())
+            .map(|event| event.cursor.clone())
     }
 
     /// Blocks until the buffered events satisfy `condition`. Fails if the stream ends or `seconds_max` seconds pass
@@ -215,7 +254,10 @@ fn next_line(reader: &mut impl BufRead) -> anyhow::Result<Option<String>> {
     if bytes.is_empty() {
         return Ok(None);
     }
-    ensure!(bytes.ends_with(b"\n"), "a line is truncated or longer than {LINE_BYTES_MAX} bytes");
+    ensure!(
+        bytes.ends_with(b"\n"),
+        "a line is truncated or longer than {LINE_BYTES_MAX} bytes"
+    );
     bytes.truncate(bytes.trim_ascii_end().len());
     Ok(Some(String::from_utf8(bytes)?))
 }
@@ -251,15 +293,29 @@ fn read_events(mut reader: impl BufRead, format: Format, shared: &Incoming) -> a
 
 fn push_event(data: &str, cursor: String, shared: &Incoming) -> anyhow::Result<()> {
     let at = Instant::now();
-    let body: Value = serde_json::from_str(data).with_context(|| format!("invalid event data {data:?}"))?;
+    let body: Value =
+        serde_json::from_str(data).with_context(|| format!("invalid event data {data:?}"))?;
     let text = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
-    let event = Event { at, cursor, kind: text("type"), subject: text("subject"), body };
+    let event = Event {
+        at,
+        cursor,
+        kind: text("type"),
+        subject: text("subject"),
+        body,
+    };
     let mut state = shared.0.lock();
-    ensure!(state.events.len() < EVENTS_MAX, "more than {EVENTS_MAX} events");
+    ensure!(
+        state.events.len() < EVENTS_MAX,
+        "more than {EVENTS_MAX} events"
+    );
     state.events.push(event);
     shared.1.notify_all();
     let pause = state.pause;
-    shared.1.wait_while_for(&mut state, |state| !pause.is_zero() && state.pause == pause, pause);
+    shared.1.wait_while_for(
+        &mut state,
+        |state| !pause.is_zero() && state.pause == pause,
+        pause,
+    );
     Ok(())
 }
 
@@ -300,12 +356,23 @@ mod tests {
         let text = ": heartbeat\n\nevent: vatra.alert.created\nid: s.1\ndata: {\"type\":\"vatra.alert.created\",\ndata: \"subject\":\"ab\"}\n\nid: s.2\n\ndata:{\"type\":\"x\"}\n\n";
         for size in [1, 7, 4096] {
             let shared = Incoming::default();
-            read_events(BufReader::with_capacity(size, text.as_bytes()), Format::Sse, &shared).unwrap();
+            read_events(
+                BufReader::with_capacity(size, text.as_bytes()),
+                Format::Sse,
+                &shared,
+            )
+            .unwrap();
             let events = &shared.0.lock().events;
             assert_eq!(events.len(), 2, "chunks of {size}");
-            assert_eq!((events[0].cursor.as_str(), events[0].subject.as_str()), ("s.1", "ab"));
+            assert_eq!(
+                (events[0].cursor.as_str(), events[0].subject.as_str()),
+                ("s.1", "ab")
+            );
             assert!(events[0].is_new_alert());
-            assert_eq!((events[1].cursor.as_str(), events[1].kind.as_str()), ("s.2", "x"));
+            assert_eq!(
+                (events[1].cursor.as_str(), events[1].kind.as_str()),
+                ("s.2", "x")
+            );
         }
     }
 
@@ -315,10 +382,20 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().unwrap());
         std::thread::spawn(move || {
             let (mut socket, _) = listener.accept().unwrap();
-            BufReader::new(&socket).lines().find(|line| line.as_ref().unwrap().is_empty());
-            socket.write_all(b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 8\r\n\r\nno token").unwrap();
+            BufReader::new(&socket)
+                .lines()
+                .find(|line| line.as_ref().unwrap().is_empty());
+            socket
+                .write_all(b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 8\r\n\r\nno token")
+                .unwrap();
         });
-        let error = StreamSubscriber::open(&url, "t0ken", Format::Sse, &Start::Now).err().unwrap().to_string();
-        assert!(error.contains("401") && error.contains("no token"), "{error}");
+        let error = StreamSubscriber::open(&url, "t0ken", Format::Sse, &Start::Now)
+            .err()
+            .unwrap()
+            .to_string();
+        assert!(
+            error.contains("401") && error.contains("no token"),
+            "{error}"
+        );
     }
 }

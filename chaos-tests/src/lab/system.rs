@@ -11,7 +11,10 @@ use anyhow::Context;
 pub(crate) fn command(words: &str) -> Command {
     let mut words = words.split(' ');
     let mut command = Command::new(words.next().unwrap_or_default());
-    command.args(words).env("PATH", std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin");
+    command.args(words).env(
+        "PATH",
+        std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin",
+    );
     command
 }
 
@@ -27,7 +30,11 @@ pub(crate) fn execute(command: &mut Command) -> anyhow::Result<String> {
 ///
 /// The namespaces are destroyed when the command exits, when the calling thread exits, or after `seconds_max` seconds.
 pub(crate) fn in_new_namespaces(seconds_max: u64) -> Command {
-    let user = if rustix::process::geteuid().is_root() { "" } else { " --map-root-user" };
+    let user = if rustix::process::geteuid().is_root() {
+        ""
+    } else {
+        " --map-root-user"
+    };
     // When PID 1 of a namespace exits, the kernel kills all other processes in it. PID 1 is `timeout`, which never
     // blocks on a failing disk.
     command(&format!(
@@ -62,13 +69,21 @@ impl Namespace {
 
     /// Builds a command that runs in this namespace.
     pub(crate) fn command(&self, words: &str) -> Command {
-        command(&format!("nsenter --{} --target {} {words}", self.kind, self.pid()))
+        command(&format!(
+            "nsenter --{} --target {} {words}",
+            self.kind,
+            self.pid()
+        ))
     }
 }
 
 /// Returns the path of libfaketime on Debian.
 pub(crate) fn faketime() -> PathBuf {
-    format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH).into()
+    format!(
+        "/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1",
+        std::env::consts::ARCH
+    )
+    .into()
 }
 
 /// Polls `condition` until it holds. Returns `false` if `timeout` expires first.
@@ -78,7 +93,9 @@ pub(crate) fn poll_until(timeout: Duration, mut condition: impl FnMut() -> bool)
         if began.elapsed() >= timeout {
             return false;
         }
-        std::thread::sleep((began.elapsed() / 10).clamp(Duration::from_millis(2), Duration::from_millis(50)));
+        std::thread::sleep(
+            (began.elapsed() / 10).clamp(Duration::from_millis(2), Duration::from_millis(50)),
+        );
     }
     true
 }

@@ -25,12 +25,17 @@ pub fn of_process(pid: u32) -> anyhow::Result<Usage> {
         fs::read_to_string(&path).with_context(|| path.clone())
     };
     let ticks_per_second = rustix::param::clock_ticks_per_second();
-    let ticks = cpu_ticks(&read("stat")?).context("failed to parse fields 14 and 15 of /proc/PID/stat")?;
+    let ticks =
+        cpu_ticks(&read("stat")?).context("failed to parse fields 14 and 15 of /proc/PID/stat")?;
     let status = read("status")?;
     Ok(Usage {
         cpu: Duration::from_millis(ticks * 1_000 / ticks_per_second.max(1)),
-        rss_peak_bytes: kilobytes(&status, "VmHWM:").context("VmHWM is missing from /proc/PID/status")? * 1024,
-        rss_bytes: kilobytes(&status, "VmRSS:").context("VmRSS is missing from /proc/PID/status")? * 1024,
+        rss_peak_bytes: kilobytes(&status, "VmHWM:")
+            .context("VmHWM is missing from /proc/PID/status")?
+            * 1024,
+        rss_bytes: kilobytes(&status, "VmRSS:")
+            .context("VmRSS is missing from /proc/PID/status")?
+            * 1024,
     })
 }
 
@@ -56,7 +61,9 @@ pub fn disk_bytes(dir: &Path) -> anyhow::Result<u64> {
         for item in fs::read_dir(&dir).with_context(|| dir.display().to_string())? {
             let item = item?;
             // The file may have been deleted during the scan.
-            let Ok(metadata) = item.metadata() else { continue };
+            let Ok(metadata) = item.metadata() else {
+                continue;
+            };
             if metadata.is_dir() {
                 pending.push(item.path());
             } else {

@@ -75,7 +75,15 @@ struct PathState {
 impl PathState {
     fn new(rng: SimRng) -> PathState {
         let (shape, counts) = Default::default();
-        PathState { shape, rng, is_cut: false, is_in_burst: false, free_at: 0, last_arrival: 0, counts }
+        PathState {
+            shape,
+            rng,
+            is_cut: false,
+            is_in_burst: false,
+            free_at: 0,
+            last_arrival: 0,
+            counts,
+        }
     }
 
     fn count(&mut self, name: &'static str, occurred: bool) -> bool {
@@ -93,7 +101,10 @@ impl PathState {
     /// `bytes` is what follows the first [`HEADER_BYTES`] of the packet.
     fn transmit(&mut self, now: u64, protocol: u8, bytes: &mut [u8]) -> Vec<u64> {
         let (shape, size) = (self.shape, bytes.len() as u64);
-        let is_blocked = matches!((shape.block, protocol), (Some(Block::Udp), UDP) | (Some(Block::Tcp), TCP));
+        let is_blocked = matches!(
+            (shape.block, protocol),
+            (Some(Block::Udp), UDP) | (Some(Block::Tcp), TCP)
+        );
         if self.count("dropped_by_cut", self.is_cut)
             || self.count("dropped_by_filter", is_blocked)
             || self.count("black_holes", shape.mtu.is_some_and(|mtu| size > mtu.0))
@@ -103,17 +114,25 @@ impl PathState {
         self.free_at = self.free_at.max(now);
         if let Some(Rate::Limited(rate)) = shape.rate {
             let transmit_time = |bytes: u64| bytes * 8_000_000 / rate.0;
-            let is_full = self.free_at - now > transmit_time(shape.queue.map_or(QUEUE_BYTES, |queue| queue.0));
+            let is_full = self.free_at - now
+                > transmit_time(shape.queue.map_or(QUEUE_BYTES, |queue| queue.0));
             if self.count("dropped_by_queue", is_full) {
                 return Vec::new();
             }
             self.free_at += transmit_time(size + HEADER_BYTES);
         }
         // Gilbert-Elliott burst loss model: the path alternates between a good and a bad state.
-        let transition = if self.is_in_burst { shape.burst_end.or(Some(LineChange::BURST_END)) } else { shape.burst };
+        let transition = if self.is_in_burst {
+            shape.burst_end.or(Some(LineChange::BURST_END))
+        } else {
+            shape.burst
+        };
         self.is_in_burst ^= transition.is_some_and(|share| self.rng.hits(share));
         if self.hits("lost_packets", shape.loss)
-            || self.hits("burst_losses", self.is_in_burst.then_some(LineChange::BURST_LOSS))
+            || self.hits(
+                "burst_losses",
+                self.is_in_burst.then_some(LineChange::BURST_LOSS),
+            )
         {
             return Vec::new();
         }
@@ -121,10 +140,19 @@ impl PathState {
         if size > 0 && self.hits("corrupt_packets", shape.corrupt) {
             bytes[self.rng.below(size) as usize] ^= 1 << self.rng.below(8);
         }
-        let (delay, jitter) = (shape.delay.unwrap_or_default().0, shape.jitter.unwrap_or_default().0);
+        let (delay, jitter) = (
+            shape.delay.unwrap_or_default().0,
+            shape.jitter.unwrap_or_default().0,
+        );
         // Jitter never reorders datagrams. Only the `reorder` setting does.
-        self.last_arrival = self.last_arrival.max(self.free_at + delay + self.rng.below(jitter + 1));
-        let late = if self.hits("reordered", shape.reorder) { 1_000 + self.rng.below(delay + 1) } else { 0 };
+        self.last_arrival = self
+            .last_arrival
+            .max(self.free_at + delay + self.rng.below(jitter + 1));
+        let late = if self.hits("reordered", shape.reorder) {
+            1_000 + self.rng.below(delay + 1)
+        } else {
+            0
+        };
         vec![self.last_arrival + late; 1 + usize::from(self.hits("duplicates", shape.duplicate))]
     }
 }
@@ -134,22 +162,37 @@ impl Wan {
     ///
     /// Each element of `nodes` is a node's public address, whose port may be 0, and the real address that it sends
     /// from.
-    pub fn relay(nodes: &[(SocketAddr, SocketAddr)], directions: &[Direction], seed: u64) -> anyhow::Result<Wan> {
+    pub fn relay(
+        nodes: &[(SocketAddr, SocketAddr)],
+        directions: &[Direction],
+        seed: u64,
+    ) -> anyhow::Result<Wan> {
         let mut ends = Vec::new();
         for (public, own) in nodes {
-            let socket = UdpSocket::bind(public).with_context(|| format!("failed to bind {public}"))?;
+            let socket =
+                UdpSocket::bind(public).with_context(|| format!("failed to bind {public}"))?;
             socket.set_read_timeout(Some(SHUTDOWN_POLL_INTERVAL))?;
             ends.push((socket, *own));
         }
-        Ok(Wan::start(Medium::Relay(ends), nodes.len(), directions, seed))
+        Ok(Wan::start(
+            Medium::Relay(ends),
+            nodes.len(),
+            directions,
+            seed,
+        ))
     }
 
     /// Starts an IPv4 router between the addresses `nodes`, with an unimpaired path for each of `directions`.
     ///
     /// It creates a TUN device in this process's network namespace, which must be private. The caller adds routing rules
     /// that send the nodes' packets to [`ROUTING_TABLE`]. One thread stays blocked until the process exits.
-    pub fn router(nodes: Vec<Ipv4Addr>, directions: &[Direction], seed: u64) -> anyhow::Result<Wan> {
-        let device = Tun::new_named(Interface::new("wan")?).context("failed to create a TUN device")?;
+    pub fn router(
+        nodes: Vec<Ipv4Addr>,
+        directions: &[Direction],
+        seed: u64,
+    ) -> anyhow::Result<Wan> {
+        let device =
+            Tun::new_named(Interface::new("wan")?).context("failed to create a TUN device")?;
         let setup = format!(
             "for name in all wan; do echo 0 > /proc/sys/net/ipv4/conf/$name/rp_filter; done
              echo 1 > /proc/sys/net/ipv4/ip_forward
@@ -157,17 +200,39 @@ impl Wan {
              ip route add default dev wan table {ROUTING_TABLE}"
         );
         execute(command("sh -ec").arg(setup))?;
-        Ok(Wan::start(Medium::Router(device, nodes), 1, directions, seed))
+        Ok(Wan::start(
+            Medium::Router(device, nodes),
+            1,
+            directions,
+            seed,
+        ))
     }
 
     fn start(medium: Medium, receivers: usize, directions: &[Direction], seed: u64) -> Wan {
-        let lines =
-            directions.iter().map(|way| (*way, PathState::new(SimRng::new(seed, &format!("line {way:?}"))))).collect();
-        let state = Mutex::new(State { paths: lines, ..State::default() });
-        let shared = Arc::new(Shared { medium, began: Instant::now(), state, earlier_arrival: Condvar::new() });
+        let lines = directions
+            .iter()
+            .map(|way| {
+                (
+                    *way,
+                    PathState::new(SimRng::new(seed, &format!("line {way:?}"))),
+                )
+            })
+            .collect();
+        let state = Mutex::new(State {
+            paths: lines,
+            ..State::default()
+        });
+        let shared = Arc::new(Shared {
+            medium,
+            began: Instant::now(),
+            state,
+            earlier_arrival: Condvar::new(),
+        });
         for to in 0..receivers {
             let mut buffer = vec![0; 65_536];
-            repeat(Arc::downgrade(&shared), move |shared| shared.receive(to, &mut buffer));
+            repeat(Arc::downgrade(&shared), move |shared| {
+                shared.receive(to, &mut buffer)
+            });
         }
         repeat(Arc::downgrade(&shared), Shared::deliver);
         Wan(shared)
@@ -175,20 +240,34 @@ impl Wan {
 
     /// Returns the public address at which other nodes reach `node` through a relay.
     pub fn address(&self, node: usize) -> anyhow::Result<SocketAddr> {
-        let Medium::Relay(ends) = &self.0.medium else { anyhow::bail!("a router has no addresses of its own") };
+        let Medium::Relay(ends) = &self.0.medium else {
+            anyhow::bail!("a router has no addresses of its own")
+        };
         Ok(ends[node].0.local_addr()?)
     }
 
     /// Cuts or heals all paths.
     pub fn cut_all(&self, is_cut: bool) {
-        self.0.state.lock().paths.values_mut().for_each(|line| line.is_cut = is_cut);
+        self.0
+            .state
+            .lock()
+            .paths
+            .values_mut()
+            .for_each(|line| line.is_cut = is_cut);
     }
 
     /// Returns the impairment counters summed over all paths, keyed by their scenario counter names.
     #[must_use]
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         let mut sums = BTreeMap::new();
-        for (name, count) in self.0.state.lock().paths.values().flat_map(|line| &line.counts) {
+        for (name, count) in self
+            .0
+            .state
+            .lock()
+            .paths
+            .values()
+            .flat_map(|line| &line.counts)
+        {
             *sums.entry(*name).or_default() += count;
         }
         sums
@@ -201,11 +280,21 @@ impl Network for Wan {
     }
 
     fn set_cut(&mut self, direction: Direction, is_cut: bool) {
-        self.0.state.lock().paths.entry(direction).and_modify(|line| line.is_cut = is_cut);
+        self.0
+            .state
+            .lock()
+            .paths
+            .entry(direction)
+            .and_modify(|line| line.is_cut = is_cut);
     }
 
     fn set_conditions(&mut self, direction: Direction, shape: LineChange) {
-        self.0.state.lock().paths.entry(direction).and_modify(|line| line.shape = shape);
+        self.0
+            .state
+            .lock()
+            .paths
+            .entry(direction)
+            .and_modify(|line| line.shape = shape);
     }
 }
 
@@ -218,7 +307,10 @@ impl Drop for Wan {
 /// Calls `work` repeatedly on a new thread until the emulator is dropped.
 fn repeat(shared: Weak<Shared>, mut work: impl FnMut(&Shared) + Send + 'static) {
     std::thread::spawn(move || {
-        while let Some(shared) = shared.upgrade().filter(|shared| !shared.state.lock().paths.is_empty()) {
+        while let Some(shared) = shared
+            .upgrade()
+            .filter(|shared| !shared.state.lock().paths.is_empty())
+        {
             work(&shared);
         }
     });
@@ -234,13 +326,24 @@ impl Shared {
         match &self.medium {
             Medium::Relay(ends) => {
                 let (length, source) = ends[socket].0.recv_from(buffer).ok()?;
-                Some(((ends.iter().position(|(_, own)| *own == source)?, socket), UDP, length, 0))
+                Some((
+                    (ends.iter().position(|(_, own)| *own == source)?, socket),
+                    UDP,
+                    length,
+                    0,
+                ))
             }
             Medium::Router(device, nodes) => {
                 // Accept only IPv4 without options (RFC 791, section 3.1).
-                let length =
-                    device.recv(buffer).ok().filter(|length| *length as u64 >= HEADER_BYTES && buffer[0] == 0x45)?;
-                let node_at = |offset: usize| nodes.iter().position(|node| node.octets() == buffer[offset..offset + 4]);
+                let length = device
+                    .recv(buffer)
+                    .ok()
+                    .filter(|length| *length as u64 >= HEADER_BYTES && buffer[0] == 0x45)?;
+                let node_at = |offset: usize| {
+                    nodes
+                        .iter()
+                        .position(|node| node.octets() == buffer[offset..offset + 4])
+                };
                 let (direction, protocol) = ((node_at(12)?, node_at(16)?), buffer[9]);
                 if protocol == UDP {
                     // A checksum of zero means that there is none.
@@ -252,14 +355,25 @@ impl Shared {
     }
 
     fn receive(&self, socket: usize, buffer: &mut [u8]) {
-        let Some(((from, to), protocol, length, headers)) = self.read(socket, buffer) else { return };
-        let State { paths: lines, in_flight: flying, sent } = &mut *self.state.lock();
-        let Some(line) = lines.get_mut(&(from, to)) else { return };
+        let Some(((from, to), protocol, length, headers)) = self.read(socket, buffer) else {
+            return;
+        };
+        let State {
+            paths: lines,
+            in_flight: flying,
+            sent,
+        } = &mut *self.state.lock();
+        let Some(line) = lines.get_mut(&(from, to)) else {
+            return;
+        };
         if line.count("dropped_by_queue", flying.len() >= IN_FLIGHT_MAX) {
             return;
         }
         for arrival in line.transmit(self.now(), protocol, &mut buffer[headers..length]) {
-            if flying.first_key_value().is_none_or(|((next, _), _)| arrival < *next) {
+            if flying
+                .first_key_value()
+                .is_none_or(|((next, _), _)| arrival < *next)
+            {
                 self.earlier_arrival.notify_one();
             }
             *sent += 1;
@@ -269,12 +383,20 @@ impl Shared {
 
     fn deliver(&self) {
         let mut state = self.state.lock();
-        let next = state.in_flight.first_key_value().map(|((arrival, _), _)| arrival.saturating_sub(self.now()));
+        let next = state
+            .in_flight
+            .first_key_value()
+            .map(|((arrival, _), _)| arrival.saturating_sub(self.now()));
         if next != Some(0) {
-            self.earlier_arrival.wait_for(&mut state, next.map_or(SHUTDOWN_POLL_INTERVAL, Duration::from_micros));
+            self.earlier_arrival.wait_for(
+                &mut state,
+                next.map_or(SHUTDOWN_POLL_INTERVAL, Duration::from_micros),
+            );
             return;
         }
-        let Some((_, ((from, to), bytes))) = state.in_flight.pop_first() else { return };
+        let Some((_, ((from, to), bytes))) = state.in_flight.pop_first() else {
+            return;
+        };
         drop(state);
         // A send error is equivalent to the destination being down.
         let _ = match &self.medium {
@@ -317,13 +439,21 @@ mod tests {
             ("block = 'tcp'", 10_000),
         ];
         for (keys, count) in arriving {
-            assert!(send(keys).0.len().abs_diff(count) <= count / 40, "{keys}: {}", send(keys).0.len());
+            assert!(
+                send(keys).0.len().abs_diff(count) <= count / 40,
+                "{keys}: {}",
+                send(keys).0.len()
+            );
             assert_eq!(send(keys), send(keys));
         }
         assert!(send("corrupt = '20%'").1.abs_diff(2_000) < 150);
         assert!(!send("delay = '10ms'\nreorder = '1%'").0.is_sorted());
         let (jittered, _) = send("delay = '50ms'\njitter = '5ms'");
         assert!(jittered.is_sorted());
-        assert!((0..).zip(jittered).all(|(number, at)| (50_000..=55_000).contains(&(at - number * 1_000))));
+        assert!(
+            (0..)
+                .zip(jittered)
+                .all(|(number, at)| (50_000..=55_000).contains(&(at - number * 1_000)))
+        );
     }
 }

@@ -11,25 +11,38 @@ use super::{Client, Lab};
 /// QUIC.
 pub fn link_bytes(client: &Client) -> anyhow::Result<u64> {
     let status = client.status()?;
-    let links = status["links"].as_array().context("the status has no links")?;
+    let links = status["links"]
+        .as_array()
+        .context("the status has no links")?;
     let bytes = links.iter().map(|link| link["bytes_out"].as_u64());
-    bytes.sum::<Option<u64>>().with_context(|| format!("a link has no bytes_out field: {links:?}"))
+    bytes
+        .sum::<Option<u64>>()
+        .with_context(|| format!("a link has no bytes_out field: {links:?}"))
 }
 
 /// Returns the sum of [`link_bytes`] over all nodes of a lab.
 pub fn total_link_bytes(lab: &Lab) -> anyhow::Result<u64> {
-    lab.nodes().iter().map(|node| link_bytes(node.client())).sum()
+    lab.nodes()
+        .iter()
+        .map(|node| link_bytes(node.client()))
+        .sum()
 }
 
 /// Sums a Prometheus metric over all its label sets. Returns `None` if the metric is absent.
 pub fn metric_sum(text: &str, name: &str) -> Option<u64> {
     let samples = text.lines().filter_map(|line| {
         let rest = line.strip_prefix(name)?;
-        let value = if rest.starts_with('{') { rest.rsplit_once("} ")?.1 } else { rest.strip_prefix(' ')? };
+        let value = if rest.starts_with('{') {
+            rest.rsplit_once("} ")?.1
+        } else {
+            rest.strip_prefix(' ')?
+        };
         value.split(' ').next()?.parse::<f64>().ok()
     });
     // Counters are integers far below 2^53, so the conversion is exact.
-    samples.reduce(|sum, value| sum + value).map(|sum| sum as u64)
+    samples
+        .reduce(|sum, value| sum + value)
+        .map(|sum| sum as u64)
 }
 
 /// Counter of the mesh traffic that a lab's nodes send on the loopback interface.
@@ -42,8 +55,15 @@ pub struct InterfaceCounter {
 impl InterfaceCounter {
     /// Installs the counter. Fails without root privileges or nftables.
     pub fn install(lab: &Lab) -> anyhow::Result<InterfaceCounter> {
-        ensure!(rustix::process::geteuid().is_root(), "counting traffic with nftables requires root privileges");
-        let ports: Vec<String> = lab.nodes().iter().map(|node| node.mesh().port().to_string()).collect();
+        ensure!(
+            rustix::process::geteuid().is_root(),
+            "counting traffic with nftables requires root privileges"
+        );
+        let ports: Vec<String> = lab
+            .nodes()
+            .iter()
+            .map(|node| node.mesh().port().to_string())
+            .collect();
         let table = format!("vatra_lab_{}_{}", std::process::id(), ports[0]);
         let script = format!(
             "table inet {table} {{\n chain sent {{\n  type filter hook output priority 0; policy accept;\n  \
@@ -72,19 +92,33 @@ impl Drop for InterfaceCounter {
 
 fn counter_bytes(listing: &Value) -> Option<u64> {
     let items = listing["nftables"].as_array()?;
-    let rules = items.iter().filter_map(|item| item["rule"]["expr"].as_array());
-    rules.flatten().find_map(|expression| expression["counter"]["bytes"].as_u64())
+    let rules = items
+        .iter()
+        .filter_map(|item| item["rule"]["expr"].as_array());
+    rules
+        .flatten()
+        .find_map(|expression| expression["counter"]["bytes"].as_u64())
 }
 
 fn nft(arguments: &[&str], input: &str) -> anyhow::Result<String> {
     let mut command = Command::new("nft");
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().context("failed to run nft (Debian package nftables)")?;
+    command
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let mut child = command
+        .spawn()
+        .context("failed to run nft (Debian package nftables)")?;
     if let Some(mut stdin) = child.stdin.take() {
         std::io::Write::write_all(&mut stdin, input.as_bytes())?;
     }
     let output = child.wait_with_output()?;
-    ensure!(output.status.success(), "nft: {}", String::from_utf8_lossy(&output.stderr).trim());
+    ensure!(
+        output.status.success(),
+        "nft: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

@@ -25,13 +25,19 @@ impl RunRequest {
     /// Creates a request for the scenario that `seed` generates.
     #[must_use]
     pub fn generated(seed: u64) -> RunRequest {
-        RunRequest { scenario: None, file: None, seed }
+        RunRequest {
+            scenario: None,
+            file: None,
+            seed,
+        }
     }
 
     /// Returns the scenario to run, generating it if necessary.
     #[must_use]
     pub fn scenario(&self) -> Scenario {
-        self.scenario.clone().unwrap_or_else(|| swarm::scenario(self.seed))
+        self.scenario
+            .clone()
+            .unwrap_or_else(|| swarm::scenario(self.seed))
     }
 
     /// Returns the command line that reproduces the run.
@@ -50,7 +56,11 @@ impl RunRequest {
     /// Fails if the harness itself panics.
     pub fn run(&self) -> Result<Outcome, HarnessPanic> {
         let outcome = simulated::run(&self.scenario(), self.seed)?;
-        Ok(Outcome { file: self.file.clone(), reproduce: self.reproduce(), ..outcome })
+        Ok(Outcome {
+            file: self.file.clone(),
+            reproduce: self.reproduce(),
+            ..outcome
+        })
     }
 }
 
@@ -83,7 +93,9 @@ pub fn run(
             scope.spawn(move || {
                 while !stopped.load(Ordering::Relaxed) {
                     let index = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(request) = requests.get(index) else { return };
+                    let Some(request) = requests.get(index) else {
+                        return;
+                    };
                     if sender.send((index, request.run())).is_err() {
                         return;
                     }

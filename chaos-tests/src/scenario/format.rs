@@ -71,7 +71,12 @@ pub struct Scenario {
     #[serde(default)]
     pub workload: Workload,
     /// Scheduled faults and actions.
-    #[serde(rename = "step", default, deserialize_with = "skip_steps", skip_serializing)]
+    #[serde(
+        rename = "step",
+        default,
+        deserialize_with = "skip_steps",
+        skip_serializing
+    )]
     pub steps: Vec<Step>,
     /// Random faults.
     pub swarm: Option<Swarm>,
@@ -191,7 +196,11 @@ pub struct Expect {
     /// Bound on the p99 latency from a write to its arrival at another node.
     pub propagation_p99: Option<Comparison<Span>>,
     /// Bounds on metrics and counters, by name.
-    #[serde(rename = "metric", with = "in_order", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        rename = "metric",
+        with = "in_order",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub metrics: Vec<(String, Comparison<f64>)>,
 }
 
@@ -208,30 +217,47 @@ impl Scenario {
     fn parse(text: &str) -> Result<Scenario, FileError> {
         let root = DeTable::parse(text).map_err(|error| FileError {
             line: line_at(text, error.span().map_or(0, |span| span.start)),
-            ..FileError::at("", format!("invalid TOML: {}", error.message().replace('\n', " ")))
+            ..FileError::at(
+                "",
+                format!("invalid TOML: {}", error.message().replace('\n', " ")),
+            )
         })?;
         let span = root.span();
         let mut root = Spanned::new(span, DeValue::Table(root.into_inner()));
         // Check the version first. A file of another version would otherwise be rejected for its unknown keys.
         Keys::of("", root.clone())?.take::<Schema>("schema")?;
         let steps = match root.get_mut() {
-            DeValue::Table(table) => table.get("step").and_then(|steps| steps.get_ref().as_array()).cloned(),
+            DeValue::Table(table) => table
+                .get("step")
+                .and_then(|steps| steps.get_ref().as_array())
+                .cloned(),
             _ => None,
         };
         let mut scenario: Scenario = read("", root)?;
         for (index, step) in steps.into_iter().flatten().enumerate() {
-            scenario.steps.push(Step::read(&format!("step[{}]", index + 1), step)?);
+            scenario
+                .steps
+                .push(Step::read(&format!("step[{}]", index + 1), step)?);
         }
         // The default rule has the lowest precedence, wherever it appears in the file.
-        scenario.links.sort_by_key(|(links, _)| *links != Links::Default);
-        scenario.links.iter_mut().for_each(|(_, line)| *line = line.resolved());
+        scenario
+            .links
+            .sort_by_key(|(links, _)| *links != Links::Default);
+        scenario
+            .links
+            .iter_mut()
+            .for_each(|(_, line)| *line = line.resolved());
         scenario.validate()?;
         Ok(scenario)
     }
 
     /// Returns the names of all nodes, with observers last.
     pub fn node_names(&self) -> impl Iterator<Item = &str> {
-        self.mesh.nodes.iter().chain(&self.mesh.observers).map(String::as_str)
+        self.mesh
+            .nodes
+            .iter()
+            .chain(&self.mesh.observers)
+            .map(String::as_str)
     }
 }
 
@@ -239,7 +265,9 @@ impl Scenario {
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&toml::to_string(self).map_err(|_| fmt::Error)?)?;
-        self.steps.iter().try_for_each(|step| write!(f, "\n[[step]]\n{step}"))
+        self.steps
+            .iter()
+            .try_for_each(|step| write!(f, "\n[[step]]\n{step}"))
     }
 }
 

@@ -89,5 +89,9 @@ pub fn load(name: &str) -> Result<LoadedScenario, FileError> {
         })?,
     };
     let scenario = Scenario::read(name, &text)?;
-    Ok(LoadedScenario { name: name.to_owned(), text, scenario })
+    Ok(LoadedScenario {
+        name: name.to_owned(),
+        text,
+        scenario,
+    })
 }

@@ -57,7 +57,10 @@ pub fn run(
     bar: &ProgressBar,
     interrupted: &AtomicBool,
 ) -> anyhow::Result<()> {
-    let scenario = super::format::Scenario { seed: request.seed, ..request.scenario() };
+    let scenario = super::format::Scenario {
+        seed: request.seed,
+        ..request.scenario()
+    };
     let work = tempfile::Builder::new().prefix("vatra-chaos-").tempdir()?;
     fs::write(work.path().join("scenario.toml"), scenario.to_string())?;
     let errors = work.path().join("errors");
@@ -70,14 +73,30 @@ pub fn run(
 
     let seconds = scenario.duration.ms() / 1_000;
     let mut command = system::in_new_namespaces(seconds + 4 * scenario.settle.ms() / 1_000 + 600);
-    command.arg(std::env::current_exe()?).arg("inside").args([work.path(), report]).arg(reproduce).args(previous);
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(File::create(&errors)?);
+    command
+        .arg(std::env::current_exe()?)
+        .arg("inside")
+        .args([work.path(), report])
+        .arg(reproduce)
+        .args(previous);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(File::create(&errors)?);
     // Use a separate process group, so that Ctrl-C reaches only this process, which then removes the directory.
-    let mut child = command.process_group(0).spawn().context("failed to run setpriv (from util-linux)")?;
+    let mut child = command
+        .process_group(0)
+        .spawn()
+        .context("failed to run setpriv (from util-linux)")?;
     let notes = BufReader::new(child.stdout.take().context("standard output is piped")?);
     bar.set_length(seconds);
     let status = std::thread::scope(|scope| {
-        scope.spawn(|| notes.lines().map_while(Result::ok).for_each(|note| bar.set_message(note)));
+        scope.spawn(|| {
+            notes
+                .lines()
+                .map_while(Result::ok)
+                .for_each(|note| bar.set_message(note))
+        });
         loop {
             if interrupted.load(Ordering::Relaxed) {
                 child.kill()?;
@@ -91,12 +110,24 @@ pub fn run(
     })?;
     if !status.success() {
         // Loop devices are not namespaced, and the run may have ended just after attaching one.
-        let devices =
-            system::execute(&mut system::command("losetup --list --output NAME,BACK-FILE")).unwrap_or_default();
-        let ours = devices.lines().filter(|line| line.contains(&*work.path().to_string_lossy()));
-        ours.for_each(|line| drop(system::execute(system::command("losetup --detach").args(line.split(' ').next()))));
+        let devices = system::execute(&mut system::command(
+            "losetup --list --output NAME,BACK-FILE",
+        ))
+        .unwrap_or_default();
+        let ours = devices
+            .lines()
+            .filter(|line| line.contains(&*work.path().to_string_lossy()));
+        ours.for_each(|line| {
+            drop(system::execute(
+                system::command("losetup --detach").args(line.split(' ').next()),
+            ))
+        });
     }
     ensure!(!interrupted.load(Ordering::Relaxed), "interrupted");
-    ensure!(status.success(), "the run exited with {status}: {}", fs::read_to_string(errors)?.trim());
+    ensure!(
+        status.success(),
+        "the run exited with {status}: {}",
+        fs::read_to_string(errors)?.trim()
+    );
     Ok(())
 }

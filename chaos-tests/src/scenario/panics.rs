@@ -31,13 +31,17 @@ thread_local! {
 /// # Errors
 ///
 /// Returns the panic that `work` caught.
-pub(super) fn capture<T>(work: impl FnOnce() -> Result<T, Box<dyn Any + Send>>) -> Result<T, CaughtPanic> {
+pub(super) fn capture<T>(
+    work: impl FnOnce() -> Result<T, Box<dyn Any + Send>>,
+) -> Result<T, CaughtPanic> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             if IS_CAPTURING.with_borrow(|is| *is) {
-                let location = info.location().map(|at| format!("{}:{}", at.file(), at.line()));
+                let location = info
+                    .location()
+                    .map(|at| format!("{}:{}", at.file(), at.line()));
                 LOCATION.with_borrow_mut(|slot| *slot = location);
             } else {
                 before(info);
@@ -48,9 +52,18 @@ pub(super) fn capture<T>(work: impl FnOnce() -> Result<T, Box<dyn Any + Send>>) 
     let outcome = work();
     IS_CAPTURING.with_borrow_mut(|is| *is = false);
     outcome.map_err(|payload| {
-        let location = LOCATION.with_borrow_mut(Option::take).unwrap_or_else(|| "an unknown location".to_owned());
+        let location = LOCATION
+            .with_borrow_mut(Option::take)
+            .unwrap_or_else(|| "an unknown location".to_owned());
         let text = payload.downcast_ref::<String>().cloned();
-        let message = text.or_else(|| payload.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        CaughtPanic { location, message: message.unwrap_or_else(|| "no message".to_owned()) }
+        let message = text.or_else(|| {
+            payload
+                .downcast_ref::<&str>()
+                .map(|text| (*text).to_owned())
+        });
+        CaughtPanic {
+            location,
+            message: message.unwrap_or_else(|| "no message".to_owned()),
+        }
     })
 }

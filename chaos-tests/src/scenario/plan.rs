@@ -43,7 +43,11 @@ impl Occurrence {
     /// Formats the occurrence on one line, for logs.
     #[must_use]
     pub fn brief(&self) -> String {
-        self.action.brief() + &self.duration.map(|duration| format!(" for {duration}")).unwrap_or_default()
+        self.action.brief()
+            + &self
+                .duration
+                .map(|duration| format!(" for {duration}"))
+                .unwrap_or_default()
     }
 
     /// Converts the occurrence to a step with a fixed time.
@@ -67,8 +71,15 @@ impl Plan {
     /// Resolves all random choices of `scenario` with `seed`.
     #[must_use]
     pub fn new(scenario: &Scenario, seed: u64) -> Plan {
-        let mut resolver = Resolver { scenario, links: links_of(scenario) };
-        let mut plan = Plan { timed: Vec::new(), conditional: Vec::new(), keep_broken: resolver.keep_broken(seed) };
+        let mut resolver = Resolver {
+            scenario,
+            links: links_of(scenario),
+        };
+        let mut plan = Plan {
+            timed: Vec::new(),
+            conditional: Vec::new(),
+            keep_broken: resolver.keep_broken(seed),
+        };
         let mut duplicates: BTreeMap<String, u64> = BTreeMap::new();
         for step in &scenario.steps {
             let text = step.to_string();
@@ -100,22 +111,32 @@ impl Plan {
     /// Returns the names of the nodes that steps with `verb` affect.
     #[must_use]
     pub fn nodes_of(&self, verb: &str) -> BTreeSet<String> {
-        let nodes = self.actions().filter(|action| action.row().name == verb).filter_map(Action::nodes);
+        let nodes = self
+            .actions()
+            .filter(|action| action.row().name == verb)
+            .filter_map(Action::nodes);
         nodes.flat_map(|nodes| nodes.names().to_vec()).collect()
     }
 
     /// Returns a scenario that specifies exactly this plan, without random choices.
     #[must_use]
     pub fn fixed(&self, scenario: &Scenario, seed: u64) -> Scenario {
-        let conditional = self
-            .conditional
-            .iter()
-            .map(|(condition, occurrence)| Step { when: When::Once(condition.clone()), ..occurrence.step() });
+        let conditional = self.conditional.iter().map(|(condition, occurrence)| Step {
+            when: When::Once(condition.clone()),
+            ..occurrence.step()
+        });
         Scenario {
             seed,
-            steps: self.timed.iter().map(Occurrence::step).chain(conditional).collect(),
+            steps: self
+                .timed
+                .iter()
+                .map(Occurrence::step)
+                .chain(conditional)
+                .collect(),
             swarm: None,
-            core: Core { keep_broken: Some(Nodes::Named(self.keep_broken.clone())) },
+            core: Core {
+                keep_broken: Some(Nodes::Named(self.keep_broken.clone())),
+            },
             ..scenario.clone()
         }
     }
@@ -133,11 +154,18 @@ pub fn links_of(scenario: &Scenario) -> Vec<(String, String)> {
     }
     match scenario.mesh.topology {
         Topology::Full => all.map(|(a, b)| pair(a, b)).collect(),
-        Topology::Line => all.filter(|(a, b)| a + 1 == *b).map(|(a, b)| pair(a, b)).collect(),
-        Topology::Ring => {
-            all.filter(|(a, b)| a + 1 == *b || (*a == 0 && b + 1 == count)).map(|(a, b)| pair(a, b)).collect()
-        }
-        Topology::Star => all.filter(|(a, _)| *a == 0).map(|(a, b)| pair(a, b)).collect(),
+        Topology::Line => all
+            .filter(|(a, b)| a + 1 == *b)
+            .map(|(a, b)| pair(a, b))
+            .collect(),
+        Topology::Ring => all
+            .filter(|(a, b)| a + 1 == *b || (*a == 0 && b + 1 == count))
+            .map(|(a, b)| pair(a, b))
+            .collect(),
+        Topology::Star => all
+            .filter(|(a, _)| *a == 0)
+            .map(|(a, b)| pair(a, b))
+            .collect(),
     }
 }
 
@@ -174,7 +202,11 @@ impl Resolver<'_> {
         let duration = step.duration.map(|range| sample_span(rng, range));
         let action = self.action(rng, &step.action);
         // Runs have a time resolution of one millisecond.
-        Occurrence { at: Span(at.0 / 1_000 * 1_000), duration, action }
+        Occurrence {
+            at: Span(at.0 / 1_000 * 1_000),
+            duration,
+            action,
+        }
     }
 
     fn action(&mut self, rng: &mut SimRng, action: &Action) -> Action {
@@ -183,11 +215,16 @@ impl Resolver<'_> {
         let is_flap = matches!(action, Action::Flap { .. });
         for argument in resolved.open() {
             match argument {
-                Open::Nodes(nodes) => *nodes = Nodes::Named(choose(rng, nodes, &self.candidates(action))),
+                Open::Nodes(nodes) => {
+                    *nodes = Nodes::Named(choose(rng, nodes, &self.candidates(action)))
+                }
                 Open::Links(links) if *links == Links::Random => {
                     let pair = rng.pick(&self.links).cloned();
-                    *links =
-                        pair.map_or(Links::All, |(a, b)| Links::Matching { from: Some(a), to: Some(b), both: true });
+                    *links = pair.map_or(Links::All, |(a, b)| Links::Matching {
+                        from: Some(a),
+                        to: Some(b),
+                        both: true,
+                    });
                 }
                 Open::Groups(groups) => groups.0 = self.groups(rng, &groups.0),
                 Open::Span(range) if !is_flap => *range = Between::just(sample_span(rng, *range)),
@@ -210,7 +247,11 @@ impl Resolver<'_> {
         let mut taken: Vec<String> = Vec::new();
         let mut resolved: Vec<Option<Vec<String>>> = Vec::new();
         for group in groups {
-            let left: Vec<String> = all.iter().filter(|name| !taken.contains(name)).cloned().collect();
+            let left: Vec<String> = all
+                .iter()
+                .filter(|name| !taken.contains(name))
+                .cloned()
+                .collect();
             let names = match group {
                 Nodes::All => None,
                 Nodes::Named(names) => Some(names.clone()),
@@ -221,10 +262,19 @@ impl Resolver<'_> {
             resolved.push(names);
         }
         let rest = |names: Option<Vec<String>>| {
-            Nodes::Named(names.unwrap_or_else(|| all.iter().filter(|name| !taken.contains(name)).cloned().collect()))
+            Nodes::Named(names.unwrap_or_else(|| {
+                all.iter()
+                    .filter(|name| !taken.contains(name))
+                    .cloned()
+                    .collect()
+            }))
         };
         // Drop empty groups.
-        resolved.into_iter().map(rest).filter(|group| *group != Nodes::Named(Vec::new())).collect()
+        resolved
+            .into_iter()
+            .map(rest)
+            .filter(|group| *group != Nodes::Named(Vec::new()))
+            .collect()
     }
 
     /// Selects the nodes that stay faulty: those that the scenario names, or else a random minority of the honest
@@ -237,7 +287,14 @@ impl Resolver<'_> {
         let honest: Vec<String> = self
             .scenario
             .node_names()
-            .filter(|name| !self.scenario.mesh.byzantine.iter().any(|byzantine| byzantine == name))
+            .filter(|name| {
+                !self
+                    .scenario
+                    .mesh
+                    .byzantine
+                    .iter()
+                    .any(|byzantine| byzantine == name)
+            })
             .map(str::to_owned)
             .collect();
         match &self.scenario.core.keep_broken {
@@ -258,7 +315,11 @@ impl Resolver<'_> {
         let mut broken: Vec<String> = Vec::new();
         for name in candidates {
             broken.push(name);
-            let core: Vec<&str> = self.scenario.node_names().filter(|name| !broken.iter().any(|b| b == name)).collect();
+            let core: Vec<&str> = self
+                .scenario
+                .node_names()
+                .filter(|name| !broken.iter().any(|b| b == name))
+                .collect();
             let is_broken = |name: &str| broken.iter().any(|other| other == name);
             if !are_connected(&core, &self.links) || !self.scenario.leaves_core(is_broken) {
                 broken.pop();
@@ -271,13 +332,17 @@ impl Resolver<'_> {
 /// Returns whether the subgraph induced by `names` is connected. An empty set is not.
 #[must_use]
 pub fn are_connected(names: &[&str], links: &[(String, String)]) -> bool {
-    let Some(first) = names.first() else { return false };
+    let Some(first) = names.first() else {
+        return false;
+    };
     let mut reached = vec![*first];
     let mut next = 0;
     while let Some(from) = reached.get(next).copied() {
         next += 1;
         for name in names {
-            let linked = links.iter().any(|(a, b)| (a == from && b == name) || (b == from && a == name));
+            let linked = links
+                .iter()
+                .any(|(a, b)| (a == from && b == name) || (b == from && a == name));
             if linked && !reached.contains(name) {
                 reached.push(name);
             }
@@ -298,11 +363,19 @@ fn choose(rng: &mut SimRng, nodes: &Nodes, candidates: &[String]) -> Vec<String>
     match nodes {
         Nodes::Named(names) => names.clone(),
         Nodes::All => candidates.to_vec(),
-        Nodes::AllBut(excluded) => candidates.iter().filter(|name| !excluded.contains(name)).cloned().collect(),
+        Nodes::AllBut(excluded) => candidates
+            .iter()
+            .filter(|name| !excluded.contains(name))
+            .cloned()
+            .collect(),
         Nodes::Random(count) => some(rng, *count as usize),
         Nodes::Minority => {
             let most = (candidates.len().max(1) - 1) / 2;
-            let count = if most == 0 { 0 } else { rng.between(1, most as u64) };
+            let count = if most == 0 {
+                0
+            } else {
+                rng.between(1, most as u64)
+            };
             some(rng, usize::try_from(count).unwrap_or(0))
         }
         // Unreachable in practice: backends without a leader reject this selector during validation.

@@ -61,7 +61,10 @@ pub fn brief(outcome: &Outcome) -> String {
 
 fn duration_summary(outcome: &Outcome) -> String {
     match outcome.backend {
-        Backend::Sim => format!("{:.0} s simulated in {:.2} s", outcome.simulated_s, outcome.wall_s),
+        Backend::Sim => format!(
+            "{:.0} s simulated in {:.2} s",
+            outcome.simulated_s, outcome.wall_s
+        ),
         _ => format!("{:.0} s on real processes", outcome.wall_s),
     }
 }
@@ -82,7 +85,10 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
         out,
         "{FAINT}{}; history {}{FAINT:#}",
         duration_summary(outcome),
-        &outcome.history_hash.get(..16).unwrap_or(&outcome.history_hash)
+        &outcome
+            .history_hash
+            .get(..16)
+            .unwrap_or(&outcome.history_hash)
     );
     if verbose {
         for line in &outcome.timeline {
@@ -97,9 +103,23 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
             InvariantStatus::Fail => BAD,
             InvariantStatus::NotTested => FAINT,
         };
-        let _ = writeln!(out, "  {:<4} {color}{:<10}{color:#} {}", invariant.id, status.as_str(), invariant.statement);
-        if let Some(reason) = outcome.untested.get(invariant.id).filter(|_| status == InvariantStatus::NotTested) {
-            let _ = writeln!(out, "       {FAINT}{}{FAINT:#}", truncate(reason, WIDTH - 7));
+        let _ = writeln!(
+            out,
+            "  {:<4} {color}{:<10}{color:#} {}",
+            invariant.id,
+            status.as_str(),
+            invariant.statement
+        );
+        if let Some(reason) = outcome
+            .untested
+            .get(invariant.id)
+            .filter(|_| status == InvariantStatus::NotTested)
+        {
+            let _ = writeln!(
+                out,
+                "       {FAINT}{}{FAINT:#}",
+                truncate(reason, WIDTH - 7)
+            );
         }
         write_evidence(&mut out, outcome, invariant.id);
     }
@@ -126,7 +146,11 @@ fn write_evidence(out: &mut String, outcome: &Outcome, id: &str) {
             let _ = writeln!(out, "       {line}");
         }
         for line in lines.take(EVIDENCE_LINES_MAX) {
-            let _ = writeln!(out, "       {}", truncate(&with_node_names(line, &outcome.nodes), WIDTH - 7));
+            let _ = writeln!(
+                out,
+                "       {}",
+                truncate(&with_node_names(line, &outcome.nodes), WIDTH - 7)
+            );
         }
     }
     if found.len() > EVIDENCE_MAX {
@@ -136,16 +160,31 @@ fn write_evidence(out: &mut String, outcome: &Outcome, id: &str) {
 
 fn write_figures(out: &mut String, outcome: &Outcome) {
     for effect in &outcome.effects {
-        let (color, label) = if effect.holds { (GOOD, "effective") } else { (WARNING, "no effect") };
+        let (color, label) = if effect.holds {
+            (GOOD, "effective")
+        } else {
+            (WARNING, "no effect")
+        };
         let _ = writeln!(
             out,
             "  {color}{label:<12}{color:#} {} {}, expected {}",
             effect.counter, effect.was, effect.wanted
         );
     }
-    let format_ms = |ms: Option<u64>| ms.map_or("never".to_owned(), |ms| format!("{:.2} s", ms as f64 / 1_000.0));
-    for (index, line) in wrap_words(&node_roles(outcome), WIDTH - 15).into_iter().enumerate() {
-        let _ = writeln!(out, "  {:<12} {line}", if index == 0 { "healed" } else { "" });
+    let format_ms = |ms: Option<u64>| {
+        ms.map_or("never".to_owned(), |ms| {
+            format!("{:.2} s", ms as f64 / 1_000.0)
+        })
+    };
+    for (index, line) in wrap_words(&node_roles(outcome), WIDTH - 15)
+        .into_iter()
+        .enumerate()
+    {
+        let _ = writeln!(
+            out,
+            "  {:<12} {line}",
+            if index == 0 { "healed" } else { "" }
+        );
     }
     let _ = writeln!(
         out,
@@ -154,36 +193,74 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
         format_ms(outcome.all_converged_ms)
     );
     for (name, times) in outcome.timings.summary() {
-        let Some([p50, p99, max]) = times.map(|times| times.map(|time| time.seconds() * 1e3)) else { continue };
-        let _ = writeln!(out, "  {:<12} p50 {p50:.0} ms, p99 {p99:.0} ms, max {max:.0} ms", name.replace('_', " "));
+        let Some([p50, p99, max]) = times.map(|times| times.map(|time| time.seconds() * 1e3))
+        else {
+            continue;
+        };
+        let _ = writeln!(
+            out,
+            "  {:<12} p50 {p50:.0} ms, p99 {p99:.0} ms, max {max:.0} ms",
+            name.replace('_', " ")
+        );
     }
     if outcome.backend == Backend::Sim {
-        let _ = writeln!(out, "  copies       {:.3} per delivery", outcome.copies_per_delivery);
+        let _ = writeln!(
+            out,
+            "  copies       {:.3} per delivery",
+            outcome.copies_per_delivery
+        );
     }
     if let Some(traffic) = &outcome.traffic {
         let idle = traffic.idle_metered_bits;
-        let idle = idle.map_or_else(String::new, |bits| format!("; {bits:.0} bit/s on the busiest idle metered link"));
+        let idle = idle.map_or_else(String::new, |bits| {
+            format!("; {bits:.0} bit/s on the busiest idle metered link")
+        });
         let (copies, bytes) = (traffic.spread.copies, traffic.spread.bytes);
         let _ = writeln!(
             out,
             "  healthy      {copies:.3} copies per delivery, {bytes:.2} bytes sent per byte delivered{idle}"
         );
     }
-    let counted: Vec<String> = outcome.counters.iter().map(|(name, count)| format!("{name} {count}")).collect();
+    let counted: Vec<String> = outcome
+        .counters
+        .iter()
+        .map(|(name, count)| format!("{name} {count}"))
+        .collect();
     for (index, line) in wrap_list(&counted, WIDTH - 15).into_iter().enumerate() {
-        let _ = writeln!(out, "  {:<12} {line}", if index == 0 { "counters" } else { "" });
+        let _ = writeln!(
+            out,
+            "  {:<12} {line}",
+            if index == 0 { "counters" } else { "" }
+        );
     }
-    for (index, line) in
-        outcome.limitations.iter().flat_map(|limitation| wrap_words(limitation, WIDTH - 15)).enumerate()
+    for (index, line) in outcome
+        .limitations
+        .iter()
+        .flat_map(|limitation| wrap_words(limitation, WIDTH - 15))
+        .enumerate()
     {
-        let _ = writeln!(out, "  {FAINT}{:<12} {line}{FAINT:#}", if index == 0 { "not covered" } else { "" });
+        let _ = writeln!(
+            out,
+            "  {FAINT}{:<12} {line}{FAINT:#}",
+            if index == 0 { "not covered" } else { "" }
+        );
     }
 }
 
 /// Describes the role of each node in the liveness phase.
 fn node_roles(outcome: &Outcome) -> String {
-    let list = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    let mut text = format!("{}; kept broken: {}", list(&outcome.core), list(&outcome.kept_broken));
+    let list = |names: &[String]| {
+        if names.is_empty() {
+            "none".to_owned()
+        } else {
+            names.join(", ")
+        }
+    };
+    let mut text = format!(
+        "{}; kept broken: {}",
+        list(&outcome.core),
+        list(&outcome.kept_broken)
+    );
     for (role, names) in &outcome.outside {
         let _ = write!(text, "; {role}: {}", list(names));
     }
@@ -232,7 +309,11 @@ pub fn with_node_names(text: &str, nodes: &[String]) -> String {
         let digits = from.bytes().take_while(u8::is_ascii_digit).count();
         let (number, tail) = from.split_at(digits);
         out.push_str(number);
-        if let Some(name) = number.parse::<usize>().ok().and_then(|index| nodes.get(index)) {
+        if let Some(name) = number
+            .parse::<usize>()
+            .ok()
+            .and_then(|index| nodes.get(index))
+        {
             let _ = write!(out, " ({name})");
         }
         rest = tail;
@@ -270,7 +351,12 @@ pub fn json_summary(outcome: &Outcome) -> Value {
 pub fn json_report(outcome: &Outcome, scenario: &str) -> Value {
     let statuses: serde_json::Map<String, Value> = INVARIANTS
         .iter()
-        .map(|invariant| (invariant.id.to_owned(), outcome.status(invariant).as_str().into()))
+        .map(|invariant| {
+            (
+                invariant.id.to_owned(),
+                outcome.status(invariant).as_str().into(),
+            )
+        })
         .collect();
     let [writes, deliveries, healed] = outcome.timings.summary().map(|(_, times)| {
         let [p50, p99, max] = times?.map(|time| time.seconds() * 1e3);
@@ -328,7 +414,10 @@ mod tests {
     #[test]
     fn truncation_and_wrapping_respect_width() {
         assert_eq!(truncate("abcdef", 4), "abc…");
-        assert_eq!(wrap_list(&["aa".to_owned(), "bb".to_owned(), "cc".to_owned()], 6), ["aa, bb", "cc"]);
+        assert_eq!(
+            wrap_list(&["aa".to_owned(), "bb".to_owned(), "cc".to_owned()], 6),
+            ["aa, bb", "cc"]
+        );
         assert_eq!(wrap_words("aa bb cc dd", 6), ["aa bb", "  cc", "  dd"]);
     }
 }

@@ -62,22 +62,46 @@ pub fn shrink(
     let deadline = Instant::now() + budget;
     let fixed = Plan::new(scenario, seed).fixed(scenario, seed);
     // Drop `must_bite`: a failure is just as useful if fewer faults take effect.
-    let fixed = Scenario { must_bite: Vec::new(), ..fixed };
+    let fixed = Scenario {
+        must_bite: Vec::new(),
+        ..fixed
+    };
     let mut outcome = simulated::run(&fixed, seed)?;
     let mut best = fixed;
     if !fails(&outcome) {
         // The failure may depend on the random streams of the original steps, so retry with those.
-        best = Scenario { must_bite: Vec::new(), seed, ..scenario.clone() };
+        best = Scenario {
+            must_bite: Vec::new(),
+            seed,
+            ..scenario.clone()
+        };
         outcome = simulated::run(&best, seed)?;
     }
     if !fails(&outcome) {
         return Err(ShrinkError::Passes);
     }
-    let invariants = outcome.violations.iter().map(|violation| violation.invariant.clone()).collect();
-    let mut search = Search { seed, best, outcome, invariants, deadline, runs: 1, on_progress };
+    let invariants = outcome
+        .violations
+        .iter()
+        .map(|violation| violation.invariant.clone())
+        .collect();
+    let mut search = Search {
+        seed,
+        best,
+        outcome,
+        invariants,
+        deadline,
+        runs: 1,
+        on_progress,
+    };
     while search.round() {}
     let timed_out = search.is_past_deadline();
-    Ok(Minimised { scenario: search.best, outcome: search.outcome, runs: search.runs, timed_out })
+    Ok(Minimised {
+        scenario: search.best,
+        outcome: search.outcome,
+        runs: search.runs,
+        timed_out,
+    })
 }
 
 fn fails(outcome: &Outcome) -> bool {
@@ -95,8 +119,13 @@ impl Search<'_> {
             return false;
         }
         self.runs += 1;
-        let Ok(outcome) = simulated::run(&smaller, self.seed) else { return false };
-        let same = outcome.violations.iter().any(|violation| self.invariants.contains(&violation.invariant));
+        let Ok(outcome) = simulated::run(&smaller, self.seed) else {
+            return false;
+        };
+        let same = outcome
+            .violations
+            .iter()
+            .any(|violation| self.invariants.contains(&violation.invariant));
         if fails(&outcome) && same {
             (self.on_progress)(&smaller, self.runs);
             self.best = smaller;
@@ -126,7 +155,10 @@ impl Search<'_> {
             while at < self.best.steps.len() {
                 let mut steps = self.best.steps.clone();
                 steps.drain(at..(at + size).min(steps.len()));
-                if !self.attempt(Scenario { steps, ..self.best.clone() }) {
+                if !self.attempt(Scenario {
+                    steps,
+                    ..self.best.clone()
+                }) {
                     at += size;
                 }
             }
@@ -144,7 +176,10 @@ impl Search<'_> {
         let last = last.max().unwrap_or(0);
         for extra in [100_000, 1_000_000, 5_000_000] {
             if last + extra < self.best.duration.0
-                && self.attempt(Scenario { duration: Span(last + extra), ..self.best.clone() })
+                && self.attempt(Scenario {
+                    duration: Span(last + extra),
+                    ..self.best.clone()
+                })
             {
                 break;
             }
@@ -152,8 +187,18 @@ impl Search<'_> {
         while self.best.duration.0 > 200_000 {
             let duration = Span((self.best.duration.0 / 2).next_multiple_of(1_000));
             let ends = |step: &Step| matches!(&step.when, When::At(at) if at.high > duration);
-            let steps = self.best.steps.iter().filter(|step| !ends(step)).cloned().collect();
-            if !self.attempt(Scenario { duration, steps, ..self.best.clone() }) {
+            let steps = self
+                .best
+                .steps
+                .iter()
+                .filter(|step| !ends(step))
+                .cloned()
+                .collect();
+            if !self.attempt(Scenario {
+                duration,
+                steps,
+                ..self.best.clone()
+            }) {
                 break;
             }
         }
@@ -189,11 +234,28 @@ impl Search<'_> {
         let mut work = best.workload.clone();
         work.updates = Share(0);
         work.retracts = Share(0);
-        candidates.push(Scenario { workload: work.clone(), ..best.clone() });
-        work.alerts = Pace { count: (best.workload.alerts.count / 2).max(1), ..best.workload.alerts };
-        candidates.push(Scenario { workload: work, ..best.clone() });
-        candidates.push(Scenario { links: Vec::new(), ..best.clone() });
-        candidates.push(Scenario { core: Core { keep_broken: Some(Nodes::Named(Vec::new())) }, ..best.clone() });
+        candidates.push(Scenario {
+            workload: work.clone(),
+            ..best.clone()
+        });
+        work.alerts = Pace {
+            count: (best.workload.alerts.count / 2).max(1),
+            ..best.workload.alerts
+        };
+        candidates.push(Scenario {
+            workload: work,
+            ..best.clone()
+        });
+        candidates.push(Scenario {
+            links: Vec::new(),
+            ..best.clone()
+        });
+        candidates.push(Scenario {
+            core: Core {
+                keep_broken: Some(Nodes::Named(Vec::new())),
+            },
+            ..best.clone()
+        });
         if best.mesh.topology != Topology::Full || best.mesh.links.is_some() {
             let mut full_mesh = best.clone();
             (full_mesh.mesh.topology, full_mesh.mesh.links) = (Topology::Full, None);
@@ -202,7 +264,10 @@ impl Search<'_> {
         for index in 0..best.links.len() {
             let mut links = best.links.clone();
             links.remove(index);
-            candidates.push(Scenario { links, ..best.clone() });
+            candidates.push(Scenario {
+                links,
+                ..best.clone()
+            });
         }
         for candidate in candidates {
             // All candidates derive from the same scenario, so adopt only one. The next round tries the others.
@@ -220,7 +285,10 @@ fn half(span: Span) -> Option<Span> {
 
 fn halve_for(step: &Step) -> Option<Step> {
     let duration = half(step.duration?.high)?;
-    Some(Step { duration: Some(Between::just(duration)), ..step.clone() })
+    Some(Step {
+        duration: Some(Between::just(duration)),
+        ..step.clone()
+    })
 }
 
 fn halve_restart(step: &Step) -> Option<Step> {
@@ -238,13 +306,24 @@ fn halve_restart(step: &Step) -> Option<Step> {
 }
 
 fn halve_at(step: &Step) -> Option<Step> {
-    let When::At(at) = &step.when else { return None };
-    Some(Step { when: When::At(Between::just(half(at.high)?)), ..step.clone() })
+    let When::At(at) = &step.when else {
+        return None;
+    };
+    Some(Step {
+        when: When::At(Between::just(half(at.high)?)),
+        ..step.clone()
+    })
 }
 
 /// Returns `scenario` without the node `name` and without the steps that depend on it.
 fn without_node(scenario: &Scenario, name: &str) -> Scenario {
-    let keep = |names: &[String]| names.iter().filter(|other| *other != name).cloned().collect::<Vec<String>>();
+    let keep = |names: &[String]| {
+        names
+            .iter()
+            .filter(|other| *other != name)
+            .cloned()
+            .collect::<Vec<String>>()
+    };
     let mut smaller = scenario.clone();
     smaller.mesh.nodes = keep(&scenario.mesh.nodes);
     smaller.mesh.observers = keep(&scenario.mesh.observers);
@@ -253,11 +332,17 @@ fn without_node(scenario: &Scenario, name: &str) -> Scenario {
     if let Some(links) = &mut smaller.mesh.links {
         links.retain(|link| !link.names().any(|other| other == name));
     }
-    smaller.links.retain(|(links, _)| !links.names().any(|other| other == name));
+    smaller
+        .links
+        .retain(|(links, _)| !links.names().any(|other| other == name));
     if let Some(Nodes::Named(names)) = &scenario.core.keep_broken {
         smaller.core.keep_broken = Some(Nodes::Named(keep(names)));
     }
-    smaller.steps = scenario.steps.iter().filter_map(|step| step_without(step, name)).collect();
+    smaller.steps = scenario
+        .steps
+        .iter()
+        .filter_map(|step| step_without(step, name))
+        .collect();
     smaller
 }
 
@@ -268,7 +353,11 @@ fn step_without(step: &Step, name: &str) -> Option<Step> {
     let mut smaller = step.clone();
     let without = |nodes: &Nodes| match nodes {
         Nodes::Named(names) => {
-            let names: Vec<String> = names.iter().filter(|other| *other != name).cloned().collect();
+            let names: Vec<String> = names
+                .iter()
+                .filter(|other| *other != name)
+                .cloned()
+                .collect();
             (!names.is_empty()).then_some(Nodes::Named(names))
         }
         other => Some(other.clone()),

@@ -69,7 +69,14 @@ pub fn run(scenario: &Scenario, seed: u64) -> Result<Outcome, HarnessPanic> {
 /// Same as [`run`].
 pub fn run_with_history(scenario: &Scenario, seed: u64) -> Result<(Outcome, String), HarnessPanic> {
     let (simulation, outcome) = run_recorded(scenario, seed)?;
-    Ok((outcome, simulation.world.event_log().map(EventLog::lines).unwrap_or_default()))
+    Ok((
+        outcome,
+        simulation
+            .world
+            .event_log()
+            .map(EventLog::lines)
+            .unwrap_or_default(),
+    ))
 }
 
 /// Runs a scenario with history recording enabled, and also returns the final state of the simulation.
@@ -87,30 +94,57 @@ pub fn run_recorded(scenario: &Scenario, seed: u64) -> Result<(Simulation, Outco
 
 fn execute(simulation: &mut Simulation, plan: &Plan) -> Result<Outcome, HarnessPanic> {
     let began = Instant::now();
-    let result = crate::scenario::panics::capture(|| catch_unwind(AssertUnwindSafe(|| simulation.run_phases(plan))));
+    let result = crate::scenario::panics::capture(|| {
+        catch_unwind(AssertUnwindSafe(|| simulation.run_phases(plan)))
+    });
     let convergence = match result {
         Ok(convergence) => convergence,
         Err(panic) if panic.is_in_core() => {
             let message = format!("panic at {}: {}", panic.location, panic.message);
-            simulation.violations.push(Violation::new("O4", simulation.world.now_ms(), message));
+            simulation
+                .violations
+                .push(Violation::new("O4", simulation.world.now_ms(), message));
             Convergence::default()
         }
-        Err(panic) => return Err(HarnessPanic { location: panic.location, message: panic.message }),
+        Err(panic) => {
+            return Err(HarnessPanic {
+                location: panic.location,
+                message: panic.message,
+            });
+        }
     };
-    Ok(outcome(simulation, &convergence, began.elapsed().as_secs_f64()))
+    Ok(outcome(
+        simulation,
+        &convergence,
+        began.elapsed().as_secs_f64(),
+    ))
 }
 
 fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> Outcome {
     let scenario = &simulation.scenario;
-    let mut violations: Vec<Violation> =
-        simulation.world.violations.iter().map(|text| parse_violation(text, simulation)).collect();
+    let mut violations: Vec<Violation> = simulation
+        .world
+        .violations
+        .iter()
+        .map(|text| parse_violation(text, simulation))
+        .collect();
     violations.extend(simulation.violations.iter().cloned());
     // If the run ended before its steps did, fall back to the final value of the counter.
-    let actual =
-        |name: &str| simulation.step_counters.get(name).copied().unwrap_or_else(|| counters::value(simulation, name));
-    let effects =
-        scenario.must_bite.iter().map(|(name, expected)| EffectCheck::new(name, expected, actual(name))).collect();
-    let counted = COUNTERS.iter().map(|counter| (counter.name.to_owned(), (counter.read)(simulation)));
+    let actual = |name: &str| {
+        simulation
+            .step_counters
+            .get(name)
+            .copied()
+            .unwrap_or_else(|| counters::value(simulation, name))
+    };
+    let effects = scenario
+        .must_bite
+        .iter()
+        .map(|(name, expected)| EffectCheck::new(name, expected, actual(name)))
+        .collect();
+    let counted = COUNTERS
+        .iter()
+        .map(|counter| (counter.name.to_owned(), (counter.read)(simulation)));
     let deliveries = simulation
         .world
         .latencies
@@ -141,7 +175,11 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
         traffic: convergence.traffic.and_then(Result::ok),
         untested: untested::untested(simulation, convergence),
         copies_per_delivery: simulation.world.tally.copies_per_delivery(),
-        timings: Timings { steps: simulation.bands.clone(), writes: simulation.work.latencies.clone(), deliveries },
+        timings: Timings {
+            steps: simulation.bands.clone(),
+            writes: simulation.work.latencies.clone(),
+            deliveries,
+        },
         timeline: simulation.timeline.clone(),
         reproduce: String::new(),
     }
@@ -151,7 +189,9 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
 /// Parses a violation that the world reported in the form `<ms> ms: <message> (<invariant>)`.
 fn parse_violation(text: &str, simulation: &Simulation) -> Violation {
     let (at_ms, message) = match text.split_once(" ms: ") {
-        Some((at, rest)) if at.bytes().all(|byte| byte.is_ascii_digit()) => (at.parse().unwrap_or(0), rest),
+        Some((at, rest)) if at.bytes().all(|byte| byte.is_ascii_digit()) => {
+            (at.parse().unwrap_or(0), rest)
+        }
         _ => (simulation.world.now_ms(), text),
     };
     let invariant = checks::code_of(message);

@@ -34,11 +34,19 @@ impl StepInterval {
     pub fn of(step: &Occurrence, now_ms: u64) -> StepInterval {
         let duration_ms = step.duration.or(step.action.restart_after()).map(Span::ms);
         let heals = duration_ms.is_some()
-            || matches!(step.action, Action::Heal { .. } | Action::Start { .. } | Action::PowerOn { .. });
+            || matches!(
+                step.action,
+                Action::Heal { .. } | Action::Start { .. } | Action::PowerOn { .. }
+            );
         let to_ms = duration_ms
             .or((step.action.row().lasting == Lasting::No).then_some(0))
             .map(|duration_ms| now_ms + duration_ms);
-        StepInterval { description: step.brief(), from_ms: now_ms, to_ms, heals }
+        StepInterval {
+            description: step.brief(),
+            from_ms: now_ms,
+            to_ms,
+            heals,
+        }
     }
 }
 
@@ -59,12 +67,24 @@ impl Timings {
     /// Returns `None` if no step healed anything.
     #[must_use]
     pub fn after_own_heal(&self) -> Option<Vec<Sample>> {
-        let at_us = self.steps.iter().filter(|band| band.heals).filter_map(|band| band.to_ms).max()? * 1_000;
-        let before = self.deliveries.iter().filter(|delivery| delivery.at_us < at_us);
+        let at_us = self
+            .steps
+            .iter()
+            .filter(|band| band.heals)
+            .filter_map(|band| band.to_ms)
+            .max()?
+            * 1_000;
+        let before = self
+            .deliveries
+            .iter()
+            .filter(|delivery| delivery.at_us < at_us);
         Some(
             before
                 .filter_map(|late| {
-                    Some(Sample { at_us, latency_us: (late.at_us + late.latency_us).checked_sub(at_us)? })
+                    Some(Sample {
+                        at_us,
+                        latency_us: (late.at_us + late.latency_us).checked_sub(at_us)?,
+                    })
                 })
                 .collect(),
         )
@@ -73,8 +93,14 @@ impl Timings {
     /// Returns the name and the p50, p99 and maximum of each kind of latency.
     #[must_use]
     pub fn summary(&self) -> [(&'static str, Option<[Span; 3]>); 3] {
-        let healed = self.after_own_heal().map(|late| percentiles(&late).unwrap_or_default());
-        [("writes", percentiles(&self.writes)), ("propagation", percentiles(&self.deliveries)), ("own_heal", healed)]
+        let healed = self
+            .after_own_heal()
+            .map(|late| percentiles(&late).unwrap_or_default());
+        [
+            ("writes", percentiles(&self.writes)),
+            ("propagation", percentiles(&self.deliveries)),
+            ("own_heal", healed),
+        ]
     }
 }
 

@@ -25,7 +25,11 @@ impl Violation {
     /// Creates a violation of `invariant`.
     #[must_use]
     pub fn new(invariant: &str, at_ms: u64, message: impl Into<String>) -> Violation {
-        Violation { invariant: invariant.to_owned(), at_ms, message: message.into() }
+        Violation {
+            invariant: invariant.to_owned(),
+            at_ms,
+            message: message.into(),
+        }
     }
 
     /// Returns whether this violates a liveness property rather than a safety property.
@@ -183,7 +187,11 @@ impl Outcome {
     /// Returns the status of `invariant` in this run.
     #[must_use]
     pub fn status(&self, invariant: &Invariant) -> InvariantStatus {
-        if self.violations.iter().any(|violation| violation.invariant == invariant.id) {
+        if self
+            .violations
+            .iter()
+            .any(|violation| violation.invariant == invariant.id)
+        {
             return InvariantStatus::Fail;
         }
         if invariant.checked_by.is_empty() || self.untested.contains_key(invariant.id) {
@@ -195,10 +203,14 @@ impl Outcome {
     /// Checks the `[expect]` table of `scenario`, adds any violations, and computes the verdict.
     #[must_use]
     pub fn evaluate(mut self, scenario: &Scenario) -> Outcome {
-        let (expect, now) = (&scenario.expect, (self.simulated_s * 1_000.0).round() as u64);
-        if let (Some(expected), Some(elapsed)) =
-            (&expect.converge_after_heal, self.core_converged_ms.map(|ms| Span(ms * 1_000)))
-            && !expected.holds(&elapsed)
+        let (expect, now) = (
+            &scenario.expect,
+            (self.simulated_s * 1_000.0).round() as u64,
+        );
+        if let (Some(expected), Some(elapsed)) = (
+            &expect.converge_after_heal,
+            self.core_converged_ms.map(|ms| Span(ms * 1_000)),
+        ) && !expected.holds(&elapsed)
         {
             self.violations.push(Violation::new(
                 "L2",
@@ -208,9 +220,24 @@ impl Outcome {
         }
         let [writes, deliveries, healed] = self.timings.summary().map(|(_, times)| times);
         let times = [
-            ("L1", expect.local_write_p99, writes.map(|[_, p99, _]| p99), "p99 write latency"),
-            ("L2", expect.propagation_p50, deliveries.map(|[p50, ..]| p50), "median propagation latency"),
-            ("L2", expect.propagation_p99, deliveries.map(|[_, p99, _]| p99), "p99 propagation latency"),
+            (
+                "L1",
+                expect.local_write_p99,
+                writes.map(|[_, p99, _]| p99),
+                "p99 write latency",
+            ),
+            (
+                "L2",
+                expect.propagation_p50,
+                deliveries.map(|[p50, ..]| p50),
+                "median propagation latency",
+            ),
+            (
+                "L2",
+                expect.propagation_p99,
+                deliveries.map(|[_, p99, _]| p99),
+                "p99 propagation latency",
+            ),
             (
                 "L2",
                 expect.converge_after_own_heal,
@@ -242,13 +269,27 @@ impl Outcome {
         for (name, expected) in &expect.metrics {
             let actual = self.counters.get(name).copied().unwrap_or(0);
             if !expected.holds(&(actual as f64)) {
-                self.violations.push(Violation::new("expect", now, format!("{name} is {actual}; expected {expected}")));
+                self.violations.push(Violation::new(
+                    "expect",
+                    now,
+                    format!("{name} is {actual}; expected {expected}"),
+                ));
             }
         }
-        let verdicts =
-            self.violations.iter().map(|found| if found.is_liveness() { Verdict::Liveness } else { Verdict::Safety });
+        let verdicts = self.violations.iter().map(|found| {
+            if found.is_liveness() {
+                Verdict::Liveness
+            } else {
+                Verdict::Safety
+            }
+        });
         self.verdict = verdicts
-            .chain(self.effects.iter().filter(|effect| !effect.holds).map(|_| Verdict::Void))
+            .chain(
+                self.effects
+                    .iter()
+                    .filter(|effect| !effect.holds)
+                    .map(|_| Verdict::Void),
+            )
             .min()
             .unwrap_or_default();
         self
@@ -266,8 +307,16 @@ pub struct Invariant {
     pub checked_by: &'static str,
 }
 
-const fn invariant(id: &'static str, statement: &'static str, checked_by: &'static str) -> Invariant {
-    Invariant { id, statement, checked_by }
+const fn invariant(
+    id: &'static str,
+    statement: &'static str,
+    checked_by: &'static str,
+) -> Invariant {
+    Invariant {
+        id,
+        statement,
+        checked_by,
+    }
 }
 
 /// All invariants, as listed in `docs/concepts/guarantees.md`.
@@ -287,7 +336,11 @@ pub const INVARIANTS: &[Invariant] = &[
         "authenticity: all visible data was signed by its author",
         "stored entries against a ledger of all signed entries, and their signatures",
     ),
-    invariant("S4", "authorisation: only the owner of an alert can change it", "the origins of all stored logs"),
+    invariant(
+        "S4",
+        "authorisation: only the owner of an alert can change it",
+        "the origins of all stored logs",
+    ),
     invariant(
         "S5",
         "fork agreement: all nodes reach the same verdict on a fork",
@@ -313,7 +366,11 @@ pub const INVARIANTS: &[Invariant] = &[
         "confidentiality: only its audience can read sealed content",
         "each node's views of sealed records, and its disk contents without the key",
     ),
-    invariant("S10", "mutual exclusion: a claim has at most one holder at a time", ""),
+    invariant(
+        "S10",
+        "mutual exclusion: a claim has at most one holder at a time",
+        "",
+    ),
     invariant(
         "S11",
         "revocation: entries that a key wrote after its revocation are not visible",
@@ -354,13 +411,21 @@ pub const INVARIANTS: &[Invariant] = &[
         "integrity: corrupt data is detected before it is used",
         "unreadable rows, at every start and in every response",
     ),
-    invariant("R1", "bounded memory: the memory usage of a node is limited", "the memory usage that the core reports"),
+    invariant(
+        "R1",
+        "bounded memory: the memory usage of a node is limited",
+        "the memory usage that the core reports",
+    ),
     invariant(
         "R2",
         "bounded storage: no origin exceeds its disk quota",
         "the stored bytes of each origin, against the quota and the node's own count",
     ),
-    invariant("R3", "bounded queues: no queue grows without limit", "the frames queued on each link, every second"),
+    invariant(
+        "R3",
+        "bounded queues: no queue grows without limit",
+        "the frames queued on each link, every second",
+    ),
     invariant(
         "R4",
         "efficiency: a healthy mesh sends each alert to each node about once",
@@ -372,5 +437,9 @@ pub const INVARIANTS: &[Invariant] = &[
         "durable before visible: no entry is sent or reported before it is durable",
         "every message against the disk of its sender",
     ),
-    invariant("O4", "no panics: the node core never panics", "the whole run, for panics"),
+    invariant(
+        "O4",
+        "no panics: the node core never panics",
+        "the whole run, for panics",
+    ),
 ];

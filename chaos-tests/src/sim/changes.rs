@@ -22,13 +22,29 @@ pub(crate) struct DecodedChange {
 
 impl DecodedChange {
     pub(crate) fn authored<'c>(&self, change: &'c Change) -> AuthoredChange<'c> {
-        let DecodedChange { id, author, origin, hlc, .. } = *self;
-        AuthoredChange { id, author, origin, hlc, change }
+        let DecodedChange {
+            id,
+            author,
+            origin,
+            hlc,
+            ..
+        } = *self;
+        AuthoredChange {
+            id,
+            author,
+            origin,
+            hlc,
+            change,
+        }
     }
 }
 
 /// Decodes the changes of an entry from the log of `origin`. Skips erased, undecodable and non-record changes.
-pub(crate) fn decode(entry: &CheckedEntry, author: MemberCode, origin: NodeKey) -> Vec<Arc<DecodedChange>> {
+pub(crate) fn decode(
+    entry: &CheckedEntry,
+    author: MemberCode,
+    origin: NodeKey,
+) -> Vec<Arc<DecodedChange>> {
     let hlc = entry.header().hlc;
     let read = |(id, _, bytes): (ChangeId, u16, Option<&[u8]>)| {
         let change = Change::decode(bytes?).ok()?;
@@ -44,7 +60,15 @@ pub(crate) fn decode(entry: &CheckedEntry, author: MemberCode, origin: NodeKey) 
             let item = Digest::item(view.id(), &view.canonical_bytes());
             (view, item)
         });
-        Some(Arc::new(DecodedChange { id, record, author, origin, hlc, change, unedited }))
+        Some(Arc::new(DecodedChange {
+            id,
+            record,
+            author,
+            origin,
+            hlc,
+            change,
+            unedited,
+        }))
     };
     entry.changes().filter_map(read).collect()
 }

@@ -37,14 +37,17 @@ use crate::sim::world::World;
 
 /// Codes of all checked invariants. A violation message contains its code in parentheses.
 pub const CODES: &[&str] = &[
-    "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9", "S11", "S12", "S13", "L1", "L2", "L3", "L4", "R1", "R2",
-    "R3", "R4", "O1", "O4", "P2",
+    "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9", "S11", "S12", "S13", "L1", "L2", "L3",
+    "L4", "R1", "R2", "R3", "R4", "O1", "O4", "P2",
 ];
 
 /// Returns the invariant code in a violation message, if there is one.
 #[must_use]
 pub fn code_of(violation: &str) -> Option<&'static str> {
-    CODES.iter().copied().find(|code| violation.contains(&format!("({code})")))
+    CODES
+        .iter()
+        .copied()
+        .find(|code| violation.contains(&format!("({code})")))
 }
 
 /// Checks the safety invariants, which must hold at all times, and returns the violations.

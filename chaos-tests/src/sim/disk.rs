@@ -18,7 +18,10 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, LogEnd, Writer};
 use vatra_model::erasure::Statement;
 use vatra_model::fork::fork_head;
-use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, NodeKey, Seq, WallMs};
+use vatra_model::{
+    CheckedEntry, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, NodeKey, Seq,
+    WallMs,
+};
 use vatra_projection::incarnations::IncarnationRequest;
 use vatra_replica::{Batch, CheckedFork, LogRow};
 use vatra_store::engine::{Direction, DiskImage, Engine, KeyRange};
@@ -116,7 +119,10 @@ impl Disk {
     #[must_use]
     pub fn open_store(&self) -> (Store, Fence) {
         self.rows.hold_sync(true);
-        (Store::open_memory(&self.rows).expect("an in-memory disk can be opened"), Fence::load_memory(&self.fence))
+        (
+            Store::open_memory(&self.rows).expect("an in-memory disk can be opened"),
+            Fence::load_memory(&self.fence),
+        )
     }
 
     /// Calls `each` with the key space, key and value of every row in the store.
@@ -134,7 +140,9 @@ impl Disk {
                 each(space, key, value);
                 ControlFlow::Continue(())
             };
-            snapshot.scan(space, KeyRange::ALL, Direction::Forward, &mut visit).expect("an in-memory disk is readable");
+            snapshot
+                .scan(space, KeyRange::ALL, Direction::Forward, &mut visit)
+                .expect("an in-memory disk is readable");
         }
     }
 
@@ -164,7 +172,10 @@ impl Disk {
     ///
     /// Panics if the previous batch is still unsynced. A core writes one batch per round.
     pub fn write(&mut self, batch: Arc<Batch>) {
-        assert!(self.unsynced.is_none(), "the previous batch is still unsynced");
+        assert!(
+            self.unsynced.is_none(),
+            "the previous batch is still unsynced"
+        );
         self.unsynced = Some(batch);
     }
 
@@ -179,7 +190,11 @@ impl Disk {
                 self.rows.sync();
                 self.adopt_rewritten_rows();
             }
-            Some(_) => self.claimed.extend(batch.clone().map(|batch| (batch, self.rows.unsynced_count()))),
+            Some(_) => self.claimed.extend(
+                batch
+                    .clone()
+                    .map(|batch| (batch, self.rows.unsynced_count())),
+            ),
         }
         batch
     }
@@ -187,7 +202,11 @@ impl Disk {
     /// Applies a batch to the durable contents. Its entries replace any corrupt rows at their sequence numbers.
     fn make_durable(&mut self, batch: &Batch) {
         self.durable.apply(batch);
-        for entry in batch.entries.iter().filter(|entry| !batch.strays.contains(&entry.hash())) {
+        for entry in batch
+            .entries
+            .iter()
+            .filter(|entry| !batch.strays.contains(&entry.hash()))
+        {
             let slot = (entry.header().log, entry.header().seq.0);
             self.unreadable.remove(&slot);
             self.corrupt.remove(&slot);
@@ -242,7 +261,9 @@ impl Disk {
     pub(crate) fn ignore_fence(&mut self) {
         if let Some(incarnation) = self.durable.incarnation {
             let mut fence = Fence::load_memory(&self.fence);
-            fence.record_start(incarnation.number, incarnation.boot).expect("an in-memory fence is writable");
+            fence
+                .record_start(incarnation.number, incarnation.boot)
+                .expect("an in-memory fence is writable");
         }
     }
 
@@ -252,12 +273,15 @@ impl Disk {
         self.durable
             .revoking_charter
             .as_ref()
-            .map_or(!charter.has_revocations(), |applied| applied.state_hash() == charter.state_hash())
+            .map_or(!charter.has_revocations(), |applied| {
+                applied.state_hash() == charter.state_hash()
+            })
     }
 
     /// Applies the revocations of `charter` to the durable contents.
     pub fn apply_charter(&mut self, charter: &Charter) {
-        self.durable.revoking_charter = charter.has_revocations().then(|| Arc::new(charter.clone()));
+        self.durable.revoking_charter =
+            charter.has_revocations().then(|| Arc::new(charter.clone()));
     }
 }
 
@@ -272,7 +296,8 @@ impl Image {
                 self.entries.insert((log, seq), entry.clone());
             }
         }
-        self.forks.extend(batch.forks.iter().map(|fork| (fork.log, fork.clone())));
+        self.forks
+            .extend(batch.forks.iter().map(|fork| (fork.log, fork.clone())));
         for (log, row) in &batch.logs {
             let before = self.logs.insert(*log, row.clone());
             if before.is_some_and(|before| before.descriptor == row.descriptor) {
@@ -281,7 +306,8 @@ impl Image {
             match SignedCertificate::decode(&row.descriptor.certificate) {
                 Ok(certificate) => {
                     let certificate = certificate.certificate();
-                    self.origins.insert(*log, Writer::new(certificate, row.descriptor.incarnation));
+                    self.origins
+                        .insert(*log, Writer::new(certificate, row.descriptor.incarnation));
                 }
                 Err(_) => drop(self.origins.remove(log)),
             }
@@ -291,10 +317,17 @@ impl Image {
         }
         if let Some((incarnation, opened, _)) = batch.incarnation {
             let boot = self.incarnation.map_or(1, |incarnation| incarnation.boot);
-            self.incarnation = Some(IncarnationRow { number: incarnation, opened, boot });
+            self.incarnation = Some(IncarnationRow {
+                number: incarnation,
+                opened,
+                boot,
+            });
         }
         self.hlc = batch.hlc;
-        batch.entries.iter().for_each(|entry| self.mark_hidden(entry));
+        batch
+            .entries
+            .iter()
+            .for_each(|entry| self.mark_hidden(entry));
     }
 
     /// Returns the frontier (version vector) that a node with these contents advertises.
@@ -303,7 +336,8 @@ impl Image {
         let advertised = |log: &LogId| {
             let trunk = self.trunk(log);
             let is_closed = self.next_kept(log, 0) >= trunk.height.max(1);
-            self.forked_head(log, trunk).unwrap_or(if is_closed { Head::EMPTY } else { trunk })
+            self.forked_head(log, trunk)
+                .unwrap_or(if is_closed { Head::EMPTY } else { trunk })
         };
         let heads = self.logs.keys().map(|log| (*log, advertised(log)));
         Frontier(heads.filter(|(_, head)| *head != Head::EMPTY).collect())
@@ -314,19 +348,29 @@ impl Image {
     pub fn forked_head(&self, log: &LogId, trunk: Head) -> Option<Head> {
         let fork = self.fork_below_end(log)?;
         let strays = self.stray_keys(log, fork.seq);
-        let strays: BTreeSet<_> = strays.filter(|(seq, hash)| self.covers(log, *seq, *hash)).collect();
-        Some(Head { height: trunk.height, head: fork_head(*log, fork.seq, trunk.head, &strays) })
+        let strays: BTreeSet<_> = strays
+            .filter(|(seq, hash)| self.covers(log, *seq, *hash))
+            .collect();
+        Some(Head {
+            height: trunk.height,
+            head: fork_head(*log, fork.seq, trunk.head, &strays),
+        })
     }
 
     /// Returns the end that a revocation sets for `log`, or `None` if its key is not revoked.
     pub(crate) fn end_of(&self, log: &LogId) -> Option<LogEnd> {
-        self.revoking_charter.as_ref()?.log_end(*self.origins.get(log)?, log)
+        self.revoking_charter
+            .as_ref()?
+            .log_end(*self.origins.get(log)?, log)
     }
 
     /// Returns whether an entry is valid as far as revocations are concerned.
     #[must_use]
     pub fn covers(&self, log: &LogId, seq: u64, hash: EntryHash) -> bool {
-        self.revoking_charter.is_none() || self.end_of(log).is_none_or(|end| end.covers(Seq(seq), hash))
+        self.revoking_charter.is_none()
+            || self
+                .end_of(log)
+                .is_none_or(|end| end.covers(Seq(seq), hash))
     }
 
     /// Returns the fork of `log`, unless a revocation ends the log at or before it.
@@ -337,7 +381,9 @@ impl Image {
 
     /// Returns each forked log with the sequence number of its fork, except forks past the end of a revoked log.
     pub fn forked(&self) -> impl Iterator<Item = (LogId, u64)> {
-        self.forks.keys().filter_map(|log| Some((*log, self.fork_below_end(log)?.seq)))
+        self.forks
+            .keys()
+            .filter_map(|log| Some((*log, self.fork_below_end(log)?.seq)))
     }
 
     /// Returns the head of the contiguous prefix of `log`, up to its fork or its revoked end. Pruned
@@ -357,17 +403,34 @@ impl Image {
             && let Some(next) = self.entries.get(&(*log, seq)).filter(|_| seq < end)
             && (seq > head.height || next.header().prev == head.head)
         {
-            head = Head { height: seq + 1, head: next.hash() };
+            head = Head {
+                height: seq + 1,
+                head: next.hash(),
+            };
         }
-        if (1..u64::MAX).contains(&end) && self.is_pruned(log, end - 1) && self.next_kept(log, head.height) >= end {
-            let named = revoked.and_then(|end| end.last).filter(|_| self.fork_below_end(log).is_none());
-            return Head { height: end, head: named.map_or(EntryHash::ZERO, |(_, hash)| hash) };
+        if (1..u64::MAX).contains(&end)
+            && self.is_pruned(log, end - 1)
+            && self.next_kept(log, head.height) >= end
+        {
+            let named = revoked
+                .and_then(|end| end.last)
+                .filter(|_| self.fork_below_end(log).is_none());
+            return Head {
+                height: end,
+                head: named.map_or(EntryHash::ZERO, |(_, hash)| hash),
+            };
         }
         match revoked.and_then(|end| end.last) {
             // The entry at the last valid sequence number is not the one that the revocation names.
             Some((last, named)) if head.height == last.0 + 1 && head.head != named => {
-                let prev = self.entries.get(&(*log, last.0)).map_or(EntryHash::ZERO, |entry| entry.header().prev);
-                Head { height: last.0, head: prev }
+                let prev = self
+                    .entries
+                    .get(&(*log, last.0))
+                    .map_or(EntryHash::ZERO, |entry| entry.header().prev);
+                Head {
+                    height: last.0,
+                    head: prev,
+                }
             }
             _ => head,
         }
@@ -380,14 +443,22 @@ impl Image {
 
     /// Returns the sequence number and hash of the entries at and past a fork, from both the log's rows and its strays.
     fn stray_keys(&self, log: &LogId, fork_seq: u64) -> impl Iterator<Item = (u64, EntryHash)> {
-        let main = self.entries.range((*log, fork_seq)..=(*log, u64::MAX)).map(|(_, entry)| entry);
-        main.chain(self.strays_of(log)).map(|entry| (entry.header().seq.0, entry.hash()))
+        let main = self
+            .entries
+            .range((*log, fork_seq)..=(*log, u64::MAX))
+            .map(|(_, entry)| entry);
+        main.chain(self.strays_of(log))
+            .map(|entry| (entry.header().seq.0, entry.hash()))
     }
 
     /// Returns the member and origin node of `log`, according to its descriptor.
     #[must_use]
     pub fn origin(&self, log: &LogId) -> Option<(MemberCode, NodeKey)> {
-        self.logs.contains_key(log).then(|| self.origins.get(log).map(|writer| (writer.member, writer.key)))?
+        self.logs.contains_key(log).then(|| {
+            self.origins
+                .get(log)
+                .map(|writer| (writer.member, writer.key))
+        })?
     }
 
     /// Returns whether `log` is stored without a gap up to `height`.
@@ -406,7 +477,10 @@ impl Image {
     /// Returns the entry with this sequence number and hash, from the log's rows or its strays.
     #[must_use]
     pub fn entry(&self, log: LogId, seq: u64, hash: EntryHash) -> Option<&Arc<CheckedEntry>> {
-        let main = self.entries.get(&(log, seq)).filter(|entry| entry.hash() == hash);
+        let main = self
+            .entries
+            .get(&(log, seq))
+            .filter(|entry| entry.hash() == hash);
         main.or_else(|| self.strays.get(&(log, seq, hash)))
     }
 
@@ -427,36 +501,56 @@ impl Image {
     /// end of a revoked log.
     #[must_use]
     pub fn entry_keys(&self) -> BTreeSet<(LogId, u64, EntryHash)> {
-        let main = self.entries.iter().map(|((log, seq), entry)| (*log, *seq, entry.hash()));
+        let main = self
+            .entries
+            .iter()
+            .map(|((log, seq), entry)| (*log, *seq, entry.hash()));
         let all = main.chain(self.strays.keys().copied());
-        all.filter(|(log, seq, hash)| self.covers(log, *seq, *hash) && !self.is_pruned(log, *seq)).collect()
+        all.filter(|(log, seq, hash)| self.covers(log, *seq, *hash) && !self.is_pruned(log, *seq))
+            .collect()
     }
 
     /// Returns the entries that a bundle of this disk contains: statements first, and no erased or pruned changes.
     #[must_use]
     pub fn bundle_entries(&self) -> Vec<Arc<CheckedEntry>> {
-        let kept = self.all().into_iter().filter(|entry| !self.is_pruned(&entry.header().log, entry.header().seq.0));
+        let kept = self
+            .all()
+            .into_iter()
+            .filter(|entry| !self.is_pruned(&entry.header().log, entry.header().seq.0));
         let mut entries: Vec<_> = kept.map(|entry| self.stripped(entry)).collect();
-        entries.sort_by_key(|entry| !entry.changes().any(|(_, _, bytes)| bytes.and_then(Statement::decode).is_some()));
+        entries.sort_by_key(|entry| {
+            !entry
+                .changes()
+                .any(|(_, _, bytes)| bytes.and_then(Statement::decode).is_some())
+        });
         entries
     }
 
     /// Returns all stored entries, including strays.
     #[must_use]
     pub fn all(&self) -> Vec<Arc<CheckedEntry>> {
-        self.entries.values().chain(self.strays.values()).cloned().collect()
+        self.entries
+            .values()
+            .chain(self.strays.values())
+            .cloned()
+            .collect()
     }
 
     /// Returns the entries that lie past the end of a revoked log.
     pub fn past_end(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
-        let all = self.entries.values().chain(self.strays.values()).filter(|_| self.revoking_charter.is_some());
+        let all = self
+            .entries
+            .values()
+            .chain(self.strays.values())
+            .filter(|_| self.revoking_charter.is_some());
         all.filter(|entry| !self.covers(&entry.header().log, entry.header().seq.0, entry.hash()))
     }
 
     /// Returns whether the entry stored at `seq` lies past the end of a revoked log.
     #[must_use]
     pub fn is_past_end(&self, log: &LogId, seq: u64) -> bool {
-        self.hash(*log, seq).is_some_and(|hash| !self.covers(log, seq, hash))
+        self.hash(*log, seq)
+            .is_some_and(|hash| !self.covers(log, seq, hash))
     }
 
     /// Returns whether `seq` is at or past the fork of `log`.

@@ -57,7 +57,11 @@ impl EventLog {
             self.durable.entry((node, EntryHash(hash))).or_insert(at);
         }
         if self.events.len() < EVENTS_MAX {
-            self.events.push(LoggedEvent { at, node, description: describe(payload) });
+            self.events.push(LoggedEvent {
+                at,
+                node,
+                description: describe(payload),
+            });
         }
     }
 
@@ -71,7 +75,11 @@ impl EventLog {
         hashes: impl Iterator<Item = EntryHash>,
     ) {
         for hash in hashes {
-            self.arrivals.entry((to, hash)).or_insert(Arrival { at, from, is_response });
+            self.arrivals.entry((to, hash)).or_insert(Arrival {
+                at,
+                from,
+                is_response,
+            });
         }
     }
 

@@ -2,7 +2,8 @@
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{
-    Charter, CharterEpoch, CharterMember, Cut, MemberCut, MemberRole, OwnRevocation, Revocation, SignedEpoch,
+    Charter, CharterEpoch, CharterMember, Cut, MemberCut, MemberRole, OwnRevocation, Revocation,
+    SignedEpoch,
 };
 use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Secret, Seq, WallMs};
 use vatra_seal::{SealingKeys, public_key};
@@ -47,7 +48,9 @@ impl Federation {
     /// Creates a federation whose first charter epoch lists only the first `founders` of its members.
     #[must_use]
     pub fn with_founders(name: &str, seed: u64, members: usize, founders: usize) -> Federation {
-        let founding_members = (0..founders).map(|index| charter_member(name, seed, index)).collect();
+        let founding_members = (0..founders)
+            .map(|index| charter_member(name, seed, index))
+            .collect();
         let epoch = CharterEpoch {
             epoch: 1,
             previous: [0; 32],
@@ -61,9 +64,18 @@ impl Federation {
             quota: Default::default(),
         };
         let roots: Vec<Secret> = (0..members).map(|index| root(name, seed, index)).collect();
-        let charter = Charter::from_first_epoch(sign_epoch(&roots, epoch)).expect("all members have signed");
-        let sites = (0..members).map(|index| site(name, seed, index, &charter)).collect();
-        Federation { name: name.to_owned(), seed, charter, sites, roots }
+        let charter =
+            Charter::from_first_epoch(sign_epoch(&roots, epoch)).expect("all members have signed");
+        let sites = (0..members)
+            .map(|index| site(name, seed, index, &charter))
+            .collect();
+        Federation {
+            name: name.to_owned(),
+            seed,
+            charter,
+            sites,
+            roots,
+        }
     }
 
     /// Returns the charter, including its newest epoch.
@@ -89,11 +101,21 @@ impl Federation {
         epoch.cuts.clear();
         change(&mut epoch);
         if epoch.cuts.is_empty() {
-            let nothing = |member| MemberCut { member, trusted: Vec::new(), cut: Cut::default() };
-            epoch.cuts = epoch.members_to_cut(self.charter.current()).into_iter().map(nothing).collect();
+            let nothing = |member| MemberCut {
+                member,
+                trusted: Vec::new(),
+                cut: Cut::default(),
+            };
+            epoch.cuts = epoch
+                .members_to_cut(self.charter.current())
+                .into_iter()
+                .map(nothing)
+                .collect();
         }
         let signed = sign_epoch(&self.roots, epoch);
-        self.charter.extend(signed).expect("all members have signed the successor of the last epoch");
+        self.charter
+            .extend(signed)
+            .expect("all members have signed the successor of the last epoch");
         &self.charter
     }
 
@@ -122,27 +144,54 @@ impl Federation {
     /// Returns another node of the member of `site`, certified with the root key with which that member was founded.
     pub(crate) fn certify_with_first_root(&self, site: &Site, number: u64) -> Site {
         let root = root(&self.name, self.seed, self.index_of(site.member));
-        self.certify(site, &root, format!("thief-{number}"), &format!("thief {number} at {}", site.key))
+        self.certify(
+            site,
+            &root,
+            format!("thief-{number}"),
+            &format!("thief {number} at {}", site.key),
+        )
     }
 
     /// Returns a copy of `site` named `node`, with a key derived from `purpose` that `root` certifies.
     fn certify(&self, site: &Site, root: &Secret, node: String, purpose: &str) -> Site {
         let secret = rng::derive_bytes(self.seed, &format!("{} key of {purpose}", self.name));
         let key = Secret::from_seed(&secret).node_key();
-        let certificate = NodeCertificate { node, key, ..site.certificate.certificate().clone() };
-        let certificate = certificate.sign(root).expect("the site and node names are valid");
-        Site { secret, key, certificate, charter: self.charter.clone(), ..site.clone() }
+        let certificate = NodeCertificate {
+            node,
+            key,
+            ..site.certificate.certificate().clone()
+        };
+        let certificate = certificate
+            .sign(root)
+            .expect("the site and node names are valid");
+        Site {
+            secret,
+            key,
+            certificate,
+            charter: self.charter.clone(),
+            ..site.clone()
+        }
     }
 
     /// Appends an epoch that gives a member a new root key and a new sealing key, and returns the sealing secret.
     pub(crate) fn replace_root(&mut self, cut: MemberCut) -> [u8; 32] {
-        let purpose = format!("{} {} after epoch {}", self.name, cut.member, self.charter.current().epoch);
-        let [root, sealing] = ["root", "sealing"].map(|key| rng::derive_bytes(self.seed, &format!("{purpose} {key}")));
+        let purpose = format!(
+            "{} {} after epoch {}",
+            self.name,
+            cut.member,
+            self.charter.current().epoch
+        );
+        let [root, sealing] = ["root", "sealing"]
+            .map(|key| rng::derive_bytes(self.seed, &format!("{purpose} {key}")));
         let index = self.index_of(cut.member);
         self.roots[index] = Secret::from_seed(&root);
         let keys = (self.roots[index].root_key(), public_key(&sealing));
         self.next_epoch(|epoch| {
-            for listed in epoch.members.iter_mut().filter(|listed| listed.code == cut.member) {
+            for listed in epoch
+                .members
+                .iter_mut()
+                .filter(|listed| listed.code == cut.member)
+            {
                 (listed.root, listed.sealing) = keys.clone();
             }
             epoch.cuts = vec![cut];
@@ -152,12 +201,18 @@ impl Federation {
 
     /// Returns the charter listing with which the member with index `member` joins.
     pub(crate) fn listing(&self, member: usize) -> CharterMember {
-        CharterMember { root: self.roots[member].root_key(), ..charter_member(&self.name, self.seed, member) }
+        CharterMember {
+            root: self.roots[member].root_key(),
+            ..charter_member(&self.name, self.seed, member)
+        }
     }
 
     /// Returns the index of `member`.
     pub(crate) fn index_of(&self, member: MemberCode) -> usize {
-        self.sites.iter().position(|site| site.member == member).expect("the member has a site")
+        self.sites
+            .iter()
+            .position(|site| site.member == member)
+            .expect("the member has a site")
     }
 
     fn root_of(&self, member: MemberCode) -> &Secret {
@@ -173,25 +228,48 @@ impl Federation {
     }
 
     pub(crate) fn revoke_key_of(&mut self, member: MemberCode, key: NodeKey, cut: Cut) {
-        let revocation = Revocation { name: String::new(), only_of: None, key, cut };
-        let own = OwnRevocation::sign(self.charter.founding_hash(), member, revocation, self.root_of(member))
-            .expect("the revocation has a valid name");
-        self.charter.revoke(own).expect("the member's root key has signed");
+        let revocation = Revocation {
+            name: String::new(),
+            only_of: None,
+            key,
+            cut,
+        };
+        let own = OwnRevocation::sign(
+            self.charter.founding_hash(),
+            member,
+            revocation,
+            self.root_of(member),
+        )
+        .expect("the revocation has a valid name");
+        self.charter
+            .revoke(own)
+            .expect("the member's root key has signed");
     }
 
     /// Rotates the sealing key of a member and returns the new secret.
     pub fn rekey(&mut self, site: usize) -> [u8; 32] {
         let secret = rng::derive_bytes(self.seed, &hex::encode(self.charter.state_hash()));
         self.charter
-            .rekey(code(site), public_key(&secret), &self.roots[site], WallMs(0))
+            .rekey(
+                code(site),
+                public_key(&secret),
+                &self.roots[site],
+                WallMs(0),
+            )
             .expect("the member's root key has signed");
         secret
     }
 
     /// Certifies another member's node as a node of `member`, which needs no consent from its real owner.
     pub(crate) fn claim(&self, member: MemberCode, node: &NodeCertificate) -> SignedCertificate {
-        let claimed = NodeCertificate { member, serial: u64::MAX, ..node.clone() };
-        claimed.sign(self.root_of(member)).expect("the site and node names are valid")
+        let claimed = NodeCertificate {
+            member,
+            serial: u64::MAX,
+            ..node.clone()
+        };
+        claimed
+            .sign(self.root_of(member))
+            .expect("the site and node names are valid")
     }
 }
 
@@ -212,7 +290,9 @@ fn sealing_secret(name: &str, seed: u64, index: usize) -> [u8; 32] {
 }
 
 fn code(index: usize) -> MemberCode {
-    format!("M{index:02}").parse().expect("a letter and two digits form a valid member code")
+    format!("M{index:02}")
+        .parse()
+        .expect("a letter and two digits form a valid member code")
 }
 
 fn charter_member(name: &str, seed: u64, index: usize) -> CharterMember {
@@ -245,7 +325,9 @@ fn site(name: &str, seed: u64, index: usize, charter: &Charter) -> Site {
         not_before: WallMs(0),
         serial: 1,
     };
-    let certificate = certificate.sign(&root(name, seed, index)).expect("the site and node names are valid");
+    let certificate = certificate
+        .sign(&root(name, seed, index))
+        .expect("the site and node names are valid");
     Site {
         secret,
         key,

@@ -121,17 +121,27 @@ pub struct HostileNode {
 }
 
 fn is_foreign(beacon: &SignedBeacon, secret: &Secret) -> bool {
-    beacon.beacon().is_ok_and(|beacon| beacon.node != secret.node_key())
+    beacon
+        .beacon()
+        .is_ok_and(|beacon| beacon.node != secret.node_key())
 }
 
 impl World {
     /// Makes `node` hostile, so that it performs `acts` from now on.
     pub fn make_hostile(&mut self, node: usize, acts: &[Act]) {
-        let secret = Secret::from_seed(&self.nodes[node].site.secret).with_scheme(self.setup.scheme());
+        let secret =
+            Secret::from_seed(&self.nodes[node].site.secret).with_scheme(self.setup.scheme());
         let rng = SimRng::new(self.setup.seed, &format!("hostile {node}"));
         // Keep the count, so that the titles and keys of later acts differ from earlier ones.
         let count = self.hostile.get(&node).map_or(0, |hostile| hostile.count);
-        let hostile = HostileNode { acts: acts.to_vec(), rng, secret, old_beacon: None, count, last: None };
+        let hostile = HostileNode {
+            acts: acts.to_vec(),
+            rng,
+            secret,
+            old_beacon: None,
+            count,
+            last: None,
+        };
         let is_new = self.hostile.insert(node, hostile).is_none();
         if is_new {
             self.schedule(self.now_us + ACT_US.0, Event::Act { node });
@@ -149,10 +159,17 @@ impl World {
             .collect();
         let of_node = |node: &crate::sim::node::Node| -> Vec<LogId> {
             let disk = node.disk.durable();
-            let is_hostile = |log: &&LogId| disk.origin(log).is_some_and(|(_, origin)| keys.contains(&origin));
+            let is_hostile = |log: &&LogId| {
+                disk.origin(log)
+                    .is_some_and(|(_, origin)| keys.contains(&origin))
+            };
             disk.logs.keys().filter(is_hostile).copied().collect()
         };
-        if keys.is_empty() { BTreeSet::new() } else { self.nodes.iter().flat_map(of_node).collect() }
+        if keys.is_empty() {
+            BTreeSet::new()
+        } else {
+            self.nodes.iter().flat_map(of_node).collect()
+        }
     }
 
     /// Returns whether `node` follows the protocol.
@@ -163,7 +180,9 @@ impl World {
 
     pub(crate) fn act(&mut self, node: usize) {
         // Take the attacker's state out of the map, so that the attacks can borrow both it and the world.
-        let Some(mut hostile) = self.hostile.remove(&node) else { return };
+        let Some(mut hostile) = self.hostile.remove(&node) else {
+            return;
+        };
         if self.nodes[node].is_running() {
             for act in hostile.acts.clone() {
                 self.perform_act(node, &mut hostile, act);
@@ -177,20 +196,28 @@ impl World {
     /// Rewrites an outgoing message of a hostile node, or drops it by returning `None`. Messages of honest nodes are
     /// unchanged.
     pub(crate) fn rewrite(&mut self, node: usize, _to: usize, message: Message) -> Option<Message> {
-        let Some(hostile) = self.hostile.get_mut(&node) else { return Some(message) };
+        let Some(hostile) = self.hostile.get_mut(&node) else {
+            return Some(message);
+        };
         let has = |act| hostile.acts.contains(&act);
         let rewritten = match message {
             Message::Beacon(signed) if has(Act::StaleBeacons) => {
                 self.tally.count_fault(Act::StaleBeacons.name());
                 Message::Beacon(hostile.old_beacon.get_or_insert(signed).clone())
             }
-            Message::Beacon(signed) if has(Act::ClaimNodes) && is_foreign(&signed, &hostile.secret) => return None,
+            Message::Beacon(signed)
+                if has(Act::ClaimNodes) && is_foreign(&signed, &hostile.secret) =>
+            {
+                return None;
+            }
             Message::Frontier(mut digest) if has(Act::ClaimNothing) => {
                 self.tally.count_fault(Act::ClaimNothing.name());
                 digest.heads.clear();
                 Message::Frontier(digest)
             }
-            Message::Have { .. } | Message::Pulses { .. } if has(Act::ClaimNothing) || has(Act::Withhold) => {
+            Message::Have { .. } | Message::Pulses { .. }
+                if has(Act::ClaimNothing) || has(Act::Withhold) =>
+            {
                 self.tally.count_fault(if has(Act::Withhold) {
                     Act::Withhold.name()
                 } else {
@@ -206,34 +233,64 @@ impl World {
 
     /// Returns whether `node` ignores requests, and counts the fault if it does.
     pub(crate) fn withholds_response(&mut self, node: usize) -> bool {
-        let withholds = self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::NeverAnswer));
-        self.tally.count_faults(Act::NeverAnswer.name(), u64::from(withholds));
+        let withholds = self
+            .hostile
+            .get(&node)
+            .is_some_and(|hostile| hostile.acts.contains(&Act::NeverAnswer));
+        self.tally
+            .count_faults(Act::NeverAnswer.name(), u64::from(withholds));
         withholds
     }
 
     /// Returns the entries of a push that `node` forwards. A withholding node forwards only its own.
-    pub(crate) fn filter_push(&mut self, node: usize, entries: Vec<Arc<CheckedEntry>>) -> Vec<Arc<CheckedEntry>> {
-        let withholds = self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::Withhold));
+    pub(crate) fn filter_push(
+        &mut self,
+        node: usize,
+        entries: Vec<Arc<CheckedEntry>>,
+    ) -> Vec<Arc<CheckedEntry>> {
+        let withholds = self
+            .hostile
+            .get(&node)
+            .is_some_and(|hostile| hostile.acts.contains(&Act::Withhold));
         if !withholds {
             return entries;
         }
-        let own = self.nodes[node].replica().map(vatra_replica::Replica::own_log);
+        let own = self.nodes[node]
+            .replica()
+            .map(vatra_replica::Replica::own_log);
         let count = entries.len();
-        let kept: Vec<_> = entries.into_iter().filter(|entry| Some(entry.header().log) == own).collect();
-        self.tally.count_faults(Act::Withhold.name(), (count - kept.len()) as u64);
+        let kept: Vec<_> = entries
+            .into_iter()
+            .filter(|entry| Some(entry.header().log) == own)
+            .collect();
+        self.tally
+            .count_faults(Act::Withhold.name(), (count - kept.len()) as u64);
         kept
     }
 
     /// Replaces the changes of relayed entries with their hashes, if `node` performs `Act::HollowOut`.
     pub(crate) fn strip_changes(&mut self, node: usize, frame: &mut EntriesFrame) {
-        if !self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::HollowOut)) {
+        if !self
+            .hostile
+            .get(&node)
+            .is_some_and(|hostile| hostile.acts.contains(&Act::HollowOut))
+        {
             return;
         }
-        let own = self.nodes[node].replica().map(vatra_replica::Replica::own_log);
+        let own = self.nodes[node]
+            .replica()
+            .map(vatra_replica::Replica::own_log);
         for run in frame.runs.iter_mut().filter(|run| Some(run.log) != own) {
             for entry in &mut run.entries {
-                let len = |slot: &WireSlot| if let WireSlot::Present(bytes) = slot { bytes.len() } else { 0 };
-                entry.changes_len = u32::try_from(entry.changes.iter().map(len).sum::<usize>()).ok();
+                let len = |slot: &WireSlot| {
+                    if let WireSlot::Present(bytes) = slot {
+                        bytes.len()
+                    } else {
+                        0
+                    }
+                };
+                entry.changes_len =
+                    u32::try_from(entry.changes.iter().map(len).sum::<usize>()).ok();
                 for slot in &mut entry.changes {
                     if let WireSlot::Present(bytes) = slot {
                         *slot = WireSlot::Erased(Sha256::digest(&*bytes).into());
@@ -267,14 +324,21 @@ impl World {
             Act::ForgeCheckpoint => self.forge_checkpoint(node, hostile),
             Act::CertifyNode => self.certify_node(node, hostile),
             // These attacks only rewrite or drop the replica's messages.
-            Act::ClaimNothing | Act::NeverAnswer | Act::Withhold | Act::HollowOut | Act::StaleBeacons => return,
+            Act::ClaimNothing
+            | Act::NeverAnswer
+            | Act::Withhold
+            | Act::HollowOut
+            | Act::StaleBeacons => return,
         }
-        self.tally.count_faults(act.name(), u64::from(self.has_connected_peer(node)));
+        self.tally
+            .count_faults(act.name(), u64::from(self.has_connected_peer(node)));
     }
 
     /// Returns whether `node` has a connection to any peer.
     fn has_connected_peer(&self, node: usize) -> bool {
-        self.peers_of(node).into_iter().any(|peer| self.is_up(node, peer))
+        self.peers_of(node)
+            .into_iter()
+            .any(|peer| self.is_up(node, peer))
     }
 }
 
@@ -284,11 +348,14 @@ impl World {
     /// Returns the elapsed milliseconds, or records a violation and returns `None` after `ms_max`.
     pub fn settle_honest_logs(&mut self, ms_max: u64) -> Option<u64> {
         let elapsed_ms = self.run_until(ms_max, |world| {
-            l2_convergence::honest_logs_agree(world) && world.nodes.iter().all(|node| node.pending.is_empty())
+            l2_convergence::honest_logs_agree(world)
+                && world.nodes.iter().all(|node| node.pending.is_empty())
         });
         if elapsed_ms.is_none() {
             let state = l2_convergence::describe(self);
-            self.violation(format!("honest logs have not converged after {ms_max} ms (L2)\n{state}"));
+            self.violation(format!(
+                "honest logs have not converged after {ms_max} ms (L2)\n{state}"
+            ));
         }
         elapsed_ms
     }
@@ -301,9 +368,23 @@ impl World {
     /// Panics on any other violation. The message contains the seed and `context`.
     pub fn assert_honest_invariants(&mut self, context: &str) {
         self.check_all();
-        let hostile: Vec<String> = self.hostile_logs().iter().map(ToString::to_string).collect();
-        let of_hostile_log = |line: &&String| line.contains("(S5)") && hostile.iter().any(|log| line.contains(log));
-        let remaining: Vec<&String> = self.violations.iter().filter(|line| !of_hostile_log(line)).take(12).collect();
-        assert!(remaining.is_empty(), "seed {}, {context}: {remaining:#?}", self.setup.seed);
+        let hostile: Vec<String> = self
+            .hostile_logs()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        let of_hostile_log =
+            |line: &&String| line.contains("(S5)") && hostile.iter().any(|log| line.contains(log));
+        let remaining: Vec<&String> = self
+            .violations
+            .iter()
+            .filter(|line| !of_hostile_log(line))
+            .take(12)
+            .collect();
+        assert!(
+            remaining.is_empty(),
+            "seed {}, {context}: {remaining:#?}",
+            self.setup.seed
+        );
     }
 }

@@ -78,7 +78,10 @@ impl Setup {
     #[cfg(feature = "planted")]
     #[must_use]
     pub fn with_bug(self, bug: Bug) -> Setup {
-        Setup { bug: Some(bug), ..self }
+        Setup {
+            bug: Some(bug),
+            ..self
+        }
     }
 
     /// Returns whether `bug` is injected. Always `false` without the `planted` feature.
@@ -90,11 +93,19 @@ impl Setup {
     /// Returns the signature scheme that nodes use.
     #[must_use]
     pub fn scheme(&self) -> vatra_model::InjectedScheme {
-        if self.has_bug(Bug::AnySignature) { Some(Arc::new(AcceptAll)) } else { self.fidelity.scheme() }
+        if self.has_bug(Bug::AnySignature) {
+            Some(Arc::new(AcceptAll))
+        } else {
+            self.fidelity.scheme()
+        }
     }
 
     pub(crate) fn oracle_bug(&self) -> Option<Bug> {
-        let oracle_bugs = [Bug::CancelLostOnRestart, Bug::LastArrivalWins, Bug::DepsIgnored];
+        let oracle_bugs = [
+            Bug::CancelLostOnRestart,
+            Bug::LastArrivalWins,
+            Bug::DepsIgnored,
+        ];
         oracle_bugs.into_iter().find(|bug| self.has_bug(*bug))
     }
 }
@@ -102,9 +113,16 @@ impl Setup {
 impl World {
     /// Redirects each erasure in `ops` to another alert of the node's member, if that bug is injected.
     pub(crate) fn misdirect_erasures(&self, node: usize, mut ops: Vec<LocalOp>) -> Vec<LocalOp> {
-        for op in ops.iter_mut().filter(|_| self.has_bug(Bug::WrongRecordErased)) {
+        for op in ops
+            .iter_mut()
+            .filter(|_| self.has_bug(Bug::WrongRecordErased))
+        {
             if let LocalOp::Erase { record, .. } = op {
-                let mut own = self.monitor.intents.alerts_of(self.nodes[node].site.member).map(|(other, _)| other);
+                let mut own = self
+                    .monitor
+                    .intents
+                    .alerts_of(self.nodes[node].site.member)
+                    .map(|(other, _)| other);
                 *record = own.find(|other| other != record).unwrap_or(*record);
             }
         }
@@ -112,7 +130,11 @@ impl World {
     }
 
     /// Executes the outputs that an injected bug releases before their batch is durable, and returns the others.
-    pub(crate) fn execute_early_outputs(&mut self, index: usize, outputs: Vec<Output>) -> Vec<Output> {
+    pub(crate) fn execute_early_outputs(
+        &mut self,
+        index: usize,
+        outputs: Vec<Output>,
+    ) -> Vec<Output> {
         let is_early = |output: &Output| match output {
             Output::Push { .. } => self.has_bug(Bug::PushedBeforeDurable),
             _ => self.has_bug(Bug::AcknowledgedBeforeDurable),

@@ -22,7 +22,10 @@ pub struct Latencies {
 impl Latencies {
     /// Discards all samples and enables recording.
     pub fn start(&mut self) {
-        *self = Latencies { is_enabled: true, ..Latencies::default() };
+        *self = Latencies {
+            is_enabled: true,
+            ..Latencies::default()
+        };
     }
 
     /// Records that the entry at `slot` (log and sequence number) became durable at its origin.
@@ -37,7 +40,10 @@ impl Latencies {
         if let Some((writer, written)) = self.written.get(&slot)
             && self.reached.insert((node, slot))
         {
-            self.samples.push(Sample { at_us: *written, latency_us: at - written });
+            self.samples.push(Sample {
+                at_us: *written,
+                latency_us: at - written,
+            });
             self.deliveries.push((*writer, node, at - written));
         }
     }

@@ -26,7 +26,10 @@ impl LinkDelays {
         let pairs = (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b)));
         let linked = pairs.filter(|(a, b)| world.is_linked(*a, *b));
         let delay_us = world.setup.shape.delay_us;
-        LinkDelays { links: linked.map(|(a, b)| (a, b, delay_us)).collect(), rng: None }
+        LinkDelays {
+            links: linked.map(|(a, b)| (a, b, delay_us)).collect(),
+            rng: None,
+        }
     }
 
     /// Assigns a random delay to each link of `world`.
@@ -36,7 +39,15 @@ impl LinkDelays {
         let mut rng = SimRng::new(world.setup.seed, "spans");
         for (a, b, delay_us) in &mut delays.links {
             *delay_us = rng.between(DELAY_US.0, DELAY_US.1);
-            world.reshape(*a, *b, Shape { delay_us: *delay_us, jitter_us: *delay_us / 10, ..Shape::NEAR });
+            world.reshape(
+                *a,
+                *b,
+                Shape {
+                    delay_us: *delay_us,
+                    jitter_us: *delay_us / 10,
+                    ..Shape::NEAR
+                },
+            );
         }
         delays.rng = Some(rng);
         delays
@@ -80,7 +91,11 @@ impl LinkDelays {
         let count = world.nodes.len();
         let mut paths = vec![vec![u64::MAX / 4; count]; count];
         for (a, b, delay_us) in &self.links {
-            let jitter_us = if self.rng.is_some() { delay_us / 10 } else { world.setup.shape.jitter_us };
+            let jitter_us = if self.rng.is_some() {
+                delay_us / 10
+            } else {
+                world.setup.shape.jitter_us
+            };
             paths[*a][*b] = delay_us + jitter_us + world.setup.sync_us.1;
             paths[*b][*a] = paths[*a][*b];
         }
@@ -93,7 +108,9 @@ impl LinkDelays {
             }
         }
         let deliveries = world.latencies.deliveries().iter();
-        let mut ratios: Vec<f64> = deliveries.map(|(from, to, us)| *us as f64 / paths[*from][*to] as f64).collect();
+        let mut ratios: Vec<f64> = deliveries
+            .map(|(from, to, us)| *us as f64 / paths[*from][*to] as f64)
+            .collect();
         ratios.sort_by(f64::total_cmp);
         let index = (ratios.len() * permille / 1000).min(ratios.len().saturating_sub(1));
         ratios.get(index).copied().unwrap_or(0.0)

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sim::checks::s1_acknowledged::EntryKey;
 use crate::sim::checks::{
-    l1_local_writes, l3_no_storm, l4_recovery, o1_corruption, r1_memory, r2_disk, r3_queues, s6_session, s8_stream,
-    s11_revocation, s13_deletion,
+    l1_local_writes, l3_no_storm, l4_recovery, o1_corruption, r1_memory, r2_disk, r3_queues,
+    s6_session, s8_stream, s11_revocation, s13_deletion,
 };
 use crate::sim::world::World;
 
@@ -46,12 +46,18 @@ impl Monitor {
     /// Extends the per-node state to include index `node`.
     pub fn grow(&mut self, node: usize) {
         let count = node + 1;
-        self.writes.resize_with(count.max(self.writes.len()), Default::default);
-        self.loads.resize_with(count.max(self.loads.len()), Default::default);
-        self.recoveries.resize_with(count.max(self.recoveries.len()), Default::default);
-        self.evidence.resize_with(count.max(self.evidence.len()), Default::default);
-        self.sessions.resize_with(count.max(self.sessions.len()), Default::default);
-        self.subscribers.resize_with(count.max(self.subscribers.len()), Default::default);
+        self.writes
+            .resize_with(count.max(self.writes.len()), Default::default);
+        self.loads
+            .resize_with(count.max(self.loads.len()), Default::default);
+        self.recoveries
+            .resize_with(count.max(self.recoveries.len()), Default::default);
+        self.evidence
+            .resize_with(count.max(self.evidence.len()), Default::default);
+        self.sessions
+            .resize_with(count.max(self.sessions.len()), Default::default);
+        self.subscribers
+            .resize_with(count.max(self.subscribers.len()), Default::default);
     }
 
     pub(crate) fn on_write_started(&mut self, node: usize, token: u64, at: u64) {
@@ -85,7 +91,10 @@ impl World {
             return;
         }
         self.monitor.next_check_us = self.now_us + CHECK_INTERVAL_US;
-        let hidden = self.nodes.iter().map(|node| node.disk.durable().hidden_changes().len());
+        let hidden = self
+            .nodes
+            .iter()
+            .map(|node| node.disk.durable().hidden_changes().len());
         self.monitor.hidden_changes_max = hidden.fold(self.monitor.hidden_changes_max, usize::max);
         let mut violations = l1_local_writes::check(self);
         violations.extend(l3_no_storm::check(self));
@@ -122,7 +131,9 @@ impl World {
             let (session, started) = (&mut self.monitor.sessions[node], &self.nodes[node]);
             violations.extend(session.compare(node, &started.oracle, started.disk.durable()));
         }
-        violations.into_iter().for_each(|message| self.violation(message));
+        violations
+            .into_iter()
+            .for_each(|message| self.violation(message));
     }
 
     /// Checks the result of the scrub that follows a start (O1).

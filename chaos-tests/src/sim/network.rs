@@ -81,7 +81,11 @@ impl Shape {
         duplicate_permille: 0,
     };
     /// A link within one data centre.
-    pub const LOCAL: Shape = Shape { delay_us: 200, jitter_us: 50, ..Shape::NEAR };
+    pub const LOCAL: Shape = Shape {
+        delay_us: 200,
+        jitter_us: 50,
+        ..Shape::NEAR
+    };
     /// A poor link with high jitter, packet loss, limited bandwidth and duplicates.
     pub const ROUGH: Shape = Shape {
         delay_us: 40_000,
@@ -92,11 +96,20 @@ impl Shape {
         ..Shape::NEAR
     };
     /// A satellite link with 256 kbit/s and a 600 ms round trip.
-    pub const SATELLITE: Shape =
-        Shape { delay_us: 300_000, jitter_us: 10_000, loss_permille: 5, rate: Some(32_000), ..Shape::NEAR };
+    pub const SATELLITE: Shape = Shape {
+        delay_us: 300_000,
+        jitter_us: 10_000,
+        loss_permille: 5,
+        rate: Some(32_000),
+        ..Shape::NEAR
+    };
     /// [`Shape::ROUGH`] with burst loss, reordering, both kinds of corruption and the minimum MTU.
     pub const HOSTILE: Shape = Shape {
-        burst: Some(Burst { enter_permille: 10, leave_permille: 200, loss_permille: 600 }),
+        burst: Some(Burst {
+            enter_permille: 10,
+            leave_permille: 200,
+            loss_permille: 600,
+        }),
         reorder_permille: 100,
         corrupt_permille: 50,
         corrupt_deep_permille: 10,
@@ -271,7 +284,8 @@ impl Pipe {
     pub fn has_capacity(&self, lane: usize, bytes: usize) -> bool {
         let lane = &self.lanes[lane];
         lane.frames.is_empty()
-            || (lane.frames.len() < LANE_FRAMES_MAX && lane.bytes + bytes <= self.shape.queue_bytes.min(LANE_BYTES_MAX))
+            || (lane.frames.len() < LANE_FRAMES_MAX
+                && lane.bytes + bytes <= self.shape.queue_bytes.min(LANE_BYTES_MAX))
     }
 
     /// Returns the number of frames queued in `lane`.
@@ -289,7 +303,9 @@ impl Pipe {
     /// Returns the number of frames and of bytes queued in all lanes.
     #[must_use]
     pub fn backlog(&self) -> (usize, usize) {
-        self.lanes.iter().fold((0, 0), |(frames, bytes), lane| (frames + lane.frames.len(), bytes + lane.bytes))
+        self.lanes.iter().fold((0, 0), |(frames, bytes), lane| {
+            (frames + lane.frames.len(), bytes + lane.bytes)
+        })
     }
 
     /// Transmits the next piece of a frame, serving the lanes round-robin. `is_free` signals that the previous
@@ -302,18 +318,26 @@ impl Pipe {
             return None;
         }
         let rotation = (0..LANES).map(|step| (self.next_lane + step) % LANES);
-        let lane_index = rotation.into_iter().find(|lane| !self.lanes[*lane].frames.is_empty())?;
+        let lane_index = rotation
+            .into_iter()
+            .find(|lane| !self.lanes[*lane].frames.is_empty())?;
         self.next_lane = (lane_index + 1) % LANES;
         let lane = &mut self.lanes[lane_index];
         let len = lane.frames.front().map_or(0, Frame::bytes);
         // Send about 5 ms of data at a time, so that lanes share the bandwidth as QUIC streams do.
-        let piece_max = self.shape.rate.map_or(len, |rate| (rate / 200).max(MTU_MIN as u64) as usize);
+        let piece_max = self
+            .shape
+            .rate
+            .map_or(len, |rate| (rate / 200).max(MTU_MIN as u64) as usize);
         let piece = (len - lane.sent_bytes).min(piece_max);
         lane.sent_bytes += piece;
         let packets = piece.div_ceil(self.packet_bytes).max(1) as u64;
         let wire_bytes = piece as u64 + packets * PACKET_OVERHEAD_BYTES;
         self.counts.bytes += wire_bytes;
-        let free_at = self.shape.rate.map(|rate| now + (wire_bytes * 1_000_000).div_ceil(rate));
+        let free_at = self
+            .shape
+            .rate
+            .map(|rate| now + (wire_bytes * 1_000_000).div_ceil(rate));
         self.is_sending = free_at.is_some();
         let mut completed = None;
         if lane.sent_bytes >= len
@@ -328,7 +352,14 @@ impl Pipe {
             let is_corrupt = rng.permille(self.shape.corrupt_deep_permille);
             self.counts.frames += 1;
             self.counts.corrupt_deep += u64::from(is_corrupt);
-            completed = Some((InFlight { lane: lane_index, frame, is_corrupt }, lane.last_arrival));
+            completed = Some((
+                InFlight {
+                    lane: lane_index,
+                    frame,
+                    is_corrupt,
+                },
+                lane.last_arrival,
+            ));
         }
         Some(Transmission { free_at, completed })
     }
@@ -369,8 +400,14 @@ impl Pipe {
             self.counts.corrupt += 1;
             return true;
         }
-        let Some(burst) = shape.burst else { return false };
-        let transition_permille = if self.is_bad { burst.leave_permille } else { burst.enter_permille };
+        let Some(burst) = shape.burst else {
+            return false;
+        };
+        let transition_permille = if self.is_bad {
+            burst.leave_permille
+        } else {
+            burst.enter_permille
+        };
         self.is_bad ^= rng.permille(transition_permille);
         let is_lost = self.is_bad && rng.permille(burst.loss_permille);
         self.counts.burst += u64::from(is_lost);

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use prometheus_client::registry::Registry;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse};
-use vatra_model::{CheckedEntry, EntryHash, Hlc, LogId, MonoMs, NodeKey, Secret, SignatureBytes, WallMs, codec};
+use vatra_model::{
+    CheckedEntry, EntryHash, Hlc, LogId, MonoMs, NodeKey, Secret, SignatureBytes, WallMs, codec,
+};
 use vatra_node::core::boot::CoreConfig;
 use vatra_node::core::local::LocalResult;
 use vatra_node::core::serve::{ResponseFrame, estimated_size};
@@ -133,9 +135,16 @@ impl Node {
     /// Returns the node's clock readings at virtual time `world_us`, including skew and drift.
     #[must_use]
     pub fn now(&self, world_us: u64) -> Now {
-        let drifted = i64::try_from(world_us / 1_000_000).unwrap_or(0).saturating_mul(self.drift_ppm) / 1_000;
-        let wall = (WALL_START_MS + world_us / 1000).saturating_add_signed(self.skew_ms.saturating_add(drifted));
-        Now { mono: MonoMs(world_us / 1000), wall: WallMs(wall) }
+        let drifted = i64::try_from(world_us / 1_000_000)
+            .unwrap_or(0)
+            .saturating_mul(self.drift_ppm)
+            / 1_000;
+        let wall = (WALL_START_MS + world_us / 1000)
+            .saturating_add_signed(self.skew_ms.saturating_add(drifted));
+        Now {
+            mono: MonoMs(world_us / 1000),
+            wall: WallMs(wall),
+        }
     }
 
     /// Starts the core from the disk. `certificates` are the peer certificates in the node's configuration.
@@ -156,13 +165,21 @@ impl Node {
         if setup.has_bug(Bug::HlcResetOnRestart) {
             reset_hlc(&mut store);
         }
-        let mut config = core_config(&self.site, certificates, rng::derive_bytes(seed, &format!("{name} core")));
+        let mut config = core_config(
+            &self.site,
+            certificates,
+            rng::derive_bytes(seed, &format!("{name} core")),
+        );
         config.secret = config.secret.with_scheme(setup.scheme());
         let (core, store) = NodeCore::start(store, fence, config, now)?;
         self.disk.sync();
         let incarnation = core.incarnation();
         let (number, opened, boot) = (incarnation.number, incarnation.opened, incarnation.boot);
-        self.disk.set_incarnation(IncarnationRow { number, opened, boot });
+        self.disk.set_incarnation(IncarnationRow {
+            number,
+            opened,
+            boot,
+        });
         self.disk.apply_charter(core.replica().trust().charter());
         self.disk.adopt_removals(&core, setup);
         (self.core, self.store) = (Some(core), Some(store));
@@ -193,7 +210,12 @@ impl Node {
     /// Applies the core's current charter to the disk model and the oracle. Returns the number of newly retracted
     /// entries.
     pub(crate) fn apply_charter(&mut self, setup: &Setup) -> usize {
-        let Some(charter) = self.replica().map(|replica| replica.trust().charter().clone()) else { return 0 };
+        let Some(charter) = self
+            .replica()
+            .map(|replica| replica.trust().charter().clone())
+        else {
+            return 0;
+        };
         let before = self.disk.durable().past_end().count();
         if !self.disk.has_applied(&charter) {
             self.disk.apply_charter(&charter);
@@ -201,17 +223,27 @@ impl Node {
                 self.recompute_oracle(setup);
             }
         }
-        self.disk.durable().past_end().count().saturating_sub(before)
+        self.disk
+            .durable()
+            .past_end()
+            .count()
+            .saturating_sub(before)
     }
 
     /// Syncs the disk and applies the erasures and prunings that became durable to the disk model and the oracle.
     /// Returns the batch that was unsynced, if any.
     pub(crate) fn sync(&mut self, setup: &Setup) -> Option<Arc<Batch>> {
         let batch = self.disk.sync();
-        if self.core.as_ref().is_some_and(|core| self.disk.adopt_removals(core, setup)) {
+        if self
+            .core
+            .as_ref()
+            .is_some_and(|core| self.disk.adopt_removals(core, setup))
+        {
             self.recompute_oracle(setup);
         } else if setup.views {
-            batch.iter().for_each(|batch| self.apply_all_to_oracle(&batch.entries));
+            batch
+                .iter()
+                .for_each(|batch| self.apply_all_to_oracle(&batch.entries));
         }
         batch
     }
@@ -249,9 +281,13 @@ impl Node {
     /// first sent.
     pub(crate) fn is_repeat(&mut self, message: &Message) -> bool {
         match message {
-            Message::Beacon(signed) => self.last_beacon.replace(signed.signature) == Some(signed.signature),
+            Message::Beacon(signed) => {
+                self.last_beacon.replace(signed.signature) == Some(signed.signature)
+            }
             Message::Pulses { pulses } => {
-                let is_own = |signed: &&SignedPulse| signed.node().is_ok_and(|sender| sender == self.site.key);
+                let is_own = |signed: &&SignedPulse| {
+                    signed.node().is_ok_and(|sender| sender == self.site.key)
+                };
                 let own = pulses.iter().find(is_own).map(|signed| signed.signature);
                 own.is_none_or(|signature| self.last_pulse.replace(signature) == Some(signature))
             }
@@ -281,7 +317,9 @@ impl Node {
             && disk.covers(&header.log, header.seq.0, entry.hash())
         {
             let changes = changes::decode(entry, member, origin);
-            let visible = changes.iter().filter(|decoded| !disk.hidden_changes().contains(&decoded.id));
+            let visible = changes
+                .iter()
+                .filter(|decoded| !disk.hidden_changes().contains(&decoded.id));
             visible.for_each(|decoded| self.oracle.apply(decoded));
         }
     }
@@ -297,8 +335,16 @@ impl Node {
 fn reset_hlc(store: &mut Store) {
     let state = stored_state(&store.reader()).expect("an in-memory store is readable");
     let mut commit = Commit::default();
-    commit.meta.push((STATE, codec::encode(&StateRow { hlc: Hlc::default(), ..state })));
-    store.commit(&commit).expect("an in-memory store has free space");
+    commit.meta.push((
+        STATE,
+        codec::encode(&StateRow {
+            hlc: Hlc::default(),
+            ..state
+        }),
+    ));
+    store
+        .commit(&commit)
+        .expect("an in-memory store has free space");
 }
 
 /// Returns the estimated size of `entry` in a frame, in bytes.
@@ -336,7 +382,10 @@ fn core_config(site: &Site, certificates: Vec<SignedCertificate>, seed: [u8; 32]
         charter: site.charter.clone(),
         certificates,
         software: "simulated".into(),
-        sealing: SealingConfig { keys: site.sealing_keys(), hold: Vec::new() },
+        sealing: SealingConfig {
+            keys: site.sealing_keys(),
+            hold: Vec::new(),
+        },
         seed,
         crash_marker: Box::default(),
         metrics: Arc::new(Metrics::register(&mut Registry::default())),

@@ -47,7 +47,10 @@ fn record_from_create(create: &DecodedChange) -> Record {
 impl RecordState {
     fn view(&self) -> Option<Cow<'_, View>> {
         match self {
-            RecordState::Unedited(create) => create.unedited.as_ref().map(|(view, _)| Cow::Borrowed(view)),
+            RecordState::Unedited(create) => create
+                .unedited
+                .as_ref()
+                .map(|(view, _)| Cow::Borrowed(view)),
             RecordState::Edited(edited) => edited.view().map(Cow::Owned),
         }
     }
@@ -56,7 +59,9 @@ impl RecordState {
     fn digest_item(&self) -> Option<[u8; 32]> {
         match self {
             RecordState::Unedited(create) => create.unedited.as_ref().map(|(_, item)| *item),
-            RecordState::Edited(edited) => edited.view().map(|view| Digest::item(view.id(), &view.canonical_bytes())),
+            RecordState::Edited(edited) => edited
+                .view()
+                .map(|view| Digest::item(view.id(), &view.canonical_bytes())),
         }
     }
 
@@ -82,9 +87,12 @@ impl RecordState {
 impl ViewOracle {
     /// Applies one change of a valid, durable entry.
     pub(crate) fn apply(&mut self, decoded: &Arc<DecodedChange>) {
-        let DecodedChange { id, record, author, .. } = **decoded;
+        let DecodedChange {
+            id, record, author, ..
+        } = **decoded;
         if decoded.unedited.is_some() && !self.records.contains_key(&record) {
-            self.records.insert(record, RecordState::Unedited(decoded.clone()));
+            self.records
+                .insert(record, RecordState::Unedited(decoded.clone()));
             return;
         }
         let mut change = Cow::Borrowed(&decoded.change);
@@ -97,11 +105,18 @@ impl ViewOracle {
                 change = Cow::Owned(Change::Edit(edit));
             }
         }
-        let state = self.records.entry(record).or_insert_with(|| RecordState::Edited(Box::new(Record::new(record))));
+        let state = self
+            .records
+            .entry(record)
+            .or_insert_with(|| RecordState::Edited(Box::new(Record::new(record))));
         let target = state.edited();
-        let before = (self.bug == Some(Bug::CancelLostOnRestart) && self.is_rebuilding).then(|| target.clone());
+        let before = (self.bug == Some(Bug::CancelLostOnRestart) && self.is_rebuilding)
+            .then(|| target.clone());
         let verdict = target.apply(decoded.authored(&change));
-        if !matches!(verdict, ApplyOutcome::Applied | ApplyOutcome::Waiting | ApplyOutcome::Duplicate) {
+        if !matches!(
+            verdict,
+            ApplyOutcome::Applied | ApplyOutcome::Waiting | ApplyOutcome::Duplicate
+        ) {
             self.rejected += 1;
         }
         if let Some(before) = before.filter(|_| is_cancelled(target)) {
@@ -114,7 +129,9 @@ impl ViewOracle {
         match self.bug {
             Some(Bug::DepsIgnored) => edit.deps.clear(),
             Some(Bug::LastArrivalWins) => {
-                let known = self.record(&edit.record).map(|record| record.deps_for_edit(edit.section));
+                let known = self
+                    .record(&edit.record)
+                    .map(|record| record.deps_for_edit(edit.section));
                 edit.deps = known.unwrap_or_default();
             }
             _ => {}
@@ -132,9 +149,13 @@ impl ViewOracle {
     pub fn unauthorised_edits(&self) -> Vec<(RecordId, MemberCode)> {
         let mut unauthorised = Vec::new();
         for (id, record) in self.edited() {
-            let Some(View::Alert(alert)) = record.view() else { continue };
+            let Some(View::Alert(alert)) = record.view() else {
+                continue;
+            };
             for change in &record.applied_changes() {
-                let Some((author, section)) = self.authors.get(change) else { continue };
+                let Some((author, section)) = self.authors.get(change) else {
+                    continue;
+                };
                 let is_authorised = match section {
                     SectionId::Core => alert.writers.contains(author),
                     SectionId::Response(member) => member == author,
@@ -149,10 +170,11 @@ impl ViewOracle {
 
     /// Returns the applied changes that produce a stream event, which excludes changes of parts.
     pub fn changes_with_events(&self) -> impl Iterator<Item = ChangeId> {
-        let visible = self
-            .records
-            .values()
-            .filter(|state| state.view().is_some_and(|view| view.kind() != vatra_model::RecordKind::Part));
+        let visible = self.records.values().filter(|state| {
+            state
+                .view()
+                .is_some_and(|view| view.kind() != vatra_model::RecordKind::Part)
+        });
         visible.flat_map(|state| match state {
             RecordState::Unedited(create) => vec![create.id],
             RecordState::Edited(edited) => edited.applied_changes().into_iter().collect(),
@@ -226,8 +248,11 @@ impl ViewOracle {
         let mut premature = Vec::new();
         for (_, record) in self.edited() {
             let effective = record.applied_changes();
-            let early =
-                |id: &&ChangeId| self.deps.get(*id).is_some_and(|deps| !deps.iter().all(|d| effective.contains(d)));
+            let early = |id: &&ChangeId| {
+                self.deps
+                    .get(*id)
+                    .is_some_and(|deps| !deps.iter().all(|d| effective.contains(d)))
+            };
             premature.extend(effective.iter().filter(early).copied());
         }
         premature

@@ -14,7 +14,9 @@ impl SimRng {
     pub fn new(seed: u64, name: &str) -> SimRng {
         let bytes = derive_bytes(seed, name);
         let word = |index: usize| {
-            let part = bytes[8 * index..].first_chunk().expect("a SHA-256 hash has four 64-bit words");
+            let part = bytes[8 * index..]
+                .first_chunk()
+                .expect("a SHA-256 hash has four 64-bit words");
             u64::from_le_bytes(*part)
         };
         SimRng([word(0), word(1), word(2), word(3)])
@@ -57,7 +59,9 @@ impl SimRng {
 
     /// Returns `count` random hexadecimal digits, for use as text that compresses poorly.
     pub fn hex_digits(&mut self, count: usize) -> String {
-        let mut text: String = (0..count.div_ceil(16)).map(|_| format!("{:016x}", self.next_u64())).collect();
+        let mut text: String = (0..count.div_ceil(16))
+            .map(|_| format!("{:016x}", self.next_u64()))
+            .collect();
         text.truncate(count);
         text
     }
@@ -72,7 +76,10 @@ impl SimRng {
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for end in (1..items.len()).rev() {
             let other = self.below(end as u64 + 1);
-            items.swap(end, usize::try_from(other).expect("the index is below the slice length"));
+            items.swap(
+                end,
+                usize::try_from(other).expect("the index is below the slice length"),
+            );
         }
     }
 

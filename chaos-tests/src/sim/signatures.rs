@@ -25,7 +25,11 @@ impl Fidelity {
     /// Returns the default fidelity for `seed`.
     #[must_use]
     pub fn of(seed: u64) -> Fidelity {
-        if seed.is_multiple_of(REAL_ONE_IN) { Fidelity::Real } else { Fidelity::Fast }
+        if seed.is_multiple_of(REAL_ONE_IN) {
+            Fidelity::Real
+        } else {
+            Fidelity::Fast
+        }
     }
 
     /// Returns the signature scheme to inject into nodes, or `None` for Ed25519.

@@ -60,7 +60,10 @@ pub struct Counts(Vec<(&'static str, u64)>);
 impl Counts {
     fn add(&mut self, name: &'static str) {
         // Names are usually the same static string, so compare pointers before contents.
-        let index = self.0.iter().position(|(known, _)| std::ptr::eq(*known, name) || *known == name);
+        let index = self
+            .0
+            .iter()
+            .position(|(known, _)| std::ptr::eq(*known, name) || *known == name);
         match index {
             Some(index) => self.0[index].1 += 1,
             None => self.0.push((name, 1)),
@@ -68,7 +71,10 @@ impl Counts {
     }
 
     fn of(&self, name: &str) -> u64 {
-        self.0.iter().find(|(known, _)| *known == name).map_or(0, |(_, count)| *count)
+        self.0
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map_or(0, |(_, count)| *count)
     }
 
     fn sum(&self) -> u64 {

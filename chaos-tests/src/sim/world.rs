@@ -94,17 +94,56 @@ impl Setup {
 /// A scheduled event. `number` identifies a connection and `run` a process run, so that stale events can be ignored.
 #[derive(Debug)]
 pub(crate) enum Event {
-    Tick { node: usize },
-    Synced { node: usize, run: u64 },
-    PipeFree { from: usize, to: usize, number: u64 },
-    Arrive { from: usize, to: usize, number: u64, in_flight: InFlight },
-    Up { node: usize, peer: usize, number: u64 },
-    RttMeasured { node: usize, peer: usize, number: u64 },
-    IdleTimeout { node: usize, peer: usize, number: u64, cut_number: u64 },
-    Dial { a: usize, b: usize },
-    SetCut { from: usize, to: usize, is_cut: bool },
-    Act { node: usize },
-    Repair { node: usize, run: u64 },
+    Tick {
+        node: usize,
+    },
+    Synced {
+        node: usize,
+        run: u64,
+    },
+    PipeFree {
+        from: usize,
+        to: usize,
+        number: u64,
+    },
+    Arrive {
+        from: usize,
+        to: usize,
+        number: u64,
+        in_flight: InFlight,
+    },
+    Up {
+        node: usize,
+        peer: usize,
+        number: u64,
+    },
+    RttMeasured {
+        node: usize,
+        peer: usize,
+        number: u64,
+    },
+    IdleTimeout {
+        node: usize,
+        peer: usize,
+        number: u64,
+        cut_number: u64,
+    },
+    Dial {
+        a: usize,
+        b: usize,
+    },
+    SetCut {
+        from: usize,
+        to: usize,
+        is_cut: bool,
+    },
+    Act {
+        node: usize,
+    },
+    Repair {
+        node: usize,
+        run: u64,
+    },
 }
 
 /// A running simulation.
@@ -172,9 +211,16 @@ impl World {
             let skew = clocks.below(2 * setup.skew_ms + 1);
             i64::try_from(skew).unwrap_or(0) - i64::try_from(setup.skew_ms).unwrap_or(0)
         };
-        let nodes: Vec<Node> = sites.iter().map(|site| Node::new(site.clone(), skew())).collect();
+        let nodes: Vec<Node> = sites
+            .iter()
+            .map(|site| Node::new(site.clone(), skew()))
+            .collect();
         let mut world = World {
-            index: sites.iter().enumerate().map(|(index, site)| (site.key, index)).collect(),
+            index: sites
+                .iter()
+                .enumerate()
+                .map(|(index, site)| (site.key, index))
+                .collect(),
             links: Links::default(),
             now_us: 0,
             queue: Queue::default(),
@@ -217,7 +263,9 @@ impl World {
         let all = (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b)));
         let ring = |a: usize, b: usize| a + 1 == b || (a == 0 && b + 1 == count);
         let mut rng = SimRng::new(self.setup.seed, "chords");
-        let mut chord = |degree: u64| rng.below(1_000_000) * (count as u64) < degree.saturating_sub(2) * 1_000_000;
+        let mut chord = |degree: u64| {
+            rng.below(1_000_000) * (count as u64) < degree.saturating_sub(2) * 1_000_000
+        };
         let linked = |(a, b): &(usize, usize)| match self.setup.topology {
             Topology::Full => true,
             Topology::Line => a + 1 == *b,
@@ -258,7 +306,11 @@ impl World {
     /// Runs the simulation until `condition` is true, polling it every 20 virtual milliseconds.
     ///
     /// Returns the elapsed milliseconds, or `None` if the condition is still false after `ms_max`.
-    pub fn run_until(&mut self, ms_max: u64, mut condition: impl FnMut(&World) -> bool) -> Option<u64> {
+    pub fn run_until(
+        &mut self,
+        ms_max: u64,
+        mut condition: impl FnMut(&World) -> bool,
+    ) -> Option<u64> {
         const POLL_MS: u64 = 20;
         let start = self.now_ms();
         loop {
@@ -273,7 +325,9 @@ impl World {
     }
 
     fn step(&mut self) {
-        let Some((at, event)) = self.queue.pop() else { return };
+        let Some((at, event)) = self.queue.pop() else {
+            return;
+        };
         // Events are overdue after `skip`.
         self.now_us = self.now_us.max(at);
         self.tally.events += 1;
@@ -281,12 +335,20 @@ impl World {
             Event::Tick { node } => self.tick(node, at),
             Event::Synced { node, run } => self.synced(node, run),
             Event::PipeFree { from, to, number } => self.on_pipe_free(from, to, number),
-            Event::Arrive { from, to, number, in_flight } => self.arrive(from, to, number, in_flight),
+            Event::Arrive {
+                from,
+                to,
+                number,
+                in_flight,
+            } => self.arrive(from, to, number, in_flight),
             Event::Up { node, peer, number } => self.on_connected(node, peer, number),
             Event::RttMeasured { node, peer, number } => self.on_rtt_measured(node, peer, number),
-            Event::IdleTimeout { node, peer, number, cut_number } => {
-                self.on_idle_timeout(node, peer, number, cut_number)
-            }
+            Event::IdleTimeout {
+                node,
+                peer,
+                number,
+                cut_number,
+            } => self.on_idle_timeout(node, peer, number, cut_number),
             Event::Dial { a, b } => self.dial(a, b),
             Event::SetCut { from, to, is_cut } => self.set_cut(from, to, is_cut),
             Event::Repair { node, run } => self.repair_store(node, run),
@@ -332,7 +394,8 @@ impl World {
     /// Records an invariant violation, prefixed with the virtual time.
     pub(crate) fn violation(&mut self, message: String) {
         if self.violations.len() < RECORDED_MAX {
-            self.violations.push(format!("{} ms: {message}", self.now_ms()));
+            self.violations
+                .push(format!("{} ms: {message}", self.now_ms()));
         }
     }
 
@@ -358,9 +421,10 @@ impl World {
 #[must_use]
 pub fn seeds(first: u64, count: u64) -> Vec<u64> {
     let env_number = |name: &str| {
-        std::env::var(name)
-            .ok()
-            .map(|text| text.parse::<u64>().expect("VATRA_SIM_SEED and VATRA_SIM_MORE must be unsigned integers"))
+        std::env::var(name).ok().map(|text| {
+            text.parse::<u64>()
+                .expect("VATRA_SIM_SEED and VATRA_SIM_MORE must be unsigned integers")
+        })
     };
     match env_number("VATRA_SIM_SEED") {
         Some(seed) => vec![seed],

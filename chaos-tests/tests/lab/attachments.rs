@@ -25,15 +25,26 @@ const PL: usize = 2;
 
 fn noise(bytes: usize) -> Vec<u8> {
     let mut rng = SimRng::new(1, "file");
-    std::iter::repeat_with(|| rng.next_u64().to_le_bytes()).flatten().take(bytes).collect()
+    std::iter::repeat_with(|| rng.next_u64().to_le_bytes())
+        .flatten()
+        .take(bytes)
+        .collect()
 }
 
 fn upload(client: &Client, id: &str, query: &str, content: Vec<u8>) -> Result<HttpResponse> {
-    client.send(Method::POST, &format!("/api/v1/alerts/{id}/attachments?{query}"), "text/html", content)
+    client.send(
+        Method::POST,
+        &format!("/api/v1/alerts/{id}/attachments?{query}"),
+        "text/html",
+        content,
+    )
 }
 
 fn status(client: &Client, id: &str) -> Result<Value> {
-    Ok(client.get(&format!("/api/v1/alerts/{id}/attachments"))?.json()["items"][0].clone())
+    Ok(client
+        .get(&format!("/api/v1/alerts/{id}/attachments"))?
+        .json()["items"][0]
+        .clone())
 }
 
 /// Waits until `node` has the only attachment of an alert, and downloads it with the CLI.
@@ -43,7 +54,15 @@ fn download(lab: &Lab, node: usize, id: &str) -> Result<Vec<u8>> {
         status(client, id).map(|it| it.is_object() && it["received"] == it["size"])
     })?;
     let out = lab.dir().join(format!("{node}-{id}"));
-    vatra(lab, node, &format!("alert download {id} {} --out {}", text(&status(client, id)?, "name"), out.display()))?;
+    vatra(
+        lab,
+        node,
+        &format!(
+            "alert download {id} {} --out {}",
+            text(&status(client, id)?, "name"),
+            out.display()
+        ),
+    )?;
     Ok(fs::read(out)?)
 }
 
@@ -54,31 +73,66 @@ fn sealed_file_reaches_only_its_readers_and_follows_a_readdressed_alert() -> Res
     let id = ua.publish(&alert("Capture", "amber"))?.id;
     fs::write(&path, &content)?;
     for is_new in [true, false] {
-        let receipt = vatra(&lab, UA, &format!("alert attach {id} {} --media-type text/html", path.display()))?;
+        let receipt = vatra(
+            &lab,
+            UA,
+            &format!(
+                "alert attach {id} {} --media-type text/html",
+                path.display()
+            ),
+        )?;
         assert_eq!(receipt["changed"], is_new);
     }
     assert!(download(&lab, LT, &id)? == content);
-    lab.wait_until(SECONDS_MAX, "the report", || Ok(status(ua, &id)?["delivered"] == json!({"LT": 200_000})))?;
+    lab.wait_until(SECONDS_MAX, "the report", || {
+        Ok(status(ua, &id)?["delivered"] == json!({"LT": 200_000}))
+    })?;
     let sha256 = text(&status(ua, &id)?, "sha256");
-    let response = wait(ua.typed()?.download(DownloadAttachment { id: id.parse()?, sha256: sha256.clone() }))?;
-    let headers = ["content-type", "content-disposition", "x-content-type-options"].map(|it| &response.headers()[it]);
+    let response = wait(ua.typed()?.download(DownloadAttachment {
+        id: id.parse()?,
+        sha256: sha256.clone(),
+    }))?;
+    let headers = [
+        "content-type",
+        "content-disposition",
+        "x-content-type-options",
+    ]
+    .map(|it| &response.headers()[it]);
     assert_eq!(
         headers,
-        ["application/octet-stream", "attachment; filename*=UTF-8''%D0%B7%D0%B2%D1%96%D1%82%2Ehtml", "nosniff"]
+        [
+            "application/octet-stream",
+            "attachment; filename*=UTF-8''%D0%B7%D0%B2%D1%96%D1%82%2Ehtml",
+            "nosniff"
+        ]
     );
 
     let file = format!("/api/v1/alerts/{id}/attachments/{sha256}");
-    let low = ua.with_token(&text(&vatra(&lab, UA, "token add --name low --role contributor")?, "token"));
+    let low = ua.with_token(&text(
+        &vatra(&lab, UA, "token add --name low --role contributor")?,
+        "token",
+    ));
     for stranger in [&low, lab.client(PL)] {
-        assert_eq!((stranger.get(&file)?.status, upload(stranger, &id, "name=a", vec![1])?.status), (404, 404));
+        assert_eq!(
+            (
+                stranger.get(&file)?.status,
+                upload(stranger, &id, "name=a", vec![1])?.status
+            ),
+            (404, 404)
+        );
     }
     upload(lab.client(LT), &id, "name=a", vec![1])?.expect_status(403)?;
     assert!(vatra(&lab, UA, "audit list --text downloadAttachment")?[0].is_object());
 
-    let copy = text(&vatra(&lab, UA, &format!("alert readdress {id} --to LT,PL"))?, "id");
+    let copy = text(
+        &vatra(&lab, UA, &format!("alert readdress {id} --to LT,PL"))?,
+        "id",
+    );
     assert!(download(&lab, PL, &copy)? == content);
     ua.update(&copy, &json!({"attachments": {"remove": [sha256]}}))?;
-    ua.get(&file.replace(&id, &copy))?.expect_status(404).map(drop)
+    ua.get(&file.replace(&id, &copy))?
+        .expect_status(404)
+        .map(drop)
 }
 
 #[test]
@@ -86,22 +140,40 @@ fn rejected_upload_stores_nothing() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let ua = lab.client(UA);
     lab.amend_charter("quota", &["2MiB"])?;
-    let id = ua.publish(&with(alert("Grid", "green"), json!({"severity": "extreme"})))?.id;
-    lab.wait_until(SECONDS_MAX, "a serial number", || Ok(ua.alert(&id)?["serial"].is_string()))?;
+    let id = ua
+        .publish(&with(
+            alert("Grid", "green"),
+            json!({"severity": "extreme"}),
+        ))?
+        .id;
+    lab.wait_until(SECONDS_MAX, "a serial number", || {
+        Ok(ua.alert(&id)?["serial"].is_string())
+    })?;
     let digest = ua.digest()?;
     let wrong_hash = format!("name=a&sha256={}", "0".repeat(64));
-    for (query, content, field) in
-        [("name=a", vec![], "body"), ("name=../a", vec![1], "name"), (&wrong_hash, vec![1], "sha256")]
-    {
-        assert_eq!(upload(ua, &id, query, content)?.expect_status(422)?["field"], field);
+    for (query, content, field) in [
+        ("name=a", vec![], "body"),
+        ("name=../a", vec![1], "name"),
+        (&wrong_hash, vec![1], "sha256"),
+    ] {
+        assert_eq!(
+            upload(ua, &id, query, content)?.expect_status(422)?["field"],
+            field
+        );
     }
     // A file must not use the part of the quota that is reserved for flash alerts.
     upload(ua, &id, "name=a", noise(900_000))?.expect_status(507)?;
     for (length, expected) in [(FILE_BYTES_MAX + 1, "413"), (1_000, "truncated")] {
         let mut socket = TcpStream::connect(lab.node(UA).api())?;
-        let headers = format!("Host: localhost\r\nAuthorization: Bearer {}\r\nContent-Length: {length}", ua.token());
+        let headers = format!(
+            "Host: localhost\r\nAuthorization: Bearer {}\r\nContent-Length: {length}",
+            ua.token()
+        );
         socket.write_all(
-            format!("POST /api/v1/alerts/{id}/attachments?name=a HTTP/1.1\r\n{headers}\r\n\r\nshort").as_bytes(),
+            format!(
+                "POST /api/v1/alerts/{id}/attachments?name=a HTTP/1.1\r\n{headers}\r\n\r\nshort"
+            )
+            .as_bytes(),
         )?;
         socket.shutdown(Shutdown::Write)?;
         let response = std::io::read_to_string(socket)?;
@@ -122,13 +194,22 @@ fn alerts_overtake_the_largest_file_and_a_bundle_completes_it() -> Result<()> {
     let id = ua.publish(&alert("Capture", "amber"))?.id;
     upload(ua, &id, "name=full.pcap", content.clone())?.expect_status(200)?;
     ua.update(&id, &json!({"instruction": "Corrected"}))?;
-    let routine = ua.publish(&with(alert("Later", "green"), json!({"severity": "minor"})))?.id;
+    let routine = ua
+        .publish(&with(alert("Later", "green"), json!({"severity": "minor"})))?
+        .id;
     // The file needs more than two minutes on this link.
     lab.wait_until(SECONDS_MAX, "later changes", || {
-        Ok(lt.has_alert(&routine)? && lt.has_alert(&id)? && lt.alert(&id)?["instruction"] == "Corrected")
+        Ok(lt.has_alert(&routine)?
+            && lt.has_alert(&id)?
+            && lt.alert(&id)?["instruction"] == "Corrected")
     })?;
-    lab.wait_until(SECONDS_MAX, "progress", || Ok(status(lt, &id)?["received"] != 0))?;
-    let early = lt.get(&format!("/api/v1/alerts/{id}/attachments/{}", text(&status(lt, &id)?, "sha256")))?;
+    lab.wait_until(SECONDS_MAX, "progress", || {
+        Ok(status(lt, &id)?["received"] != 0)
+    })?;
+    let early = lt.get(&format!(
+        "/api/v1/alerts/{id}/attachments/{}",
+        text(&status(lt, &id)?, "sha256")
+    ))?;
     assert!(text(&early.expect_status(409)?, "detail").ends_with("of 16777216 bytes have arrived"));
 
     link.cut_all(true);
@@ -142,17 +223,32 @@ fn alerts_overtake_the_largest_file_and_a_bundle_completes_it() -> Result<()> {
 #[test]
 fn erasure_deletes_removed_and_concurrent_files_of_every_writer() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let id = lab.client(UA).publish(&with(alert("Photos", "green"), json!({"writers": ["UA", "LT"]})))?.id;
+    let id = lab
+        .client(UA)
+        .publish(&with(
+            alert("Photos", "green"),
+            json!({"writers": ["UA", "LT"]}),
+        ))?
+        .id;
     upload(lab.client(UA), &id, "name=removed", noise(100_000))?.expect_status(200)?;
     download(&lab, LT, &id)?;
     lab.client(LT).update(&id, &json!({"attachments": []}))?;
     upload(lab.client(LT), &id, "name=second", noise(50_000))?.expect_status(200)?;
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     lab.client(LT).cut(json!("all"), 600, "test")?;
-    lab.wait_until(SECONDS_MAX, "the cut", || Ok(lab.client(UA).links_up()?.is_empty()))?;
+    lab.wait_until(SECONDS_MAX, "the cut", || {
+        Ok(lab.client(UA).links_up()?.is_empty())
+    })?;
     upload(lab.client(LT), &id, "name=concurrent", noise(60_000))?.expect_status(200)?;
     let keys = lab.dir().join("lab/members/ua");
-    vatra(&lab, UA, &format!("erase {id} --reason personal --now --member {}", keys.display()))?;
+    vatra(
+        &lab,
+        UA,
+        &format!(
+            "erase {id} --reason personal --now --member {}",
+            keys.display()
+        ),
+    )?;
     lab.client(LT).heal()?;
     // A bundle has all that a node stores, and the files cannot be compressed.
     for node in [LT, UA] {

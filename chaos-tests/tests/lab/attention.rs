@@ -16,7 +16,12 @@ const UA: usize = 0;
 const LT: usize = 1;
 
 fn items(client: &Client, path: &str) -> Result<Vec<Value>> {
-    Ok(client.get(&format!("/api/v1/{path}"))?.expect_status(200)?["items"].as_array().cloned().unwrap_or_default())
+    Ok(
+        client.get(&format!("/api/v1/{path}"))?.expect_status(200)?["items"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default(),
+    )
 }
 
 /// Waits until the attention list of `client` has exactly the items of these `kinds`, and returns them.
@@ -24,7 +29,10 @@ fn wait_for(lab: &Lab, client: &Client, kinds: &[&str]) -> Result<Vec<Value>> {
     let mut found = Vec::new();
     let waited = lab.wait_until(SECONDS_MAX, "attention items", || {
         found = items(client, "attention")?;
-        Ok(found.iter().map(|item| text(item, "kind")).eq(kinds.iter().copied()))
+        Ok(found
+            .iter()
+            .map(|item| text(item, "kind"))
+            .eq(kinds.iter().copied()))
     });
     waited.map_err(|error| error.context(format!("expected {kinds:?}, found {}", json!(found))))?;
     Ok(found)
@@ -32,11 +40,15 @@ fn wait_for(lab: &Lab, client: &Client, kinds: &[&str]) -> Result<Vec<Value>> {
 
 fn clear(client: &Client, item: &Value) -> Result<Value> {
     let path = format!("/api/v1/alerts/{}/attention/clear", text(item, "alert"));
-    client.post(&path, &json!({"keys": [item["key"]]}))?.expect_status(200)
+    client
+        .post(&path, &json!({"keys": [item["key"]]}))?
+        .expect_status(200)
 }
 
 fn comment(client: &Client, id: &str, body: Value) -> Result<Value> {
-    client.post(&format!("/api/v1/alerts/{id}/comments"), &body)?.expect_status(200)
+    client
+        .post(&format!("/api/v1/alerts/{id}/comments"), &body)?
+        .expect_status(200)
 }
 
 fn acknowledge(client: &Client, id: &str) -> Result<Value> {
@@ -47,33 +59,63 @@ fn acknowledge(client: &Client, id: &str) -> Result<Value> {
 fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let (ua, lt) = (&lab.client(UA).clone(), &lab.client(LT).clone());
-    let id = ua.publish(&with(alert("Grid", "amber"), json!({"instruction": "Keep the link closed."})))?.id;
+    let id = ua
+        .publish(&with(
+            alert("Grid", "amber"),
+            json!({"instruction": "Keep the link closed."}),
+        ))?
+        .id;
     wait_for(&lab, lt, &["new"])?;
-    let low = lt.with_token(&text(&vatra(&lab, LT, "token add --name low --role contributor")?, "token"));
+    let low = lt.with_token(&text(
+        &vatra(&lab, LT, "token add --name low --role contributor")?,
+        "token",
+    ));
     assert_eq!(items(&low, "attention")?, [""; 0]);
     acknowledge(lt, &id)?;
     wait_for(&lab, lt, &[])?;
 
     ua.update(&id, &json!({"instruction": "Keep the link open."}))?;
     let first = wait_for(&lab, lt, &["instruction_changed"])?.remove(0);
-    let diff = [("same", "Keep the link "), ("removed", "closed."), ("added", "open.")];
-    assert_eq!(first["diff"], json!(diff.map(|(change, text)| json!({"change": change, "text": text}))));
-    assert_eq!(vatra(&lab, LT, "duty")?["changed_since_answer"][0]["id"], id);
+    let diff = [
+        ("same", "Keep the link "),
+        ("removed", "closed."),
+        ("added", "open."),
+    ];
+    assert_eq!(
+        first["diff"],
+        json!(diff.map(|(change, text)| json!({"change": change, "text": text})))
+    );
+    assert_eq!(
+        vatra(&lab, LT, "duty")?["changed_since_answer"][0]["id"],
+        id
+    );
 
     // Clearing an item must not clear a later change that its reader has not seen.
-    ua.update(&id, &json!({"instruction": "Keep the breaker open.", "severity": "extreme"}))?;
+    ua.update(
+        &id,
+        &json!({"instruction": "Keep the breaker open.", "severity": "extreme"}),
+    )?;
     wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?;
     clear(lt, &first)?;
     let open = wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?;
-    assert_eq!((&open[0]["previous_severity"], &open[1]["diff"][1]["text"]), (&json!("severe"), &json!("link")));
+    assert_eq!(
+        (&open[0]["previous_severity"], &open[1]["diff"][1]["text"]),
+        (&json!("severe"), &json!("link"))
+    );
     vatra(&lab, LT, &format!("duty clear {id}"))?;
     wait_for(&lab, lt, &[])?;
 
-    lt.respond(&id, &json!({"assistance": "requested", "assistance_text": "Need the decryptor"}))?;
+    lt.respond(
+        &id,
+        &json!({"assistance": "requested", "assistance_text": "Need the decryptor"}),
+    )?;
     vatra(&lab, LT, &format!("alert comment {id} Why? --ask UA"))?;
     let open = wait_for(&lab, ua, &["assistance", "question"])?;
     assert!(
-        lab.cli(UA).run(["duty", "handover"])?.stdout.contains("LT requests assistance: [AMBER] Grid\n  > Need the")
+        lab.cli(UA)
+            .run(["duty", "handover"])?
+            .stdout
+            .contains("LT requests assistance: [AMBER] Grid\n  > Need the")
     );
     vatra(&lab, UA, "quarantine add LT")?;
     wait_for(&lab, ua, &[])?;
@@ -81,15 +123,25 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
     clear(ua, &open[0])?;
     wait_for(&lab, ua, &["question"])?;
 
-    ua.post(&format!("/api/v1/alerts/{id}/cancel"), &json!({"reason": "False alarm"}))?.expect_status(200)?;
+    ua.post(
+        &format!("/api/v1/alerts/{id}/cancel"),
+        &json!({"reason": "False alarm"}),
+    )?
+    .expect_status(200)?;
     wait_for(&lab, lt, &["ended"])?;
     lab.node_mut(LT).kill()?;
     lab.start(LT)?;
     let ended = wait_for(&lab, lt, &["ended"])?.remove(0);
-    assert_eq!((&ended["status"], &ended["text"]), (&json!("cancelled"), &json!("False alarm")));
+    assert_eq!(
+        (&ended["status"], &ended["text"]),
+        (&json!("cancelled"), &json!("False alarm"))
+    );
     clear(lt, &ended)?;
     wait_for(&lab, lt, &[])?;
-    let malformed = lt.post(&format!("/api/v1/alerts/{id}/attention/clear"), &json!({"keys": ["ended"]}))?;
+    let malformed = lt.post(
+        &format!("/api/v1/alerts/{id}/attention/clear"),
+        &json!({"keys": ["ended"]}),
+    )?;
     assert_eq!(malformed.expect_status(422)?["field"], "keys");
     Ok(())
 }
@@ -98,21 +150,40 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
 fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let (ua, lt) = (lab.client(UA), lab.client(LT));
-    let id = ua.publish(&with(alert("Grid", "green"), json!({"instruction": "A", "writers": ["UA", "LT"]})))?.id;
+    let id = ua
+        .publish(&with(
+            alert("Grid", "green"),
+            json!({"instruction": "A", "writers": ["UA", "LT"]}),
+        ))?
+        .id;
     let path = format!("/api/v1/alerts/{id}");
     wait_for(&lab, lt, &["new"])?;
     let shown = lt.get(&path)?.etag;
     ua.update(&id, &json!({"instruction": "B"}))?;
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
-    let headers = [("content-type", "application/json"), ("if-match", shown.as_str())];
-    lt.send_with(Method::PUT, &format!("{path}/response"), &headers, br#"{"acknowledged": {"by": "x"}}"#.into())?
-        .expect_status(412)?;
+    let headers = [
+        ("content-type", "application/json"),
+        ("if-match", shown.as_str()),
+    ];
+    lt.send_with(
+        Method::PUT,
+        &format!("{path}/response"),
+        &headers,
+        br#"{"acknowledged": {"by": "x"}}"#.into(),
+    )?
+    .expect_status(412)?;
     acknowledge(lt, &id)?;
-    for patch in [json!({"instruction": "C", "severity": "minor"}), json!({"instruction": "B", "severity": "severe"})] {
+    for patch in [
+        json!({"instruction": "C", "severity": "minor"}),
+        json!({"instruction": "B", "severity": "severe"}),
+    ] {
         ua.update(&id, &patch)?;
     }
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
-    assert_eq!(wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?[1]["diff"][0]["text"], "C");
+    assert_eq!(
+        wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?[1]["diff"][0]["text"],
+        "C"
+    );
     vatra(&lab, LT, &format!("duty clear {id}"))?;
 
     // A co-writer's change creates an attention item for the owner, but not for the co-writer.
@@ -129,11 +200,13 @@ fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
     ua.cut(json!("all"), 600, "test")?;
     lab.wait_until(SECONDS_MAX, "the cut", || Ok(lt.links_up()?.is_empty()))?;
     lt.update(&id, &json!({"body": "Concurrent"}))?;
-    ua.post(&format!("{path}/cancel"), &json!({}))?.expect_status(200)?;
+    ua.post(&format!("{path}/cancel"), &json!({}))?
+        .expect_status(200)?;
     ua.heal()?;
     clear(lt, &wait_for(&lab, lt, &["reopened"])?[0])?;
     wait_for(&lab, ua, &["reopened"])?;
-    ua.post(&format!("{path}/cancel"), &json!({}))?.expect_status(200)?;
+    ua.post(&format!("{path}/cancel"), &json!({}))?
+        .expect_status(200)?;
     wait_for(&lab, lt, &["ended"]).map(drop)
 }
 
@@ -145,7 +218,8 @@ fn item_that_is_cleared_on_one_node_is_cleared_for_the_site() -> Result<()> {
     wait_for(&lab, lab.client(1), &["new"])?;
     clear(lab.client(0), &new)?;
     wait_for(&lab, lab.client(1), &[])?;
-    lab.client(size).update(&id, &json!({"instruction": "Isolate."}))?;
+    lab.client(size)
+        .update(&id, &json!({"instruction": "Isolate."}))?;
     wait_for(&lab, lab.client(1), &["instruction_changed"]).map(drop)
 }
 
@@ -153,25 +227,46 @@ fn item_that_is_cleared_on_one_node_is_cleared_for_the_site() -> Result<()> {
 fn silent_and_partitioned_members_are_listed_with_their_number() -> Result<()> {
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     let config = lab.node(UA).dir().join("node.toml");
-    fs::write(&config, fs::read_to_string(&config)? + "\n[attention]\nflash_deadline_s = 1\n")?;
+    fs::write(
+        &config,
+        fs::read_to_string(&config)? + "\n[attention]\nflash_deadline_s = 1\n",
+    )?;
     lab.start_all()?;
     let (ua, lt) = (lab.client(UA), lab.client(LT));
-    lt.post("/api/v1/contacts", &json!({"name": "Desk", "phones": [{"number": "+370 5 555 0100"}]}))?
-        .expect_status(201)?;
-    let id = ua.publish(&with(alert("Disconnect", "green"), json!({"severity": "extreme"})))?.id;
+    lt.post(
+        "/api/v1/contacts",
+        &json!({"name": "Desk", "phones": [{"number": "+370 5 555 0100"}]}),
+    )?
+    .expect_status(201)?;
+    let id = ua
+        .publish(&with(
+            alert("Disconnect", "green"),
+            json!({"severity": "extreme"}),
+        ))?
+        .id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     let overdue = wait_for(&lab, ua, &["overdue"])?.remove(0);
-    assert_eq!((&overdue["member"], &overdue["phone"]), (&json!("LT"), &json!("+370 5 555 0100")));
+    assert_eq!(
+        (&overdue["member"], &overdue["phone"]),
+        (&json!("LT"), &json!("+370 5 555 0100"))
+    );
     acknowledge(lt, &id)?;
     wait_for(&lab, ua, &[])?;
 
     ua.cut(json!(["LT"]), 600, "test")?;
     lab.wait_until(SECONDS_MAX, "the cut", || Ok(lt.links_up()?.is_empty()))?;
-    ua.post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?.expect_status(200)?;
-    assert_eq!(wait_for(&lab, ua, &["undelivered"])?[0]["phone"], "+370 5 555 0100");
+    ua.post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
+        .expect_status(200)?;
+    assert_eq!(
+        wait_for(&lab, ua, &["undelivered"])?[0]["phone"],
+        "+370 5 555 0100"
+    );
     let duty = vatra(&lab, UA, "duty")?;
-    assert_eq!((&duty["not_reached"][0]["missing"], &duty["new"]), (&json!(["LT"]), &json!([])));
+    assert_eq!(
+        (&duty["not_reached"][0]["missing"], &duty["new"]),
+        (&json!(["LT"]), &json!([]))
+    );
     ua.heal()?;
     wait_for(&lab, lt, &["ended"])?;
     wait_for(&lab, ua, &[]).map(drop)
@@ -181,26 +276,61 @@ fn silent_and_partitioned_members_are_listed_with_their_number() -> Result<()> {
 fn feeds_do_not_bury_an_incident() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let (ua, lt) = (lab.client(UA), lab.client(LT));
-    let routine = lt.publish(&with(alert("Notice", "green"), json!({"severity": "minor"})))?.id;
+    let routine = lt
+        .publish(&with(
+            alert("Notice", "green"),
+            json!({"severity": "minor"}),
+        ))?
+        .id;
     let incident = lt.publish(&alert("Wiper", "green"))?.id;
-    let feed = with(alert("Catalogue entry", "green"), json!({"severity": "extreme", "class": "bulk"}));
+    let feed = with(
+        alert("Catalogue entry", "green"),
+        json!({"severity": "extreme", "class": "bulk"}),
+    );
     lt.bulk(format!("{feed}\n").repeat(520).into_bytes())?;
     lab.wait_alert_count(522, SECONDS_MAX)?;
     wait_for(&lab, ua, &["new"])?;
-    let ids = |list: &Value| Vec::from_iter(list.as_array().into_iter().flatten().map(|alert| text(alert, "id")));
-    assert_eq!(ids(&vatra(&lab, UA, "duty")?["unanswered"]), [incident.clone(), routine.clone()]);
+    let ids = |list: &Value| {
+        Vec::from_iter(
+            list.as_array()
+                .into_iter()
+                .flatten()
+                .map(|alert| text(alert, "id")),
+        )
+    };
+    assert_eq!(
+        ids(&vatra(&lab, UA, "duty")?["unanswered"]),
+        [incident.clone(), routine.clone()]
+    );
     let handover = lab.cli(UA).run(["duty", "handover"])?.stdout;
-    assert!(handover.contains("Wiper") && !handover.contains("Catalogue"), "{handover}");
+    assert!(
+        handover.contains("Wiper") && !handover.contains("Catalogue"),
+        "{handover}"
+    );
     assert_eq!(items(ua, "alerts?awaiting=UA")?.len(), 2);
 
     let first = ua.get("/api/v1/board?limit=1")?.expect_status(200)?;
-    let rest = ids(&json!(items(ua, &format!("board?limit=1000&cursor={}", text(&first, "next")))?));
-    assert_eq!((ids(&first["items"]), &rest[0], rest.len()), (vec![incident], &routine, 521));
-    assert_eq!(items(ua, "board?limit=1&newest_first=true")?[0]["class"], "bulk");
+    let rest = ids(&json!(items(
+        ua,
+        &format!("board?limit=1000&cursor={}", text(&first, "next"))
+    )?));
+    assert_eq!(
+        (ids(&first["items"]), &rest[0], rest.len()),
+        (vec![incident], &routine, 521)
+    );
+    assert_eq!(
+        items(ua, "board?limit=1&newest_first=true")?[0]["class"],
+        "bulk"
+    );
 
-    let imported = lt.publish(&with(alert("Escalated", "green"), json!({"class": "bulk"})))?.id;
+    let imported = lt
+        .publish(&with(alert("Escalated", "green"), json!({"class": "bulk"})))?
+        .id;
     lt.update(&imported, &json!({"severity": "extreme"}))?;
-    assert_eq!(wait_for(&lab, ua, &["new", "new"])?[0]["title"], "Escalated");
+    assert_eq!(
+        wait_for(&lab, ua, &["new", "new"])?[0]["title"],
+        "Escalated"
+    );
     Ok(())
 }
 
@@ -210,27 +340,62 @@ fn comments_from_both_sides_of_a_partition_have_one_order() -> Result<()> {
     let (ua, lt) = (lab.client(UA), lab.client(LT));
     let id = ua.publish(&alert("Logins", "amber"))?.id;
     let path = format!("alerts/{id}/comments");
-    let texts = |client| anyhow::Ok(Vec::from_iter(items(client, &path)?.iter().map(|it| text(it, "text"))));
+    let texts = |client| {
+        anyhow::Ok(Vec::from_iter(
+            items(client, &path)?.iter().map(|it| text(it, "text")),
+        ))
+    };
     comment(ua, &id, json!({"text": "question", "to": "LT"}))?;
-    lab.wait_until(SECONDS_MAX, "the question", || Ok(lt.has_alert(&id)? && texts(lt)?.len() == 1))?;
+    lab.wait_until(SECONDS_MAX, "the question", || {
+        Ok(lt.has_alert(&id)? && texts(lt)?.len() == 1)
+    })?;
     ua.cut(json!("all"), 600, "test")?;
     for note in ["note 1", "note 1", "note 2"] {
         lt.respond(&id, &json!({"note": note}))?;
     }
     for _ in 0..2 {
-        let headers = [("content-type", "application/json"), ("idempotency-key", "once")];
-        ua.send_with(Method::POST, &format!("/api/v1/{path}"), &headers, br#"{"text": "retried"}"#.into())?
-            .expect_status(200)?;
+        let headers = [
+            ("content-type", "application/json"),
+            ("idempotency-key", "once"),
+        ];
+        ua.send_with(
+            Method::POST,
+            &format!("/api/v1/{path}"),
+            &headers,
+            br#"{"text": "retried"}"#.into(),
+        )?
+        .expect_status(200)?;
     }
     ua.heal()?;
-    lab.wait_until(SECONDS_MAX, "all comments", || Ok(texts(ua)?.len() == 4 && texts(lt)?.len() == 4))?;
+    lab.wait_until(SECONDS_MAX, "all comments", || {
+        Ok(texts(ua)?.len() == 4 && texts(lt)?.len() == 4)
+    })?;
     comment(ua, &id, json!({"text": "last"}))?;
-    lab.wait_until(SECONDS_MAX, "the last comment", || Ok(texts(lt)?.len() == 5))?;
+    lab.wait_until(
+        SECONDS_MAX,
+        "the last comment",
+        || Ok(texts(lt)?.len() == 5),
+    )?;
     assert_eq!(items(ua, &path)?, items(lt, &path)?);
-    assert_eq!(texts(ua)?, ["question", "note 1", "retried", "note 2", "last"]);
-    assert!(lab.cli(LT).run(["alert", "comments", &id])?.stdout.contains(" UA to LT: admin\n    question"));
-    for (body, field) in [(json!({"text": "x", "to": "PL"}), "to"), (json!({"text": " "}), "text")] {
-        assert_eq!(ua.post(&format!("/api/v1/{path}"), &body)?.expect_status(422)?["field"], field);
+    assert_eq!(
+        texts(ua)?,
+        ["question", "note 1", "retried", "note 2", "last"]
+    );
+    assert!(
+        lab.cli(LT)
+            .run(["alert", "comments", &id])?
+            .stdout
+            .contains(" UA to LT: admin\n    question")
+    );
+    for (body, field) in [
+        (json!({"text": "x", "to": "PL"}), "to"),
+        (json!({"text": " "}), "text"),
+    ] {
+        assert_eq!(
+            ua.post(&format!("/api/v1/{path}"), &body)?
+                .expect_status(422)?["field"],
+            field
+        );
     }
     Ok(())
 }
@@ -240,19 +405,32 @@ fn links_are_shown_in_both_directions_within_clearance() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let (ua, lt) = (lab.client(UA), lab.client(LT));
     let id = ua.publish(&alert("Origin", "green"))?.id;
-    let sealed = lt.publish(&with(alert("Sealed", "amber"), json!({"related": [id]})))?.id;
-    lt.publish(&with(alert("Pretender", "green"), json!({"supersedes": [id]})))?;
+    let sealed = lt
+        .publish(&with(alert("Sealed", "amber"), json!({"related": [id]})))?
+        .id;
+    lt.publish(&with(
+        alert("Pretender", "green"),
+        json!({"supersedes": [id]}),
+    ))?;
     lab.wait_alert_count(3, SECONDS_MAX)?;
     let links = |client: &Client, id: &str| {
         let items = items(client, &format!("alerts/{id}/related"))?;
-        let mut links =
-            Vec::from_iter(items.iter().map(|it| format!("{} {}", text(it, "relation"), text(it, "title"))));
+        let mut links = Vec::from_iter(
+            items
+                .iter()
+                .map(|it| format!("{} {}", text(it, "relation"), text(it, "title"))),
+        );
         links.sort();
         anyhow::Ok(links)
     };
-    lab.wait_until(SECONDS_MAX, "links", || Ok(links(ua, &id)? == ["linked_from Pretender", "linked_from Sealed"]))?;
+    lab.wait_until(SECONDS_MAX, "links", || {
+        Ok(links(ua, &id)? == ["linked_from Pretender", "linked_from Sealed"])
+    })?;
     assert_eq!(links(ua, &sealed)?, ["links_to Origin"]);
-    let low = ua.with_token(&text(&vatra(&lab, UA, "token add --name low --role subscriber")?, "token"));
+    let low = ua.with_token(&text(
+        &vatra(&lab, UA, "token add --name low --role subscriber")?,
+        "token",
+    ));
     assert_eq!(links(&low, &id)?, ["linked_from Pretender"]);
     Ok(())
 }
@@ -260,16 +438,41 @@ fn links_are_shown_in_both_directions_within_clearance() -> Result<()> {
 #[test]
 fn translation_is_outdated_until_it_is_written_again() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let (ua, english) = (lab.client(UA), |title| json!({"translations": {"en": {"title": title}}}));
-    let id = ua.publish(&with(alert("Воду можна пити", "green"), english("The water is safe")))?.id;
+    let (ua, english) = (
+        lab.client(UA),
+        |title| json!({"translations": {"en": {"title": title}}}),
+    );
+    let id = ua
+        .publish(&with(
+            alert("Воду можна пити", "green"),
+            english("The water is safe"),
+        ))?
+        .id;
     let is_outdated = || anyhow::Ok(ua.alert(&id)?["translations"]["en"]["outdated"] == true);
     ua.update(&id, &json!({"severity": "extreme"}))?;
     assert!(!is_outdated()?);
     ua.update(&id, &json!({"title": "Воду НЕ ПИТИ"}))?;
-    assert!(is_outdated()? && !ua.get(&format!("/feeds/cap/{id}.xml"))?.text.contains("is safe"));
-    assert!(lab.cli(UA).run(["alert", "show", &id])?.stdout.contains("en (OUTDATED"));
+    assert!(
+        is_outdated()?
+            && !ua
+                .get(&format!("/feeds/cap/{id}.xml"))?
+                .text
+                .contains("is safe")
+    );
+    assert!(
+        lab.cli(UA)
+            .run(["alert", "show", &id])?
+            .stdout
+            .contains("en (OUTDATED")
+    );
     ua.update(&id, &english("Do NOT drink"))?;
-    assert!(!is_outdated()? && ua.get(&format!("/feeds/cap/{id}.xml"))?.text.contains("Do NOT drink"));
+    assert!(
+        !is_outdated()?
+            && ua
+                .get(&format!("/feeds/cap/{id}.xml"))?
+                .text
+                .contains("Do NOT drink")
+    );
     Ok(())
 }
 
@@ -280,21 +483,37 @@ fn contacts_are_imported_once_and_found_by_role() -> Result<()> {
     let card = |lines| format!("BEGIN:VCARD\r\nVERSION:3.0\r\n{lines}\r\nEND:VCARD\r\n");
     fs::write(
         &file,
-        card("FN:Desk\r\nTITLE:Duty officer\r\nTEL:+380 44 555 0100") + &card("FN:Head\r\nCLASS:PRIVATE"),
+        card("FN:Desk\r\nTITLE:Duty officer\r\nTEL:+380 44 555 0100")
+            + &card("FN:Head\r\nCLASS:PRIVATE"),
     )?;
-    let rejected = lab.cli(UA).run(["contact", "import", &file.display().to_string()])?;
-    assert!(rejected.stderr.contains("audience") && items(lab.client(UA), "contacts")?.is_empty(), "{rejected:?}");
+    let rejected = lab
+        .cli(UA)
+        .run(["contact", "import", &file.display().to_string()])?;
+    assert!(
+        rejected.stderr.contains("audience") && items(lab.client(UA), "contacts")?.is_empty(),
+        "{rejected:?}"
+    );
     for result in ["added", "exists"] {
         assert_eq!(
-            vatra(&lab, UA, &format!("contact import {} --to LT", file.display()))?["items"][1]["result"],
+            vatra(
+                &lab,
+                UA,
+                &format!("contact import {} --to LT", file.display())
+            )?["items"][1]["result"],
             result
         );
     }
     fs::write(&file, card("FN:Desk"))?;
     assert!(
-        lab.cli(UA).run(["contact", "import", &file.display().to_string()])?.stderr.contains("same label and audience")
+        lab.cli(UA)
+            .run(["contact", "import", &file.display().to_string()])?
+            .stderr
+            .contains("same label and audience")
     );
     let found = vatra(&lab, UA, "contact list --text officer")?;
-    assert_eq!((&found["total"], &found["items"][0]["name"]), (&json!(1), &json!("Desk")));
+    assert_eq!(
+        (&found["total"], &found["items"][0]["name"]),
+        (&json!(1), &json!("Desk"))
+    );
     Ok(())
 }

@@ -24,7 +24,11 @@ fn lab() -> Result<Lab> {
 }
 
 fn token(lab: &Lab, name: &str, role: &str, tlp: &str) -> Result<Client> {
-    let added = vatra(lab, 0, &format!("token add --name {name} --role {role} --tlp {tlp}"))?;
+    let added = vatra(
+        lab,
+        0,
+        &format!("token add --name {name} --role {role} --tlp {tlp}"),
+    )?;
     Ok(lab.client(0).with_token(&text(&added, "token")))
 }
 
@@ -46,7 +50,10 @@ fn get(client: &Client, path: &str) -> Result<HttpResponse> {
 
 /// Sends a `POST` without a body, because the node closes a connection on which it has rejected an unread body.
 fn expect_forbidden(client: &Client, path: &str) -> Result<()> {
-    client.send_with(Method::POST, path, &[("content-length", "0")], Vec::new())?.expect_status(403).map(drop)
+    client
+        .send_with(Method::POST, path, &[("content-length", "0")], Vec::new())?
+        .expect_status(403)
+        .map(drop)
 }
 
 /// Returns the lines that `vatra audit list` selects with `options`, after all earlier events have been written.
@@ -54,8 +61,14 @@ fn list(lab: &Lab, options: &str) -> Result<Vec<Value>> {
     // The log is written in order, so a unique event marks the end of the earlier events.
     let marker = format!("marker-{}", std::time::UNIX_EPOCH.elapsed()?.as_nanos());
     lab.client(0).cut(json!("all"), 1, &marker)?;
-    lab.wait_until(SECONDS_MAX, "marker", || Ok(vatra(lab, 0, &format!("audit list --text {marker}"))? != json!([])))?;
-    Ok(serde_json::from_value(vatra(lab, 0, &format!("audit list --limit 100000 {options}"))?)?)
+    lab.wait_until(SECONDS_MAX, "marker", || {
+        Ok(vatra(lab, 0, &format!("audit list --text {marker}"))? != json!([]))
+    })?;
+    Ok(serde_json::from_value(vatra(
+        lab,
+        0,
+        &format!("audit list --limit 100000 {options}"),
+    )?)?)
 }
 
 fn actions(lines: &[Value]) -> BTreeSet<String> {
@@ -68,7 +81,10 @@ fn words(text: &str) -> BTreeSet<String> {
 
 /// Submits an AMBER report to the TAXII inbox and returns the id of the submission.
 fn submit(client: &Client) -> Result<String> {
-    let (time, id) = ("2026-03-04T05:06:07.000Z", "4f0c2a91-d3b8-4e67-a1c0-5e7f29b6d4e1");
+    let (time, id) = (
+        "2026-03-04T05:06:07.000Z",
+        "4f0c2a91-d3b8-4e67-a1c0-5e7f29b6d4e1",
+    );
     let indicator = json!({
         "type": "indicator", "spec_version": "2.1", "id": format!("indicator--{id}"), "created": time, "modified": time,
         "valid_from": time, "pattern": "[domain-name:value = 'sent.example']", "pattern_type": "stix",
@@ -78,22 +94,37 @@ fn submit(client: &Client) -> Result<String> {
         "published": time, "name": SECRET, "object_refs": [indicator["id"]],
         "object_marking_refs": ["marking-definition--f88d31f6-486f-44da-b317-01333bde0b82"],
     });
-    let body = json!({"objects": [indicator, report]}).to_string().into_bytes();
+    let body = json!({"objects": [indicator, report]})
+        .to_string()
+        .into_bytes();
     let headers = [("accept", TAXII), ("content-type", TAXII)];
-    let status = client.send_with(Method::POST, "/api/ops/collections/inbox/objects/", &headers, body)?;
+    let status = client.send_with(
+        Method::POST,
+        "/api/ops/collections/inbox/objects/",
+        &headers,
+        body,
+    )?;
     Ok(text(&status.expect_status(202)?, "id"))
 }
 
 /// Returns the STIX id of the only alert that `client` can read.
 fn report_id(client: &Client) -> Result<String> {
-    let page = get(client, "/api/ops/collections/alerts/manifest/?match[type]=report")?.expect_status(200)?;
+    let page = get(
+        client,
+        "/api/ops/collections/alerts/manifest/?match[type]=report",
+    )?
+    .expect_status(200)?;
     Ok(text(&page["objects"][0], "id"))
 }
 
 /// Returns the UUID of the first event in the MISP feed.
 fn misp_uuid(client: &Client) -> Result<String> {
     let manifest = get(client, "/feeds/misp/manifest.json")?.expect_status(200)?;
-    manifest.as_object().and_then(|events| events.keys().next()).cloned().context("the MISP feed is empty")
+    manifest
+        .as_object()
+        .and_then(|events| events.keys().next())
+        .cloned()
+        .context("the MISP feed is empty")
 }
 
 #[test]
@@ -102,13 +133,21 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
     let (admin, reader) = (lab.client(0), token(&lab, "reader", "admin", "red")?);
     let id = admin.publish(&alert("amber"))?.id;
     let (report, event) = (report_id(admin)?, misp_uuid(admin)?);
-    let [strict, red, green] = ["amber+strict", "red", "green"].map(|tlp| admin.publish(&alert(tlp)));
+    let [strict, red, green] =
+        ["amber+strict", "red", "green"].map(|tlp| admin.publish(&alert(tlp)));
     let (strict, red, green) = (strict?.id, red?.id, green?.id);
     let contact = json!({"name": SECRET, "tlp": "amber", "audience": ["LT"]});
-    let contact = text(&admin.post("/api/v1/contacts", &contact)?.expect_status(201)?, "id");
+    let contact = text(
+        &admin
+            .post("/api/v1/contacts", &contact)?
+            .expect_status(201)?,
+        "id",
+    );
     let submission = submit(admin)?;
     let path = format!("/api/v1/alerts/{id}");
-    lab.wait_until(SECONDS_MAX, "claim", || Ok(admin.post(&format!("{path}/claim"), &json!({}))?.status == 200))?;
+    lab.wait_until(SECONDS_MAX, "claim", || {
+        Ok(admin.post(&format!("{path}/claim"), &json!({}))?.status == 200)
+    })?;
 
     let paths = format!(
         "{path} {path}/history {path}/indicators {path}/reach /api/v1/alerts /api/v1/board /api/v1/duty /api/v1/claims
@@ -122,14 +161,36 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
         assert_eq!(get(&reader, path)?.status, 200, "{path}");
     }
     look_up(&lab, &reader, "", &["bad.example"])?;
-    let headers = [("content-type", "application/json"), ("if-match", "\"old\"")];
-    reader.send_with(Method::PATCH, &path, &headers, br#"{"body": "x"}"#.to_vec())?.expect_status(412)?;
-    for stream in [reader.follow(Start::First)?, reader.follow_lines(Start::First)?] {
-        stream.wait(SECONDS_MAX, "all records", |events| events.iter().any(|event| event.subject == contact))?;
+    let headers = [
+        ("content-type", "application/json"),
+        ("if-match", "\"old\""),
+    ];
+    reader
+        .send_with(Method::PATCH, &path, &headers, br#"{"body": "x"}"#.to_vec())?
+        .expect_status(412)?;
+    for stream in [
+        reader.follow(Start::First)?,
+        reader.follow_lines(Start::First)?,
+    ] {
+        stream.wait(SECONDS_MAX, "all records", |events| {
+            events.iter().any(|event| event.subject == contact)
+        })?;
     }
-    let [bundle, backup] = ["ua.bundle", "backup"].map(|name| lab.dir().join(name).display().to_string());
-    vatra(&lab, 0, &format!("bundle export {bundle} --token {}", reader.token()))?;
-    reader.send(Method::POST, "/api/v1/snapshot", "application/json", Vec::new())?.expect_status(200)?;
+    let [bundle, backup] =
+        ["ua.bundle", "backup"].map(|name| lab.dir().join(name).display().to_string());
+    vatra(
+        &lab,
+        0,
+        &format!("bundle export {bundle} --token {}", reader.token()),
+    )?;
+    reader
+        .send(
+            Method::POST,
+            "/api/v1/snapshot",
+            "application/json",
+            Vec::new(),
+        )?
+        .expect_status(200)?;
 
     let of = |record: &str| list(&lab, &format!("--actor reader --record {record}"));
     let everywhere = "followStream followStreamLines readTaxiiObjects exportBundle writeSnapshot";
@@ -137,15 +198,30 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
                  readBlocklist lookUpIndicators";
     let single = "readAlert readAlertHistory readAlertIndicators readAlertReach listClaims readCurrentVersion \
                   readTaxiiVersions readMispManifest readMispHashes readMispEvent readCapMessage readCsafDocument";
-    assert_eq!(actions(&of(&id)?), words(&format!("{everywhere} {lists} {single}")));
-    assert_eq!(actions(&of(&strict)?), words(&format!("{everywhere} {lists}")));
-    assert_eq!(actions(&of(&red[..8])?), words(&format!("{everywhere} {lists}")));
+    assert_eq!(
+        actions(&of(&id)?),
+        words(&format!("{everywhere} {lists} {single}"))
+    );
+    assert_eq!(
+        actions(&of(&strict)?),
+        words(&format!("{everywhere} {lists}"))
+    );
+    assert_eq!(
+        actions(&of(&red[..8])?),
+        words(&format!("{everywhere} {lists}"))
+    );
     assert_eq!(
         actions(&of(&contact)?),
-        words(&format!("{everywhere} listContacts readContact readRoster readRosterFeed"))
+        words(&format!(
+            "{everywhere} listContacts readContact readRoster readRosterFeed"
+        ))
     );
     assert!(of(&green)?.is_empty());
-    assert!(of(&id)?.iter().all(|line| line["from"] == "127.0.0.1" && line["outcome"] == "done"));
+    assert!(
+        of(&id)?
+            .iter()
+            .all(|line| line["from"] == "127.0.0.1" && line["outcome"] == "done")
+    );
     assert_eq!(
         actions(&list(&lab, &format!("--actor reader --text {submission}"))?),
         words("listSubmissions readSubmission")
@@ -155,10 +231,18 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
     (0..20).try_for_each(|_| reader.get("/api/v1/alerts").map(drop))?;
     assert_eq!(of(&id)?, before, "repeated reads are logged once");
     assert!(list(&lab, &format!("--record {id} --until 1h"))?.is_empty());
-    lab.cli(0).run(["node", "backup", "--to", &backup])?.expect_code(0)?;
-    let table = lab.cli(0).run(["audit", "list", "--record", &red])?.expect_code(0)?.stdout;
+    lab.cli(0)
+        .run(["node", "backup", "--to", &backup])?
+        .expect_code(0)?;
+    let table = lab
+        .cli(0)
+        .run(["audit", "list", "--record", &red])?
+        .expect_code(0)?
+        .stdout;
     assert!(
-        ["reader", "127.0.0.1", "listAlerts", "backup", &red[..8]].iter().all(|text| table.contains(text)),
+        ["reader", "127.0.0.1", "listAlerts", "backup", &red[..8]]
+            .iter()
+            .all(|text| table.contains(text)),
         "{table}"
     );
     assert!(!lab.cli(0).run(["audit", "export"])?.stdout.contains(SECRET));
@@ -168,11 +252,24 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
 #[test]
 fn grouped_row_logs_every_alert_that_it_names() -> Result<()> {
     let lab = lab()?;
-    let ids = [lab.client(0).publish(&alert("amber"))?.id, lab.client(0).publish(&alert("amber"))?.id];
-    let page = lab.client(0).get("/api/v1/alerts?grouped=true")?.expect_status(200)?;
-    assert_eq!(page["items"][0]["same_item"].as_array().map(Vec::len), Some(1), "{page}");
+    let ids = [
+        lab.client(0).publish(&alert("amber"))?.id,
+        lab.client(0).publish(&alert("amber"))?.id,
+    ];
+    let page = lab
+        .client(0)
+        .get("/api/v1/alerts?grouped=true")?
+        .expect_status(200)?;
+    assert_eq!(
+        page["items"][0]["same_item"].as_array().map(Vec::len),
+        Some(1),
+        "{page}"
+    );
     for id in ids {
-        assert_eq!(actions(&list(&lab, &format!("--record {id}"))?), words("publishAlert listAlerts"));
+        assert_eq!(
+            actions(&list(&lab, &format!("--record {id}"))?),
+            words("publishAlert listAlerts")
+        );
     }
     Ok(())
 }
@@ -182,7 +279,9 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
     let lab = lab()?;
     let (admin, low) = (lab.client(0), token(&lab, "low", "operator", "green")?);
     let reader = token(&lab, "reader", "subscriber", "red")?;
-    let upsert = |client: &Client, draft| client.json(Method::PUT, "/api/v1/alerts/by-external-id/case-1", &draft);
+    let upsert = |client: &Client, draft| {
+        client.json(Method::PUT, "/api/v1/alerts/by-external-id/case-1", &draft)
+    };
     let id = text(&upsert(admin, alert("amber"))?.expect_status(201)?, "id");
     let (report, event, submission) = (report_id(admin)?, misp_uuid(admin)?, submit(admin)?);
     let path = format!("/api/v1/alerts/{id}");
@@ -194,23 +293,44 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
     for path in hidden.split_whitespace() {
         assert_eq!(get(&low, path)?.status, 404, "{path}");
     }
-    low.post(&format!("/api/v1/erasures/{id}"), &json!({"reason": "cover-up"}))?.expect_status(404)?;
-    low.json(Method::PATCH, &path, &json!({"body": "x"}))?.expect_status(404)?;
+    low.post(
+        &format!("/api/v1/erasures/{id}"),
+        &json!({"reason": "cover-up"}),
+    )?
+    .expect_status(404)?;
+    low.json(Method::PATCH, &path, &json!({"body": "x"}))?
+        .expect_status(404)?;
     low.bulk(format!("{}\n", alert("red")).into())?;
     let mut guess = alert("green");
     guess["audience"] = json!(["LT"]);
     upsert(&low, guess)?.expect_status(409)?;
     let refused = |actor: &str| -> Result<Vec<String>> {
         let lines = list(&lab, &format!("--actor {actor}"))?;
-        assert!(lines.iter().all(|line| line["from"] == "127.0.0.1"), "{lines:?}");
+        assert!(
+            lines.iter().all(|line| line["from"] == "127.0.0.1"),
+            "{lines:?}"
+        );
         let events = lines.iter().flat_map(|line| {
-            let (head, subjects) = (format!("{} {}", text(line, "act"), text(line, "outcome")), &line["subjects"]);
-            match subjects.as_array().filter(|ids| ids.len() > 1 && ids.iter().all(|subject| *subject == id)) {
+            let (head, subjects) = (
+                format!("{} {}", text(line, "act"), text(line, "outcome")),
+                &line["subjects"],
+            );
+            match subjects
+                .as_array()
+                .filter(|ids| ids.len() > 1 && ids.iter().all(|subject| *subject == id))
+            {
                 Some(merged) => vec![format!("{head} {}", json!([id])); merged.len()],
                 None => vec![format!("{head} {subjects}")],
             }
         });
-        Ok(events.map(|event| event.replace(&id, "ID").replace(&submission, "SUBMISSION").replace('"', "")).collect())
+        Ok(events
+            .map(|event| {
+                event
+                    .replace(&id, "ID")
+                    .replace(&submission, "SUBMISSION")
+                    .replace('"', "")
+            })
+            .collect())
     };
     let expected = [
         "readAlert forbidden [ID]",
@@ -236,19 +356,48 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
 
     expect_forbidden(&reader, &format!("{path}/cancel"))?;
     reader.get("/api/v1/doctor")?.expect_status(403)?;
-    let spoofed = [("x-forwarded-for", "203.0.113.7"), ("forwarded", "for=203.0.113.7")];
+    let spoofed = [
+        ("x-forwarded-for", "203.0.113.7"),
+        ("forwarded", "for=203.0.113.7"),
+    ];
     let injected = "/api/v1/subscriptions/a%0A%22by%22:%22token%20admin%1B";
-    reader.send_with(Method::DELETE, injected, &spoofed, Vec::new())?.expect_status(403)?;
-    let expected = ["cancelAlert forbidden [ID]", "diagnose forbidden []", "removeSubscription forbidden [(invalid)]"];
+    reader
+        .send_with(Method::DELETE, injected, &spoofed, Vec::new())?
+        .expect_status(403)?;
+    let expected = [
+        "cancelAlert forbidden [ID]",
+        "diagnose forbidden []",
+        "removeSubscription forbidden [(invalid)]",
+    ];
     assert_eq!(refused("reader")?, expected);
 
-    admin.with_token("almost-a-token").get(&path)?.expect_status(401)?;
+    admin
+        .with_token("almost-a-token")
+        .get(&path)?
+        .expect_status(401)?;
     get(&admin.with_token(""), "/taxii2/")?.expect_status(401)?;
-    admin.with_token("").post("/login", &json!({"code": "guess"}))?.expect_status(401)?;
-    admin.send_with(Method::GET, &path, &[("origin", "https://evil.example")], Vec::new())?.expect_status(403)?;
-    let reasons =
-        ["readAlert,invalid token", "taxii,no token", "login,invalid login code", "readAlert,origin not allowed"];
-    assert_eq!(refused("anonymous")?, reasons.map(|reason| format!("authenticate failed [{reason}]")));
+    admin
+        .with_token("")
+        .post("/login", &json!({"code": "guess"}))?
+        .expect_status(401)?;
+    admin
+        .send_with(
+            Method::GET,
+            &path,
+            &[("origin", "https://evil.example")],
+            Vec::new(),
+        )?
+        .expect_status(403)?;
+    let reasons = [
+        "readAlert,invalid token",
+        "taxii,no token",
+        "login,invalid login code",
+        "readAlert,origin not allowed",
+    ];
+    assert_eq!(
+        refused("anonymous")?,
+        reasons.map(|reason| format!("authenticate failed [{reason}]"))
+    );
     Ok(())
 }
 
@@ -256,12 +405,18 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
 fn flood_is_summarised_and_hides_no_read() -> Result<()> {
     const REQUESTS: usize = 2_000;
     let mut lab = lab()?;
-    let (spy, other) = (token(&lab, "spy", "subscriber", "red")?, token(&lab, "other", "subscriber", "red")?);
-    let decoys = lab.client(0).bulk(format!("{}\n", alert("amber")).repeat(500).into())?;
+    let (spy, other) = (
+        token(&lab, "spy", "subscriber", "red")?,
+        token(&lab, "other", "subscriber", "red")?,
+    );
+    let decoys = lab
+        .client(0)
+        .bulk(format!("{}\n", alert("amber")).repeat(500).into())?;
     let target = lab.client(0).publish(&alert("red"))?.id;
     for id in decoys.iter().filter_map(|line| line["id"].as_str()) {
         for view in ["", "/indicators"] {
-            spy.get(&format!("/api/v1/alerts/{id}{view}"))?.expect_status(200)?;
+            spy.get(&format!("/api/v1/alerts/{id}{view}"))?
+                .expect_status(200)?;
         }
     }
     for number in 0..REQUESTS {
@@ -271,22 +426,46 @@ fn flood_is_summarised_and_hides_no_read() -> Result<()> {
         client.alert(&target)?;
         expect_forbidden(client, &format!("/api/v1/alerts/{target}/cancel"))?;
     }
-    let of = |actor| list(&lab, &format!("--actor {actor} --record {target}")).map(|lines| actions(&lines));
+    let of = |actor| {
+        list(&lab, &format!("--actor {actor} --record {target}")).map(|lines| actions(&lines))
+    };
     assert!(of("spy")?.is_superset(&words("readAlert cancelAlert")));
     assert_eq!(of("other")?, words("readAlert cancelAlert"));
-    assert!(lab.client(0).get("/api/v1/doctor")?.text.contains("only counting some events of token spy\""));
+    assert!(
+        lab.client(0)
+            .get("/api/v1/doctor")?
+            .text
+            .contains("only counting some events of token spy\"")
+    );
 
     lab.node_mut(0).stop()?;
-    let lines: Vec<Value> = serde_json::from_value(vatra(&lab, 0, "audit list --actor spy --limit 100000")?)?;
+    let lines: Vec<Value> =
+        serde_json::from_value(vatra(&lab, 0, "audit list --actor spy --limit 100000")?)?;
     let summaries = lines.iter().filter(|line| line["act"] == "omitEvents");
-    let summaries =
-        Vec::from_iter(summaries.flat_map(|line| line["subjects"].as_array()).flatten().flat_map(Value::as_str));
+    let summaries = Vec::from_iter(
+        summaries
+            .flat_map(|line| line["subjects"].as_array())
+            .flatten()
+            .flat_map(Value::as_str),
+    );
     let omitted = |suffix: &str| -> usize {
-        summaries.iter().filter_map(|summary| summary.strip_suffix(suffix)?.parse::<usize>().ok()).sum()
+        summaries
+            .iter()
+            .filter_map(|summary| summary.strip_suffix(suffix)?.parse::<usize>().ok())
+            .sum()
     };
-    let logged = lines.iter().filter(|line| line["act"] == "pauseSubscription").count();
-    assert!(logged < REQUESTS / 2 && omitted(" readAlertIndicators done (over budget)") > 0, "{summaries:?}");
-    assert_eq!(logged + omitted(" pauseSubscription forbidden (over budget)"), REQUESTS);
+    let logged = lines
+        .iter()
+        .filter(|line| line["act"] == "pauseSubscription")
+        .count();
+    assert!(
+        logged < REQUESTS / 2 && omitted(" readAlertIndicators done (over budget)") > 0,
+        "{summaries:?}"
+    );
+    assert_eq!(
+        logged + omitted(" pauseSubscription forbidden (over budget)"),
+        REQUESTS
+    );
     Ok(())
 }
 
@@ -297,10 +476,22 @@ fn verify_fails_if_any_lines_were_removed() -> Result<()> {
     lab.node_mut(0).stop()?;
     let head = text(&vatra(&lab, 0, "audit verify")?, "head");
     let log = lab.cli(0).run(["audit", "export"])?.expect_code(0)?.stdout;
-    let (lines, dir) = (Vec::from_iter(log.split_inclusive('\n')), lab.node(0).dir().join("audit"));
+    let (lines, dir) = (
+        Vec::from_iter(log.split_inclusive('\n')),
+        lab.node(0).dir().join("audit"),
+    );
     let end = lines.len();
     // Each file has three lines, so these are: nothing, three single lines, three whole files and everything.
-    for removed in [0..0, 0..1, 4..5, end - 1..end, 0..3, 3..6, (end - 1) / 3 * 3..end, 0..end] {
+    for removed in [
+        0..0,
+        0..1,
+        4..5,
+        end - 1..end,
+        0..3,
+        3..6,
+        (end - 1) / 3 * 3..end,
+        0..end,
+    ] {
         fs::remove_dir_all(&dir)?;
         fs::create_dir(&dir)?;
         for first in (0..end).step_by(3) {
@@ -310,8 +501,12 @@ fn verify_fails_if_any_lines_were_removed() -> Result<()> {
                 fs::write(dir.join(format!("{:012}.jsonl", first + 1)), file)?;
             }
         }
-        let verified = lab.cli(0).run(["audit", "verify", "--head", &head, "--json"])?;
-        let verified = verified.expect_code(i32::from(!removed.is_empty())).with_context(|| format!("{removed:?}"))?;
+        let verified = lab
+            .cli(0)
+            .run(["audit", "verify", "--head", &head, "--json"])?;
+        let verified = verified
+            .expect_code(i32::from(!removed.is_empty()))
+            .with_context(|| format!("{removed:?}"))?;
         assert_eq!(verified.json()?["holds"], removed.is_empty());
     }
     Ok(())
@@ -326,56 +521,119 @@ fn events_are_kept_while_log_cannot_be_written() -> Result<()> {
     fs::write(&dir, "")?;
     let id = lab.client(0).publish(&alert("red"))?.id;
     lab.client(0).alert(&id)?;
-    let is_reported = || Ok(lab.client(0).get("/api/v1/doctor")?.text.contains("audit-failed"));
+    let is_reported = || {
+        Ok(lab
+            .client(0)
+            .get("/api/v1/doctor")?
+            .text
+            .contains("audit-failed"))
+    };
     lab.wait_until(SECONDS_MAX, "finding", is_reported)?;
     // Renaming a directory cannot replace a file, and the node would create an empty directory in the gap.
     lab.node(0).pause()?;
     fs::remove_file(&dir)?;
     fs::rename(&aside, &dir)?;
     lab.node(0).resume()?;
-    assert_eq!(actions(&list(&lab, &format!("--record {id}"))?), words("publishAlert readAlert"));
+    assert_eq!(
+        actions(&list(&lab, &format!("--record {id}"))?),
+        words("publishAlert readAlert")
+    );
     assert!(!is_reported()?);
     vatra(&lab, 0, "audit verify").map(drop)
 }
 
 #[test]
 fn every_node_forwards_its_own_log_at_least_once() -> Result<()> {
-    let mut lab = Lab::running(&LabConfig { nodes_per_site: 2, ..LabConfig::of(&["UA"]) })?;
+    let mut lab = Lab::running(&LabConfig {
+        nodes_per_site: 2,
+        ..LabConfig::of(&["UA"])
+    })?;
     let receiver = Receiver::start()?;
     let put = |client: &Client, changes: Value, filter: &[&str]| {
         let mut sink = receiver.sink();
         (sink["audit"], sink["tlp"]) = (json!(true), json!("red"));
-        changes.as_object().into_iter().flatten().for_each(|(name, value)| sink[name] = value.clone());
-        client.json(Method::PUT, "/api/v1/subscriptions/siem", &json!({"sink": sink, "filter": filter}))
+        changes
+            .as_object()
+            .into_iter()
+            .flatten()
+            .for_each(|(name, value)| sink[name] = value.clone());
+        client.json(
+            Method::PUT,
+            "/api/v1/subscriptions/siem",
+            &json!({"sink": sink, "filter": filter}),
+        )
     };
-    assert_eq!(put(lab.client(0), json!({"tlp": "green"}), &[])?.expect_status(422)?["field"], "tlp");
-    assert_eq!(put(lab.client(0), json!({}), &["sector=energy"])?.expect_status(422)?["field"], "filter");
+    assert_eq!(
+        put(lab.client(0), json!({"tlp": "green"}), &[])?.expect_status(422)?["field"],
+        "tlp"
+    );
+    assert_eq!(
+        put(lab.client(0), json!({}), &["sector=energy"])?.expect_status(422)?["field"],
+        "filter"
+    );
     put(&token(&lab, "low", "admin", "amber")?, json!({}), &[])?.expect_status(403)?;
-    lab.wait_until(SECONDS_MAX, "sink", || Ok(put(lab.client(0), json!({}), &[])?.status == 200))?;
-    expect_forbidden(&token(&lab, "operator", "operator", "red")?, "/api/v1/subscriptions/siem/pause")?;
+    lab.wait_until(SECONDS_MAX, "sink", || {
+        Ok(put(lab.client(0), json!({}), &[])?.status == 200)
+    })?;
+    expect_forbidden(
+        &token(&lab, "operator", "operator", "red")?,
+        "/api/v1/subscriptions/siem/pause",
+    )?;
 
     // Returns whether the receiver has exactly the lines of the node's log, ignoring duplicates.
     let has_log = |lab: &Lab, node: usize| -> Result<bool> {
-        let log = lab.cli(node).run(["audit", "export"])?.expect_code(0)?.stdout;
-        let log: Vec<Value> = log.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+        let log = lab
+            .cli(node)
+            .run(["audit", "export"])?
+            .expect_code(0)?
+            .stdout;
+        let log: Vec<Value> = log
+            .lines()
+            .map(serde_json::from_str)
+            .collect::<Result<_, _>>()?;
         let mut seen = BTreeSet::new();
-        let events = receiver.events().into_iter().filter(|event| event["subject"] == lab.node(node).name());
-        Ok(events.filter(|event| seen.insert(text(event, "id"))).map(|event| event["data"].clone()).eq(log))
+        let events = receiver
+            .events()
+            .into_iter()
+            .filter(|event| event["subject"] == lab.node(node).name());
+        Ok(events
+            .filter(|event| seen.insert(text(event, "id")))
+            .map(|event| event["data"].clone())
+            .eq(log))
     };
-    lab.wait_until(SECONDS_MAX, "both logs", || Ok(has_log(&lab, 0)? && has_log(&lab, 1)?))?;
+    lab.wait_until(SECONDS_MAX, "both logs", || {
+        Ok(has_log(&lab, 0)? && has_log(&lab, 1)?)
+    })?;
 
     // A rejected line is retried, even across a crash and while the site has no quorum.
     receiver.respond_with(|_| 422);
     let id = lab.client(1).publish(&alert("green"))?.id;
-    lab.wait_until(SECONDS_MAX, "failure", || Ok(lab.client(1).get("/api/v1/doctor")?.text.contains("sink-failing")))?;
+    lab.wait_until(SECONDS_MAX, "failure", || {
+        Ok(lab
+            .client(1)
+            .get("/api/v1/doctor")?
+            .text
+            .contains("sink-failing"))
+    })?;
     lab.node_mut(0).kill()?;
     lab.node_mut(1).kill()?;
     receiver.respond_with(|_| 200);
     lab.start(1)?;
-    lab.wait_until(SECONDS_MAX, "backlog", || Ok(receiver.has(std::slice::from_ref(&id)) && has_log(&lab, 1)?))?;
+    lab.wait_until(SECONDS_MAX, "backlog", || {
+        Ok(receiver.has(std::slice::from_ref(&id)) && has_log(&lab, 1)?)
+    })?;
     let events = receiver.events();
-    assert!(events.iter().all(|event| event["type"] == "vatra.audit.logged" && event["data"]["by"] != "sink siem"));
-    let is_first = |event: &&Value| event["subject"] == lab.node(1).name() && event["data"]["n"] == 1;
-    assert_eq!(events.iter().filter(is_first).count(), 1, "the cursor did not survive the restart");
+    assert!(
+        events.iter().all(
+            |event| event["type"] == "vatra.audit.logged" && event["data"]["by"] != "sink siem"
+        )
+    );
+    let is_first =
+        |event: &&Value| event["subject"] == lab.node(1).name() && event["data"]["n"] == 1;
+    assert_eq!(
+        events.iter().filter(is_first).count(),
+        1,
+        "the cursor did not survive the restart"
+    );
     Ok(())
 }

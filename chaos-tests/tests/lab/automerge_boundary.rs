@@ -40,7 +40,9 @@ const PARSERS: &[&str] = &[
 ];
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is inside the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("the crate is inside the workspace")
 }
 
 fn collect_sources(dir: &Path, files: &mut Vec<(PathBuf, String)>) {
@@ -54,9 +56,14 @@ fn collect_sources(dir: &Path, files: &mut Vec<(PathBuf, String)>) {
             collect_sources(&path, files);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let code = fs::read_to_string(&path).expect("the source file is readable");
-            let code = code.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>();
+            let code = code
+                .lines()
+                .map(|line| line.split("//").next().unwrap_or_default())
+                .collect::<Vec<_>>();
             files.push((
-                path.strip_prefix(root()).expect("the path is inside the workspace").to_owned(),
+                path.strip_prefix(root())
+                    .expect("the path is inside the workspace")
+                    .to_owned(),
                 code.join("\n"),
             ));
         }
@@ -66,7 +73,13 @@ fn collect_sources(dir: &Path, files: &mut Vec<(PathBuf, String)>) {
 fn all_sources() -> Vec<(PathBuf, String)> {
     let mut files = Vec::new();
     for crate_dir in fs::read_dir(root().join("crates")).expect("the directory is readable") {
-        collect_sources(&crate_dir.expect("the directory entry is readable").path().join("src"), &mut files);
+        collect_sources(
+            &crate_dir
+                .expect("the directory entry is readable")
+                .path()
+                .join("src"),
+            &mut files,
+        );
     }
     collect_sources(&root().join("chaos-tests/src"), &mut files);
     assert!(files.len() > 100, "only {} sources were found", files.len());
@@ -76,15 +89,25 @@ fn all_sources() -> Vec<(PathBuf, String)> {
 #[test]
 fn automerge_is_used_in_one_file_and_parses_once() {
     let sources = all_sources();
-    let naming: Vec<_> =
-        sources.iter().filter(|(_, code)| code.contains("automerge::")).map(|(path, _)| path).collect();
+    let naming: Vec<_> = sources
+        .iter()
+        .filter(|(_, code)| code.contains("automerge::"))
+        .map(|(path, _)| path)
+        .collect();
     assert_eq!(naming, [Path::new("crates/vatra-record/src/document.rs")]);
 
-    let (_, document) = sources.iter().find(|(path, _)| path.ends_with("vatra-record/src/document.rs")).unwrap();
+    let (_, document) = sources
+        .iter()
+        .find(|(path, _)| path.ends_with("vatra-record/src/document.rs"))
+        .unwrap();
     let calls: Vec<(&str, usize)> = PARSERS
         .iter()
         .map(|name| {
-            (*name, document.matches(&format!("::{name}")).count() + document.matches(&format!(".{name}")).count())
+            (
+                *name,
+                document.matches(&format!("::{name}")).count()
+                    + document.matches(&format!(".{name}")).count(),
+            )
         })
         .filter(|(_, count)| *count > 0)
         .collect();
@@ -99,24 +122,39 @@ fn automerge_is_used_in_one_file_and_parses_once() {
 fn only_locally_saved_records_are_loaded() {
     let sources = all_sources();
     let calling = |name: &str| -> Vec<PathBuf> {
-        sources.iter().filter(|(_, code)| code.contains(name)).map(|(path, _)| path.clone()).collect()
+        sources
+            .iter()
+            .filter(|(_, code)| code.contains(name))
+            .map(|(path, _)| path.clone())
+            .collect()
     };
-    assert_eq!(calling("Document::load("), [Path::new("crates/vatra-record/src/snapshot.rs")]);
+    assert_eq!(
+        calling("Document::load("),
+        [Path::new("crates/vatra-record/src/snapshot.rs")]
+    );
     // The node loads records from its document rows, and the fuzzer loads corrupted copies of records that it saved.
     let loading = calling("Record::load(");
     assert_eq!(
         loading,
-        [Path::new("crates/vatra-projection/src/views/documents.rs"), Path::new("chaos-tests/src/fuzz/targets.rs")],
+        [
+            Path::new("crates/vatra-projection/src/views/documents.rs"),
+            Path::new("chaos-tests/src/fuzz/targets.rs")
+        ],
         "a new caller of `Record::load` must justify the source of its bytes here"
     );
-    let (_, views) =
-        sources.iter().find(|(path, _)| path.ends_with("vatra-projection/src/views/documents.rs")).unwrap();
+    let (_, views) = sources
+        .iter()
+        .find(|(path, _)| path.ends_with("vatra-projection/src/views/documents.rs"))
+        .unwrap();
     assert_eq!(views.matches("DocumentRow::decode(").count(), 1);
     assert!(
         views.contains("snapshot.document(record)"),
         "rows must come from the store, which verifies their checksums"
     );
-    let (_, saved) = sources.iter().find(|(path, _)| path.ends_with("vatra-record/src/snapshot.rs")).unwrap();
+    let (_, saved) = sources
+        .iter()
+        .find(|(path, _)| path.ends_with("vatra-record/src/snapshot.rs"))
+        .unwrap();
     assert!(
         saved.contains("catch_unwind(AssertUnwindSafe(|| load(saved)))"),
         "loading a corrupt document can panic, so the panic must be caught"
@@ -133,25 +171,46 @@ fn chunk(kind: u8, body: &[u8]) -> Vec<u8> {
     }
     length.push(u8::try_from(rest).expect("the value fits in a byte"));
     let content = [&[kind][..], &length, body].concat();
-    [&[0x85, 0x6f, 0x4a, 0x83][..], &Sha256::digest(&content)[..4], &content].concat()
+    [
+        &[0x85, 0x6f, 0x4a, 0x83][..],
+        &Sha256::digest(&content)[..4],
+        &content,
+    ]
+    .concat()
 }
 
 /// Builds a change of a few bytes whose run-length encoded action column claims ten million operations.
 fn operations_bomb() -> Vec<u8> {
     let head = [&[0, 16][..], &[7; 16], &[1, 1, 0, 0, 0]].concat();
     let run = [0x80, 0xad, 0xe2, 0x04, 0x01];
-    let columns = [&[1, 0x42, u8::try_from(run.len()).expect("the value fits in a byte")][..], &run].concat();
+    let columns = [
+        &[
+            1,
+            0x42,
+            u8::try_from(run.len()).expect("the value fits in a byte"),
+        ][..],
+        &run,
+    ]
+    .concat();
     chunk(1, &[head, columns].concat())
 }
 
 fn hostile_chunks() -> Vec<Vec<u8>> {
     let deflated = [0xff; 4096];
-    vec![operations_bomb(), chunk(0, &deflated), chunk(2, &deflated), chunk(3, &deflated), chunk(1, &[])]
+    vec![
+        operations_bomb(),
+        chunk(0, &deflated),
+        chunk(2, &deflated),
+        chunk(3, &deflated),
+        chunk(1, &[]),
+    ]
 }
 
 #[test]
 fn automerge_chunks_are_rejected_or_treated_as_text() {
-    let before = usage::of_process(std::process::id()).unwrap().rss_peak_bytes;
+    let before = usage::of_process(std::process::id())
+        .unwrap()
+        .rss_peak_bytes;
     let begin = Instant::now();
     for chunk in hostile_chunks() {
         assert!(Change::decode(&chunk).is_err(), "as a change");
@@ -163,14 +222,33 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
             bytes.extend_from_slice(&chunk);
             bytes
         };
-        assert!(Change::decode(&as_value(&[0x18, 0x06, 0x81, 0x83, 0x01, 0x61, b'a', 0x59, 0xff, 0xff])).is_err());
-        assert!(codec::decode::<Message>(&chunk, "a message").is_err(), "as a message");
-        assert!(Packer::new().unpack(&chunk, FRAME_INFLATED_BYTES_MAX).is_err(), "as a frame");
-        assert!(Entry::decode_changes(&chunk, 1).is_err(), "as the changes of an entry");
+        assert!(
+            Change::decode(&as_value(&[
+                0x18, 0x06, 0x81, 0x83, 0x01, 0x61, b'a', 0x59, 0xff, 0xff
+            ]))
+            .is_err()
+        );
+        assert!(
+            codec::decode::<Message>(&chunk, "a message").is_err(),
+            "as a message"
+        );
+        assert!(
+            Packer::new()
+                .unpack(&chunk, FRAME_INFLATED_BYTES_MAX)
+                .is_err(),
+            "as a frame"
+        );
+        assert!(
+            Entry::decode_changes(&chunk, 1).is_err(),
+            "as the changes of an entry"
+        );
         assert!(Record::load(&chunk).is_err(), "as a stored record");
         // As text, the chunk is opaque and is never parsed.
         let text: String = chunk.iter().map(|byte| char::from(*byte)).collect();
-        let op = Op::Set { field: "title".into(), value: Value::Text(text.clone()) };
+        let op = Op::Set {
+            field: "title".into(),
+            value: Value::Text(text.clone()),
+        };
         let edit = vatra_model::change::Edit {
             source: Source::Person,
             seen: Seen::default(),
@@ -183,7 +261,17 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
         let change = Change::Edit(edit);
         assert_eq!(Change::decode(&change.encode()), Ok(change));
     }
-    let grown = usage::of_process(std::process::id()).unwrap().rss_peak_bytes.saturating_sub(before);
-    assert!(grown < 64 << 20, "the hostile chunks increased peak memory by {grown} bytes");
-    assert!(begin.elapsed() < Duration::from_secs(10), "{:?}", begin.elapsed());
+    let grown = usage::of_process(std::process::id())
+        .unwrap()
+        .rss_peak_bytes
+        .saturating_sub(before);
+    assert!(
+        grown < 64 << 20,
+        "the hostile chunks increased peak memory by {grown} bytes"
+    );
+    assert!(
+        begin.elapsed() < Duration::from_secs(10),
+        "{:?}",
+        begin.elapsed()
+    );
 }

@@ -20,31 +20,55 @@ pub(crate) const TOOLS: &[&str] = &["age", "age-keygen", "tar", "zstd"];
 
 /// Runs a shell script in `dir`, and returns its output.
 fn shell(dir: &Path, script: &str) -> anyhow::Result<String> {
-    run(Command::new("bash").args(["-eo", "pipefail", "-c", script]).current_dir(dir))
+    run(Command::new("bash")
+        .args(["-eo", "pipefail", "-c", script])
+        .current_dir(dir))
 }
 
 /// Creates the identity `backup.key` in the lab's directory, and makes it a recipient of the node's backups.
 pub(crate) fn add_recipient(lab: &Lab, node: usize) -> anyhow::Result<PathBuf> {
-    let recipient = shell(lab.dir(), "age-keygen -o backup.key; age-keygen -y backup.key")?;
+    let recipient = shell(
+        lab.dir(),
+        "age-keygen -o backup.key; age-keygen -y backup.key",
+    )?;
     let config = lab.node(node).dir().join("node.toml");
-    fs::write(&config, format!("{}\n[backup]\nrecipients = [{:?}]\n", fs::read_to_string(&config)?, recipient.trim()))?;
+    fs::write(
+        &config,
+        format!(
+            "{}\n[backup]\nrecipients = [{:?}]\n",
+            fs::read_to_string(&config)?,
+            recipient.trim()
+        ),
+    )?;
     Ok(lab.dir().join("backup.key"))
 }
 
 /// Extracts the backup `name` in the lab's directory with the real age and tar, and returns the new directory.
 pub(crate) fn extract(lab: &Lab, name: &str) -> anyhow::Result<PathBuf> {
-    shell(lab.dir(), &format!("mkdir {name}.files; age -d -i backup.key {name} | tar --zstd -x -C {name}.files"))?;
+    shell(
+        lab.dir(),
+        &format!("mkdir {name}.files; age -d -i backup.key {name} | tar --zstd -x -C {name}.files"),
+    )?;
     Ok(lab.dir().join(format!("{name}.files")))
 }
 
 fn expect_error(site: &SiteLab, node: usize, command: &str, expected: &str) -> anyhow::Result<()> {
-    let stderr = site.lab.cli(node).run(command.split(' '))?.expect_code(1)?.stderr;
+    let stderr = site
+        .lab
+        .cli(node)
+        .run(command.split(' '))?
+        .expect_code(1)?
+        .stderr;
     ensure!(stderr.contains(expected), "{command}: {stderr}");
     Ok(())
 }
 
 fn backup_timestamp(site: &SiteLab) -> anyhow::Result<u64> {
-    metric_sum(&site.client(0).get("/metrics")?.text, "vatra_backup_timestamp_seconds").context("no backup metric")
+    metric_sum(
+        &site.client(0).get("/metrics")?.text,
+        "vatra_backup_timestamp_seconds",
+    )
+    .context("no backup metric")
 }
 
 #[test]
@@ -56,7 +80,10 @@ fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()
     let identity = add_recipient(&site.lab, 0)?;
     let siem = site.token(0, "siem", "subscriber", "red")?;
     site.add_sink(site.client(0), "soar", &receiver, "red")?;
-    site.run(0, "source add kev advisories --url http://127.0.0.1:9/kev.json")?;
+    site.run(
+        0,
+        "source add kev advisories --url http://127.0.0.1:9/kev.json",
+    )?;
     let before = site.client(1).publish(&alert("Before", "red"))?.id;
     site.wait("the sealed alert", || siem.has_alert(&before))?;
     let restore = site.back_up(0, "backup")?;
@@ -67,26 +94,49 @@ fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()
     expect_error(&site, 0, &restore, "--identity")?;
     site.run(0, &format!("{restore} --identity {}", identity.display()))?;
     site.lab.start(0)?;
-    site.wait("both sealed alerts", || Ok(siem.has_alert(&before)? && siem.has_alert(&after)?))?;
-    ensure!(backup_timestamp(&site)? > 0, "the age of the restored backup is not monitored");
-    site.wait("the approval of the sink", || Ok(site.run(0, "sink resume soar").is_ok()))?;
+    site.wait("both sealed alerts", || {
+        Ok(siem.has_alert(&before)? && siem.has_alert(&after)?)
+    })?;
+    ensure!(
+        backup_timestamp(&site)? > 0,
+        "the age of the restored backup is not monitored"
+    );
+    site.wait("the approval of the sink", || {
+        Ok(site.run(0, "sink resume soar").is_ok())
+    })?;
     site.wait("the delivery", || Ok(has_seen(&receiver, "After")))?;
-    siem.post("/api/v1/sources/advisories/run?approve=true", &json!({}))?.expect_status(403)?;
+    siem.post("/api/v1/sources/advisories/run?approve=true", &json!({}))?
+        .expect_status(403)?;
     let run = |query: &str| {
-        site.client(0).send_with(Method::POST, &format!("/api/v1/sources/advisories/run{query}"), &[], Vec::new())
+        site.client(0).send_with(
+            Method::POST,
+            &format!("/api/v1/sources/advisories/run{query}"),
+            &[],
+            Vec::new(),
+        )
     };
     run("")?.expect_status(409)?;
-    assert_eq!(run("?approve=true")?.expect_status(200)?["paused"], Value::Null);
+    assert_eq!(
+        run("?approve=true")?.expect_status(200)?["paused"],
+        Value::Null
+    );
     site.run(0, "audit verify")?;
     let audit = site.run(0, "audit export")?;
-    ensure!(["configureSink", "node restore"].iter().all(|action| audit.contains(action)), "{audit}");
+    ensure!(
+        ["configureSink", "node restore"]
+            .iter()
+            .all(|action| audit.contains(action)),
+        "{audit}"
+    );
     Ok(())
 }
 
 #[test]
-fn restore_keeps_newer_revocations_and_audit_lines_and_survives_key_rotation() -> anyhow::Result<()> {
+fn restore_keeps_newer_revocations_and_audit_lines_and_survives_key_rotation() -> anyhow::Result<()>
+{
     let mut site = SiteLab::start(1)?;
-    let [removed, revoked] = ["removed", "revoked"].map(|name| site.token(0, name, "subscriber", "red"));
+    let [removed, revoked] =
+        ["removed", "revoked"].map(|name| site.token(0, name, "subscriber", "red"));
     let id = site.client(0).publish(&alert("Sealed", "red"))?.id;
     site.wait("the alert at LT", || site.client(1).has_alert(&id))?;
     let restore = site.back_up(0, "backup")?;
@@ -100,7 +150,10 @@ fn restore_keeps_newer_revocations_and_audit_lines_and_survives_key_rotation() -
         client.get("/api/v1/me")?.expect_status(401)?;
     }
     ensure!(site.client(0).has_alert(&id)? && site.run(0, "audit export")?.contains("revokeToken"));
-    let new = site.client(0).publish(&alert("After the rotation", "red"))?.id;
+    let new = site
+        .client(0)
+        .publish(&alert("After the rotation", "red"))?
+        .id;
     site.wait("the new alert", || site.client(1).has_alert(&new))?;
 
     // The node loses its audit log and starts another. The restore joins the two.
@@ -110,7 +163,12 @@ fn restore_keeps_newer_revocations_and_audit_lines_and_survives_key_rotation() -
     site.run(0, &restore)?;
     site.run(0, "audit verify")?;
     let audit = site.run(0, "audit export")?;
-    ensure!(audit.find("publishAlert").is_some_and(|old| Some(old) < audit.find("newer")), "{audit}");
+    ensure!(
+        audit
+            .find("publishAlert")
+            .is_some_and(|old| Some(old) < audit.find("newer")),
+        "{audit}"
+    );
     Ok(())
 }
 
@@ -121,7 +179,10 @@ fn old_backup_is_reported() -> anyhow::Result<()> {
     assert_eq!(backup_timestamp(&site)?, 0);
     site.back_up(0, "first")?;
     let made_at = backup_timestamp(&site)?;
-    ensure!(made_at.abs_diff(std::time::UNIX_EPOCH.elapsed()?.as_secs()) < 600, "{made_at}");
+    ensure!(
+        made_at.abs_diff(std::time::UNIX_EPOCH.elapsed()?.as_secs()) < 600,
+        "{made_at}"
+    );
     ensure!(!doctor(&site)?.contains("backup-old"));
 
     let path = site.path(0, "latest-backup.json");
@@ -130,12 +191,18 @@ fn old_backup_is_reported() -> anyhow::Result<()> {
     fs::write(&path, record.to_string())?;
     // Neither the verification of an existing backup nor a failed backup counts.
     let first = site.lab.dir().join("first");
-    site.run(0, &format!("node backup --verify --from {}", first.display()))?;
+    site.run(
+        0,
+        &format!("node backup --verify --from {}", first.display()),
+    )?;
     ensure!(site.back_up(0, "first").is_err());
     ensure!(doctor(&site)?.contains("more than two days old"));
 
     site.back_up(0, "second")?;
-    site.while_stopped(0, |site| site.run(0, "node rotate-key --force --member KEYS").map(drop))?;
+    site.while_stopped(0, |site| {
+        site.run(0, "node rotate-key --force --member KEYS")
+            .map(drop)
+    })?;
     ensure!(doctor(&site)?.contains("a node key that has been replaced"));
     site.back_up(0, "third")?;
     ensure!(!doctor(&site)?.contains("backup-old"));
@@ -145,15 +212,24 @@ fn old_backup_is_reported() -> anyhow::Result<()> {
 #[test]
 fn restore_repairs_a_partly_lost_directory() -> anyhow::Result<()> {
     let mut site = SiteLab::start(1)?;
-    let id = site.client(0).publish(&alert("Sealed to the first key", "red"))?.id;
-    let first_key = fs::read_dir(site.path(0, "sealing"))?.next().transpose()?.map(|item| item.path());
+    let id = site
+        .client(0)
+        .publish(&alert("Sealed to the first key", "red"))?
+        .id;
+    let first_key = fs::read_dir(site.path(0, "sealing"))?
+        .next()
+        .transpose()?
+        .map(|item| item.path());
     site.run(0, "member rekey --member KEYS")?;
     let reader = site.token(0, "reader", "subscriber", "red")?;
     site.run(0, "token remove admin --site")?;
     let restore = site.back_up(0, "backup")?;
     site.lab.node_mut(0).stop()?;
     fs::remove_dir_all(site.path(0, "store"))?;
-    first_key.into_iter().chain([site.path(0, "site-state")]).try_for_each(fs::remove_file)?;
+    first_key
+        .into_iter()
+        .chain([site.path(0, "site-state")])
+        .try_for_each(fs::remove_file)?;
     site.run(0, &restore)?;
     // An interrupted verification leaves this behind.
     fs::create_dir_all(site.path(0, "backup.extracting/node"))?;
@@ -175,13 +251,21 @@ fn damaged_forged_and_foreign_backups_change_nothing() -> anyhow::Result<()> {
     let (identity, dir) = (add_recipient(&site.lab, 0)?, site.lab.dir().to_owned());
     site.back_up(0, "good")?;
     let verify = |name: &str| {
-        format!("node backup --verify --from {} --identity {}", dir.join(name).display(), identity.display())
+        format!(
+            "node backup --verify --from {} --identity {}",
+            dir.join(name).display(),
+            identity.display()
+        )
     };
     ensure!(site.run(0, &verify("good"))?.starts_with("verified"));
     let good = fs::read(dir.join("good"))?;
     let mut flipped = good.clone();
     flipped[good.len() / 2] ^= 1;
-    for (name, bytes) in [("flipped", &flipped[..]), ("short", &good[..good.len() - 1]), ("empty", &[])] {
+    for (name, bytes) in [
+        ("flipped", &flipped[..]),
+        ("short", &good[..good.len() - 1]),
+        ("empty", &[]),
+    ] {
         fs::write(dir.join(name), bytes)?;
     }
     // Anybody who knows the recipient can encrypt an archive to it.
@@ -193,11 +277,19 @@ fn damaged_forged_and_foreign_backups_change_nothing() -> anyhow::Result<()> {
     )?;
     (0..2).try_for_each(|node| site.lab.node_mut(node).stop().map(drop))?;
     let snapshot = || {
-        shell(&dir, "find lab/ua-1 lab/lt-1 -type f -not -path '*/audit/*' -not -name LOCK | sort | xargs sha256sum")
+        shell(
+            &dir,
+            "find lab/ua-1 lab/lt-1 -type f -not -path '*/audit/*' -not -name LOCK | sort | xargs sha256sum",
+        )
     };
     let before = snapshot()?;
-    let restore =
-        |name: &str| format!("node restore --from {} --identity {}", dir.join(name).display(), identity.display());
+    let restore = |name: &str| {
+        format!(
+            "node restore --from {} --identity {}",
+            dir.join(name).display(),
+            identity.display()
+        )
+    };
     for name in ["flipped", "short", "empty", "edited"] {
         expect_error(&site, 0, &restore(name), "corrupt")?;
         expect_error(&site, 0, &verify(name), "corrupt")?;
@@ -215,9 +307,17 @@ fn scheduled_backups_need_no_admin_token_and_keep_the_newest() -> anyhow::Result
     fs::create_dir(&dir)?;
     let other = dir.join("ua-1-2-20200101000000000.age");
     fs::write(&other, "another node")?;
-    let back_up = || site.run(0, &format!("node backup --to {} --keep 2 --verify", dir.display()));
+    let back_up = || {
+        site.run(
+            0,
+            &format!("node backup --to {} --keep 2 --verify", dir.display()),
+        )
+    };
     let printed = [back_up()?, back_up()?, back_up()?];
-    ensure!(printed[2].contains("deleted 1") && fs::read_dir(&dir)?.count() == 3 && other.exists(), "{printed:?}");
+    ensure!(
+        printed[2].contains("deleted 1") && fs::read_dir(&dir)?.count() == 3 && other.exists(),
+        "{printed:?}"
+    );
     Ok(())
 }
 
@@ -225,14 +325,23 @@ fn scheduled_backups_need_no_admin_token_and_keep_the_newest() -> anyhow::Result
 fn node_without_sealing_keys_is_unhealthy_unless_it_is_relay_only() -> anyhow::Result<()> {
     let mut site = SiteLab::start(1)?;
     let restore = site.back_up(0, "backup")?;
-    let lacks_key = |site: &SiteLab| anyhow::Ok(site.client(0).status()?["issues"].to_string().contains("sealing-key"));
+    let lacks_key = |site: &SiteLab| {
+        anyhow::Ok(
+            site.client(0).status()?["issues"]
+                .to_string()
+                .contains("sealing-key"),
+        )
+    };
     site.while_stopped(0, |site| Ok(fs::remove_dir_all(site.path(0, "sealing"))?))?;
     ensure!(lacks_key(&site)? && site.client(0).status()?["healthy"] == false);
     site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
     ensure!(!lacks_key(&site)?);
     site.make_relay_only(0)?;
     site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
-    ensure!(!lacks_key(&site)? && !site.path(0, "sealing").exists(), "a restore must not give keys to a relay");
+    ensure!(
+        !lacks_key(&site)? && !site.path(0, "sealing").exists(),
+        "a restore must not give keys to a relay"
+    );
     Ok(())
 }
 
@@ -242,13 +351,24 @@ fn golden_backup_of_version_0_1_restores() -> anyhow::Result<()> {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
     let mut lab = Lab::empty(1, None)?;
     let (dir, (mesh, api)) = (lab.dir().join("ua-1"), lab.addresses(0));
-    let [from, identity, to] =
-        [golden.join("node-0.1.age"), golden.join("node-0.1.identity"), dir.clone()].map(|it| it.display().to_string());
+    let [from, identity, to] = [
+        golden.join("node-0.1.age"),
+        golden.join("node-0.1.identity"),
+        dir.clone(),
+    ]
+    .map(|it| it.display().to_string());
     for command in [&["node", "backup", "--verify"][..], &["node", "restore"]] {
-        lab.vatra(command.iter().chain(&["--from", &from, "--identity", &identity, "--dir", &to]))?.expect_code(0)?;
+        lab.vatra(
+            command
+                .iter()
+                .chain(&["--from", &from, "--identity", &identity, "--dir", &to]),
+        )?
+        .expect_code(0)?;
     }
     let config = fs::read_to_string(dir.join("node.toml"))?;
-    let config = config.replace("127.0.0.1:4100", &mesh.to_string()).replace("127.0.0.1:4101", &api.to_string());
+    let config = config
+        .replace("127.0.0.1:4100", &mesh.to_string())
+        .replace("127.0.0.1:4101", &api.to_string());
     fs::write(dir.join("node.toml"), config)?;
     let node = lab.adopt("ua-1", "UA", &dir)?;
     lab.start(node)?;

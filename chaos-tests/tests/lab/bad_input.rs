@@ -17,7 +17,10 @@ fn alert_with(changes: Value) -> String {
     });
     for (field, value) in changes.as_object().expect("changes are an object") {
         if value.is_null() {
-            alert.as_object_mut().expect("an alert is an object").remove(field);
+            alert
+                .as_object_mut()
+                .expect("an alert is an object")
+                .remove(field);
         } else {
             alert[field] = value.clone();
         }
@@ -31,7 +34,10 @@ fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
     let client = lab.client(0);
     let id = client.publish(&Corpus::load()?.alert(1))?.id;
     let (count, digest) = (client.alert_count()?, client.digest()?);
-    let (alert, response) = (format!("/api/v1/alerts/{id}"), format!("/api/v1/alerts/{id}/response"));
+    let (alert, response) = (
+        format!("/api/v1/alerts/{id}"),
+        format!("/api/v1/alerts/{id}/response"),
+    );
     let deep = format!("{}1{}", "[".repeat(5_000), "]".repeat(5_000));
 
     // Each case is a method, a path, a body and a word that the problem document must contain.
@@ -55,8 +61,14 @@ fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
         (alert_with(json!({"expires": "tomorrow"})), "expires"),
         (alert_with(json!({"countries": ["Utopia"]})), "countries"),
         (alert_with(json!({"writers": ["LT"]})), "writers"),
-        (alert_with(json!({"external_id": "x".repeat(513)})), "external_id"),
-        (alert_with(json!({"indicators": [{"iid": "i", "kind": "x"}]})), "indicators"),
+        (
+            alert_with(json!({"external_id": "x".repeat(513)})),
+            "external_id",
+        ),
+        (
+            alert_with(json!({"indicators": [{"iid": "i", "kind": "x"}]})),
+            "indicators",
+        ),
         ("".to_owned(), ""),
         ("{".to_owned(), ""),
         ("[]".to_owned(), ""),
@@ -64,27 +76,114 @@ fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
         (deep, ""),
         ("\u{0}\u{1}\u{2}".to_owned(), ""),
     ];
-    let mut cases: Vec<(Method, String, String, &str)> =
-        drafts.into_iter().map(|(body, word)| (post.clone(), "/api/v1/alerts".to_owned(), body, word)).collect();
+    let mut cases: Vec<(Method, String, String, &str)> = drafts
+        .into_iter()
+        .map(|(body, word)| (post.clone(), "/api/v1/alerts".to_owned(), body, word))
+        .collect();
     cases.extend([
-        (Method::PATCH, alert.clone(), r#"{"severity":"dreadful"}"#.to_owned(), "severity"),
-        (Method::PATCH, alert.clone(), r#"{"kind":"outage"}"#.to_owned(), "kind"),
-        (Method::PATCH, alert.clone(), r#"{"colour":"red"}"#.to_owned(), "colour"),
-        (Method::PATCH, alert.clone(), r#"{"countries":{"plus":["UA"]}}"#.to_owned(), "countries"),
-        (Method::PATCH, "/api/v1/alerts/xyz".to_owned(), "{}".to_owned(), ""),
-        (Method::PATCH, format!("/api/v1/alerts/{}", "0".repeat(32)), r#"{"title":"x"}"#.to_owned(), ""),
-        (Method::PUT, response.clone(), r#"{"assessment":"fine"}"#.to_owned(), "assessment"),
-        (Method::PUT, response, r#"{"mood":"good"}"#.to_owned(), "mood"),
-        (Method::GET, "/api/v1/alerts/xyz".to_owned(), String::new(), ""),
-        (Method::GET, format!("/api/v1/alerts/{}", "f".repeat(32)), String::new(), ""),
-        (Method::GET, "/api/v1/alerts?severity=dreadful".to_owned(), String::new(), "severity"),
-        (Method::GET, "/api/v1/alerts?colour=red".to_owned(), String::new(), "colour"),
-        (Method::GET, "/api/v1/alerts?cursor=nonsense".to_owned(), String::new(), "cursor"),
-        (Method::GET, "/api/v1/stream?cursor=nonsense".to_owned(), String::new(), "cursor"),
-        (Method::GET, "/api/v1/stream?from=yesterday".to_owned(), String::new(), "from"),
-        (Method::GET, "/api/v1/roster/nowhere-at-all".to_owned(), String::new(), ""),
+        (
+            Method::PATCH,
+            alert.clone(),
+            r#"{"severity":"dreadful"}"#.to_owned(),
+            "severity",
+        ),
+        (
+            Method::PATCH,
+            alert.clone(),
+            r#"{"kind":"outage"}"#.to_owned(),
+            "kind",
+        ),
+        (
+            Method::PATCH,
+            alert.clone(),
+            r#"{"colour":"red"}"#.to_owned(),
+            "colour",
+        ),
+        (
+            Method::PATCH,
+            alert.clone(),
+            r#"{"countries":{"plus":["UA"]}}"#.to_owned(),
+            "countries",
+        ),
+        (
+            Method::PATCH,
+            "/api/v1/alerts/xyz".to_owned(),
+            "{}".to_owned(),
+            "",
+        ),
+        (
+            Method::PATCH,
+            format!("/api/v1/alerts/{}", "0".repeat(32)),
+            r#"{"title":"x"}"#.to_owned(),
+            "",
+        ),
+        (
+            Method::PUT,
+            response.clone(),
+            r#"{"assessment":"fine"}"#.to_owned(),
+            "assessment",
+        ),
+        (
+            Method::PUT,
+            response,
+            r#"{"mood":"good"}"#.to_owned(),
+            "mood",
+        ),
+        (
+            Method::GET,
+            "/api/v1/alerts/xyz".to_owned(),
+            String::new(),
+            "",
+        ),
+        (
+            Method::GET,
+            format!("/api/v1/alerts/{}", "f".repeat(32)),
+            String::new(),
+            "",
+        ),
+        (
+            Method::GET,
+            "/api/v1/alerts?severity=dreadful".to_owned(),
+            String::new(),
+            "severity",
+        ),
+        (
+            Method::GET,
+            "/api/v1/alerts?colour=red".to_owned(),
+            String::new(),
+            "colour",
+        ),
+        (
+            Method::GET,
+            "/api/v1/alerts?cursor=nonsense".to_owned(),
+            String::new(),
+            "cursor",
+        ),
+        (
+            Method::GET,
+            "/api/v1/stream?cursor=nonsense".to_owned(),
+            String::new(),
+            "cursor",
+        ),
+        (
+            Method::GET,
+            "/api/v1/stream?from=yesterday".to_owned(),
+            String::new(),
+            "from",
+        ),
+        (
+            Method::GET,
+            "/api/v1/roster/nowhere-at-all".to_owned(),
+            String::new(),
+            "",
+        ),
         (Method::GET, "/api/v1/nothing".to_owned(), String::new(), ""),
-        (Method::DELETE, "/api/v1/alerts".to_owned(), String::new(), ""),
+        (
+            Method::DELETE,
+            "/api/v1/alerts".to_owned(),
+            String::new(),
+            "",
+        ),
         (
             post.clone(),
             "/api/v1/links/cut".to_owned(),
@@ -97,19 +196,44 @@ fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
             r#"{"members":["lt"],"seconds":5,"reason":"x"}"#.to_owned(),
             "members",
         ),
-        (post, "/api/v1/contacts".to_owned(), r#"{"nme":"x"}"#.to_owned(), "nme"),
+        (
+            post,
+            "/api/v1/contacts".to_owned(),
+            r#"{"nme":"x"}"#.to_owned(),
+            "nme",
+        ),
     ]);
     for (method, path, body, word) in cases {
         let excerpt: String = body.chars().take(80).collect();
         let case = format!("{method} {path} {excerpt}");
         let reply = client.send(method, &path, "application/json", body.into_bytes())?;
-        ensure!((400..500).contains(&reply.status), "{case}: HTTP {} {}", reply.status, reply.text);
-        ensure!(reply.content_type.starts_with("application/problem+json"), "{case}: {reply:?}");
-        ensure!(reply.text.contains(word), "{case}: the error does not mention {word:?}: {}", reply.text);
-        ensure!(reply.json()["status"] == reply.status, "{case}: {}", reply.text);
+        ensure!(
+            (400..500).contains(&reply.status),
+            "{case}: HTTP {} {}",
+            reply.status,
+            reply.text
+        );
+        ensure!(
+            reply.content_type.starts_with("application/problem+json"),
+            "{case}: {reply:?}"
+        );
+        ensure!(
+            reply.text.contains(word),
+            "{case}: the error does not mention {word:?}: {}",
+            reply.text
+        );
+        ensure!(
+            reply.json()["status"] == reply.status,
+            "{case}: {}",
+            reply.text
+        );
     }
     assert_eq!((client.alert_count()?, client.digest()?), (count, digest));
-    assert_eq!(client.links_up()?.len(), 1, "a rejected cut request must not affect any link");
+    assert_eq!(
+        client.links_up()?.len(),
+        1,
+        "a rejected cut request must not affect any link"
+    );
     Ok(())
 }
 
@@ -129,7 +253,9 @@ fn oversized_body_receives_413() -> anyhow::Result<()> {
     socket.write_all(head.as_bytes())?;
     let sent = socket.write_all(body.as_bytes());
     let mut response = [0; 2_000];
-    let length = socket.read(&mut response).with_context(|| format!("no response; the send returned {sent:?}"))?;
+    let length = socket
+        .read(&mut response)
+        .with_context(|| format!("no response; the send returned {sent:?}"))?;
     let response = String::from_utf8_lossy(&response[..length]);
     ensure!(response.starts_with("HTTP/1.1 413"), "{response}");
     assert_eq!(lab.client(0).alert_count()?, 0);
@@ -150,8 +276,16 @@ fn bulk_publish_accepts_valid_lines_and_reports_invalid() -> anyhow::Result<()> 
     assert_eq!(results.len(), 5, "{results:?}");
     for (index, result) in results.iter().enumerate() {
         assert_eq!(result["line"], index + 1, "{result}");
-        assert_eq!(result["id"].is_string(), [0, 3].contains(&index), "{result}");
-        assert_eq!(result["problem"].is_null(), [0, 3].contains(&index), "{result}");
+        assert_eq!(
+            result["id"].is_string(),
+            [0, 3].contains(&index),
+            "{result}"
+        );
+        assert_eq!(
+            result["problem"].is_null(),
+            [0, 3].contains(&index),
+            "{result}"
+        );
     }
     assert!(results[2].to_string().contains("tlpp"), "{}", results[2]);
     assert_eq!(lab.client(0).alert_count()?, 2);
@@ -161,13 +295,31 @@ fn bulk_publish_accepts_valid_lines_and_reports_invalid() -> anyhow::Result<()> 
 #[test]
 fn routes_reject_invalid_tokens() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    for token in ["", "wrong", "admin", "0000000000000000000000000000000000000000000000000000000000000000"] {
+    for token in [
+        "",
+        "wrong",
+        "admin",
+        "0000000000000000000000000000000000000000000000000000000000000000",
+    ] {
         let client = lab.client(0).with_token(token);
-        for path in ["/api/v1/status", "/api/v1/alerts", "/api/v1/stream", "/metrics", "/api/v1/contacts"] {
+        for path in [
+            "/api/v1/status",
+            "/api/v1/alerts",
+            "/api/v1/stream",
+            "/metrics",
+            "/api/v1/contacts",
+        ] {
             let response = client.get(path)?;
-            assert_eq!(response.status, 401, "{path} with token {token:?}: {}", response.text);
+            assert_eq!(
+                response.status, 401,
+                "{path} with token {token:?}: {}",
+                response.text
+            );
         }
-        let response = client.post("/api/v1/links/cut", &json!({"members": "all", "seconds": 5, "reason": "x"}))?;
+        let response = client.post(
+            "/api/v1/links/cut",
+            &json!({"members": "all", "seconds": 5, "reason": "x"}),
+        )?;
         assert_eq!(response.status, 401, "{}", response.text);
     }
     Ok(())
@@ -200,7 +352,11 @@ fn node_survives_malformed_http() -> anyhow::Result<()> {
     }
     assert_eq!(lab.client(0).alert_count()?, 0);
     assert!(lab.node_mut(0).exit_status()?.is_none(), "the node exited");
-    assert!(!lab.node(0).log()?.contains("panicked"), "{}", lab.node(0).log_tail());
+    assert!(
+        !lab.node(0).log()?.contains("panicked"),
+        "{}",
+        lab.node(0).log_tail()
+    );
     Ok(())
 }
 
@@ -214,8 +370,16 @@ fn cli_errors_use_documented_exit_codes() -> anyhow::Result<()> {
         (vec!["alert", "show", &zeros], 1, ""),
         (vec!["alert", "update", &zeros], 2, ""),
         (vec!["alert", "frobnicate"], 2, "frobnicate"),
-        (vec!["link", "cut", "lt", "--for", "5s", "--reason", "x"], 2, "lt"),
-        (vec!["link", "cut", "all", "--for", "soon", "--reason", "x"], 2, "soon"),
+        (
+            vec!["link", "cut", "lt", "--for", "5s", "--reason", "x"],
+            2,
+            "lt",
+        ),
+        (
+            vec!["link", "cut", "all", "--for", "soon", "--reason", "x"],
+            2,
+            "soon",
+        ),
         (vec!["tail", "--cursor", "nonsense"], 1, "cursor"),
     ];
     for (arguments, code, word) in cases {
@@ -240,15 +404,27 @@ fn invalid_configuration_error_names_file_and_key() -> anyhow::Result<()> {
     let good = std::fs::read_to_string(&path)?;
     lab.cli(0).run(["node", "check"])?.expect_code(0)?;
     let cases = [
-        (good.replacen("[mesh]", "[mesh]\ncolour = \"red\"", 1), "colour"),
-        (good.replacen("listen = \"127.0.0.1:", "listen = \"127.0.0.1:9", 1), "listen"),
-        (good.replacen("member = \"UA\"", "member = \"LT\"", 1), "member"),
+        (
+            good.replacen("[mesh]", "[mesh]\ncolour = \"red\"", 1),
+            "colour",
+        ),
+        (
+            good.replacen("listen = \"127.0.0.1:", "listen = \"127.0.0.1:9", 1),
+            "listen",
+        ),
+        (
+            good.replacen("member = \"UA\"", "member = \"LT\"", 1),
+            "member",
+        ),
         (good.replacen("[node]", "[nodes]", 1), "nodes"),
         (format!("{good}\n["), "node.toml"),
         (String::new(), "node.toml"),
     ];
     for (text, word) in cases {
-        assert_ne!(text, good, "the case for {word:?} does not change the configuration");
+        assert_ne!(
+            text, good,
+            "the case for {word:?} does not change the configuration"
+        );
         std::fs::write(&path, text)?;
         for command in ["check", "run"] {
             let outcome = lab.cli(0).run(["node", command])?;

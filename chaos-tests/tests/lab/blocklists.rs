@@ -48,7 +48,10 @@ pub(crate) fn get_if_changed(client: &Client, path: &str, etag: &str) -> Result<
 /// Returns a command for a program that may be in `/usr/sbin`.
 fn sbin(program: &str) -> Command {
     let mut command = Command::new(program);
-    command.env("PATH", std::env::var("PATH").unwrap_or_default() + ":/usr/sbin");
+    command.env(
+        "PATH",
+        std::env::var("PATH").unwrap_or_default() + ":/usr/sbin",
+    );
     command
 }
 
@@ -109,22 +112,32 @@ fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
     isolated(&["unbound", "unbound-control"], || {
         let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
         let consumer = subscriber(&lab, LT, "--name edge")?;
-        let url = format!("{}/feeds/indicators/rpz.zone?token={}", consumer.url(), consumer.token());
+        let url = format!(
+            "{}/feeds/indicators/rpz.zone?token={}",
+            consumer.url(),
+            consumer.token()
+        );
         let config = start_unbound(&lab, &url)?;
 
         let (firewall, script) = (Host::new("firewall")?, lab.dir().join("vatra.nft"));
         let load = || {
-            fs::write(&script, consumer.get("/feeds/indicators/nftables.nft")?.text)?;
+            fs::write(
+                &script,
+                consumer.get("/feeds/indicators/nftables.nft")?.text,
+            )?;
             firewall.sh(&format!("nft -f {}", script.display()))
         };
         load()?;
-        firewall.sh("ip route add default dev lo; ip address add 2001:db8::7 dev lo nodad
+        firewall.sh(
+            "ip route add default dev lo; ip address add 2001:db8::7 dev lo nodad
              nft 'add chain inet vatra output { type filter hook output priority 0; }'
              nft add rule inet vatra output ip daddr @blocked_v4 drop
-             nft add rule inet vatra output ip6 daddr @blocked_v6 drop")?;
+             nft add rule inet vatra output ip6 daddr @blocked_v6 drop",
+        )?;
         let can_send = |local: &'static str, to: &'static str| -> Result<bool> {
-            let sender =
-                firewall.spawn(move || UdpSocket::bind(local).map(|socket| socket.send_to(b"x", to).is_ok()))?;
+            let sender = firewall.spawn(move || {
+                UdpSocket::bind(local).map(|socket| socket.send_to(b"x", to).is_ok())
+            })?;
             Ok(sender.join().expect("the sender does not panic")?)
         };
 
@@ -132,10 +145,24 @@ fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
             lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
             let code = if is_blocked { NXDOMAIN } else { NOERROR };
             lab.wait_until(SECONDS_MAX, "the policy zone", || {
-                run(sbin("unbound-control").args(["-c", &config, "auth_zone_transfer", "vatra.rpz"]))?;
-                let codes = ["bad.example", "www.bad.example", "hosted.example", "good.example"].map(resolve);
+                run(sbin("unbound-control").args([
+                    "-c",
+                    &config,
+                    "auth_zone_transfer",
+                    "vatra.rpz",
+                ]))?;
+                let codes = [
+                    "bad.example",
+                    "www.bad.example",
+                    "hosted.example",
+                    "good.example",
+                ]
+                .map(resolve);
                 let codes = codes.into_iter().collect::<Result<Vec<u8>>>()?;
-                ensure!(codes == [code, code, code, NOERROR], "response codes {codes:?}");
+                ensure!(
+                    codes == [code, code, code, NOERROR],
+                    "response codes {codes:?}"
+                );
                 Ok(true)
             })?;
             load()?;
@@ -145,10 +172,13 @@ fn unbound_and_nftables_block_until_other_member_cancels() -> Result<()> {
             Ok(())
         };
         expect(false)?;
-        let indicators = "bad[.]example 203.0.113.0/24 203.0.113.7 2001:db8::/64 127.0.0.1 0.0.0.0/0";
+        let indicators =
+            "bad[.]example 203.0.113.0/24 203.0.113.7 2001:db8::/64 127.0.0.1 0.0.0.0/0";
         let id = lab.client(UA).publish(&listing("green", indicators))?.id;
         expect(true)?;
-        lab.client(UA).post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?.expect_status(200)?;
+        lab.client(UA)
+            .post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
+            .expect_status(200)?;
         expect(false)
     })
 }
@@ -163,43 +193,108 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let ua = lab.client(UA);
     ua.publish(&listing("green", "203.0.113.1 10.1.2.3 gov.ua"))?;
-    ua.publish(&with(alert("Victim", "green"), json!({"indicators": [{"value": "203.0.113.2", "to_ids": false}]})))?;
-    ua.publish(&with(listing("green", "203.0.113.3"), json!({"handling": ["no-automated-action"]})))?;
+    ua.publish(&with(
+        alert("Victim", "green"),
+        json!({"indicators": [{"value": "203.0.113.2", "to_ids": false}]}),
+    ))?;
+    ua.publish(&with(
+        listing("green", "203.0.113.3"),
+        json!({"handling": ["no-automated-action"]}),
+    ))?;
     let cancelled = ua.publish(&listing("green", "203.0.113.4"))?.id;
-    ua.post(&format!("/api/v1/alerts/{cancelled}/cancel"), &json!({}))?.expect_status(200)?;
-    let amber = ua.publish(&with(listing("amber", "203.0.113.5 10.5.5.5"), json!({"sectors": ["water"]})))?.id;
+    ua.post(&format!("/api/v1/alerts/{cancelled}/cancel"), &json!({}))?
+        .expect_status(200)?;
+    let amber = ua
+        .publish(&with(
+            listing("amber", "203.0.113.5 10.5.5.5"),
+            json!({"sectors": ["water"]}),
+        ))?
+        .id;
     vatra(&lab, UA, "exercise start lantern --members LT --until 1h")?;
-    ua.publish(&with(listing("green", "203.0.113.6"), json!({"exercise": "lantern"})))?;
+    ua.publish(&with(
+        listing("green", "203.0.113.6"),
+        json!({"exercise": "lantern"}),
+    ))?;
 
-    let (low, high) = (subscriber(&lab, UA, "--name low")?, subscriber(&lab, UA, "--name high --tlp amber")?);
+    let (low, high) = (
+        subscriber(&lab, UA, "--name low")?,
+        subscriber(&lab, UA, "--name high --tlp amber")?,
+    );
     let drill = subscriber(&lab, UA, "--name drill --tlp amber --exercises")?;
     let exercise = "/feeds/exercise/indicators/ip.txt";
     // The cleared token reads first, so that its list is in the cache.
     for (client, path, tlp, expected) in [
         (&high, IP, "TLP:AMBER", "203.0.113.1 203.0.113.5"),
         (&low, IP, "TLP:GREEN", "203.0.113.1"),
-        (&high, &format!("{IP}?sector=water"), "TLP:AMBER", "203.0.113.5"),
+        (
+            &high,
+            &format!("{IP}?sector=water"),
+            "TLP:AMBER",
+            "203.0.113.5",
+        ),
         (&low, &format!("{IP}?sector=water"), "TLP:CLEAR", ""),
         (&high, &format!("{IP}?owner=LT"), "TLP:CLEAR", ""),
-        (&low, &format!("{IP}?realm=ops,exercise"), "TLP:GREEN", "203.0.113.1"),
+        (
+            &low,
+            &format!("{IP}?realm=ops,exercise"),
+            "TLP:GREEN",
+            "203.0.113.1",
+        ),
         (&drill, exercise, "TLP:GREEN", "203.0.113.6"),
         (&high, &format!("{IP}?realm=exercise"), "TLP:CLEAR", ""),
     ] {
         let list = client.get(path)?;
         assert_eq!((&*list.tlp, &*values(&list)?), (tlp, expected), "{path}");
     }
-    assert_eq!([low.get(exercise)?.status, low.get(&format!("{IP}?colour=red"))?.status], [403, 400]);
-    let report = low.get("/feeds/indicators/excluded.json")?.expect_status(200)?;
-    let excluded = report["items"].as_array().into_iter().flatten().map(|item| json!([item["value"], item["reason"]]));
-    assert_eq!(Value::from_iter(excluded), json!([["10.1.2.3", "private range"], ["gov.ua", "public suffix"]]));
-    let reads = |actor: &str| vatra(&lab, UA, &format!("audit list --actor {actor} --record {amber}"));
-    lab.wait_until(SECONDS_MAX, "the audit line", || Ok(reads("high")?[0]["act"] == "readBlocklist"))?;
+    assert_eq!(
+        [
+            low.get(exercise)?.status,
+            low.get(&format!("{IP}?colour=red"))?.status
+        ],
+        [403, 400]
+    );
+    let report = low
+        .get("/feeds/indicators/excluded.json")?
+        .expect_status(200)?;
+    let excluded = report["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|item| json!([item["value"], item["reason"]]));
+    assert_eq!(
+        Value::from_iter(excluded),
+        json!([["10.1.2.3", "private range"], ["gov.ua", "public suffix"]])
+    );
+    let reads = |actor: &str| {
+        vatra(
+            &lab,
+            UA,
+            &format!("audit list --actor {actor} --record {amber}"),
+        )
+    };
+    lab.wait_until(SECONDS_MAX, "the audit line", || {
+        Ok(reads("high")?[0]["act"] == "readBlocklist")
+    })?;
     assert_eq!(reads("low")?, json!([]));
 
-    let in_url = |path: &str, client: &Client| ua.with_token("").get(&format!("{path}?token={}", client.token()));
+    let in_url = |path: &str, client: &Client| {
+        ua.with_token("")
+            .get(&format!("{path}?token={}", client.token()))
+    };
     assert_eq!(values(&in_url(IP, &low)?)?, "203.0.113.1");
-    assert_eq!([in_url(IP, ua)?.status, in_url(IP, &ua.with_token("guess"))?.status], [403, 401]);
-    for path in ["/api/v1/alerts", "/api/v1/me", "/feeds/misp/manifest.json", "/api/ops/collections/alerts/objects/"] {
+    assert_eq!(
+        [
+            in_url(IP, ua)?.status,
+            in_url(IP, &ua.with_token("guess"))?.status
+        ],
+        [403, 401]
+    );
+    for path in [
+        "/api/v1/alerts",
+        "/api/v1/me",
+        "/feeds/misp/manifest.json",
+        "/api/ops/collections/alerts/objects/",
+    ] {
         assert_eq!(in_url(path, &low)?.status, 401, "{path}");
     }
     assert_eq!(in_url("/feeds/indicators/..%2Fcap.atom", &low)?.status, 404);
@@ -224,7 +319,10 @@ fn etag_changes_only_when_list_does() -> Result<()> {
     };
     let id = ua.publish(&listing("green", "203.0.113.1"))?.id;
     expect("203.0.113.1")?;
-    ua.update(&id, &json!({"indicators": {"add": [{"value": "203.0.113.2"}]}}))?;
+    ua.update(
+        &id,
+        &json!({"indicators": {"add": [{"value": "203.0.113.2"}]}}),
+    )?;
     expect("203.0.113.1 203.0.113.2")?;
 
     let before = lt.get(IP)?.etag;
@@ -232,13 +330,22 @@ fn etag_changes_only_when_list_does() -> Result<()> {
     assert_eq!(get_if_changed(lt, IP, &before)?.status, 304);
 
     let config = lab.node(LT).dir().join("node.toml");
-    fs::write(&config, fs::read_to_string(&config)? + "\n[blocklists]\nallow = [\"203.0.113.2\"]\n")?;
+    fs::write(
+        &config,
+        fs::read_to_string(&config)? + "\n[blocklists]\nallow = [\"203.0.113.2\"]\n",
+    )?;
     vatra(&lab, LT, "node reload")?;
     expect("203.0.113.1")?;
-    assert_eq!(lt.get("/feeds/indicators/excluded.json")?.json()["items"][0]["reason"], "allowlist");
+    assert_eq!(
+        lt.get("/feeds/indicators/excluded.json")?.json()["items"][0]["reason"],
+        "allowlist"
+    );
 
     vatra(&lab, LT, "quarantine add UA")?;
-    ua.update(&id, &json!({"indicators": {"add": [{"value": "203.0.113.3"}]}}))?;
+    ua.update(
+        &id,
+        &json!({"indicators": {"add": [{"value": "203.0.113.3"}]}}),
+    )?;
     expect("")?;
     vatra(&lab, LT, "quarantine release UA")?;
     expect("203.0.113.1 203.0.113.3")?;
@@ -249,7 +356,10 @@ fn etag_changes_only_when_list_does() -> Result<()> {
     for validity_ms in [1_500, 6_000, 24_000] {
         let until = WallMs(u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())? + validity_ms);
         let indicators = json!([{"value": "203.0.113.4", "valid_until": until}]);
-        lt.publish(&with(alert("Brief", "green"), json!({"indicators": indicators})))?;
+        lt.publish(&with(
+            alert("Brief", "green"),
+            json!({"indicators": indicators}),
+        ))?;
         let list = lt.get(IP)?;
         if values(&list)? == "203.0.113.4" {
             let has_expired = || Ok(values(&get_if_changed(lt, IP, &list.etag)?)?.is_empty());

@@ -35,19 +35,24 @@ fn scenario(dir: &Path, needs: &[Injector], steps: &str) -> Option<Command> {
         link.default = { delay = "10ms", loss = "1%" }
         workload = { alerts = "8/s", sealed = "20%", readers = "2/s" }
     "#;
-    fs::write(dir.join("smoke.toml"), format!("{preamble}{steps}")).expect("the scenario file is writable");
+    fs::write(dir.join("smoke.toml"), format!("{preamble}{steps}"))
+        .expect("the scenario file is writable");
     Some(chaos(dir, "run smoke.toml --backend netns --report report"))
 }
 
 fn chaos(dir: &Path, words: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra-chaos"));
-    command.args(words.split(' ')).current_dir(dir).env("TMPDIR", dir);
+    command
+        .args(words.split(' '))
+        .current_dir(dir)
+        .env("TMPDIR", dir);
     command
 }
 
 fn expect_exit_code(code: i32, mut command: Command) -> String {
     let output = command.output().expect("the command starts");
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("the output is UTF-8");
+    let text =
+        String::from_utf8([output.stdout, output.stderr].concat()).expect("the output is UTF-8");
     assert_eq!(output.status.code(), Some(code), "{text}");
     text
 }
@@ -63,15 +68,23 @@ fn partition_and_restore_pass_and_tampered_history_fails() {
         ]
         must_bite = { dropped_by_cut = ">= 1", restored_disks = "== 1" }
     "#;
-    let Some(run) = scenario(dir.path(), &[], steps) else { return };
+    let Some(run) = scenario(dir.path(), &[], steps) else {
+        return;
+    };
     expect_exit_code(0, run);
-    assert!(fs::read_to_string(dir.path().join("report/report.html")).unwrap().contains("<svg"));
+    assert!(
+        fs::read_to_string(dir.path().join("report/report.html"))
+            .unwrap()
+            .contains("<svg")
+    );
     expect_exit_code(0, chaos(dir.path(), "check report"));
 
     let history = fs::read_to_string(dir.path().join("report/history.jsonl")).unwrap();
     let emptied = history.lines().map(|line| {
         let mut line: serde_json::Value = serde_json::from_str(line).unwrap();
-        line.get_mut("alerts").into_iter().for_each(|alerts| *alerts = serde_json::json!([]));
+        line.get_mut("alerts")
+            .into_iter()
+            .for_each(|alerts| *alerts = serde_json::json!([]));
         format!("{line}\n")
     });
     fs::write(dir.path().join("emptied.jsonl"), String::from_iter(emptied)).unwrap();
@@ -88,23 +101,37 @@ fn ext4_power_loss_and_clock_jump_lose_no_data() {
         ]
         must_bite = { power_losses = ">= 2", clock_changes = "== 1" }
     "#;
-    let Some(run) = scenario(dir.path(), &[Injector::Disks, Injector::Clocks], steps) else { return };
+    let Some(run) = scenario(dir.path(), &[Injector::Disks, Injector::Clocks], steps) else {
+        return;
+    };
     expect_exit_code(0, run);
 }
 
 #[test]
 fn ctrl_c_cleans_up_processes_and_stores() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(mut run) = scenario(dir.path(), &[], "") else { return };
+    let Some(mut run) = scenario(dir.path(), &[], "") else {
+        return;
+    };
     let mut child = run.stderr(Stdio::null()).spawn().unwrap();
     let wait_for_nodes = |count: usize| {
         let began = Instant::now();
-        let lines =
-            || fs::read_dir("/proc").unwrap().filter_map(|it| fs::read_to_string(it.ok()?.path().join("cmdline")).ok());
-        while lines().filter(|line| line.contains("node\0run") && line.contains(dir.path().to_str().unwrap())).count()
+        let lines = || {
+            fs::read_dir("/proc")
+                .unwrap()
+                .filter_map(|it| fs::read_to_string(it.ok()?.path().join("cmdline")).ok())
+        };
+        while lines()
+            .filter(|line| {
+                line.contains("node\0run") && line.contains(dir.path().to_str().unwrap())
+            })
+            .count()
             != count
         {
-            assert!(began.elapsed() < Duration::from_secs(30), "timed out waiting for exactly {count} node processes");
+            assert!(
+                began.elapsed() < Duration::from_secs(30),
+                "timed out waiting for exactly {count} node processes"
+            );
             std::thread::sleep(Duration::from_millis(50));
         }
     };

@@ -24,7 +24,9 @@ fn vatra(lab: &Lab, line: &str) -> anyhow::Result<CommandOutput> {
 }
 
 fn arguments(lab: &Lab, line: &str) -> Vec<String> {
-    line.split(' ').map(|word| word.replace('@', &format!("{}/lab/", lab.dir().display()))).collect()
+    line.split(' ')
+        .map(|word| word.replace('@', &format!("{}/lab/", lab.dir().display())))
+        .collect()
 }
 
 /// Creates the draft `@draft` of epoch 2 and edits its text.
@@ -37,7 +39,10 @@ fn write_draft(lab: &Lab, edit: impl FnOnce(String) -> String) -> anyhow::Result
 }
 
 fn certificate_of(lab: &Lab, index: usize) -> anyhow::Result<NodeCertificate> {
-    Ok(NodeConfig::load(lab.node(index).dir())?.certificate.certificate().clone())
+    Ok(NodeConfig::load(lab.node(index).dir())?
+        .certificate
+        .certificate()
+        .clone())
 }
 
 /// Signs a certificate with the root key of PL, and returns it in base64.
@@ -71,32 +76,76 @@ fn revoked_node_is_named_by_certificate_not_by_drafter() -> anyhow::Result<()> {
 
     revoke("")?;
     let shown = vatra(&lab, "charter show @draft --dir @lt-1")?.expect_code(0)?;
-    ensure_contains(&shown.stdout, &[&format!("ua-1 of UA (key {key}) is revoked")])?;
-    ensure_contains(&shown.stderr, &["this draft retracts", "stores no such entry", "no certificate confirms"])?;
+    ensure_contains(
+        &shown.stdout,
+        &[&format!("ua-1 of UA (key {key}) is revoked")],
+    )?;
+    ensure_contains(
+        &shown.stderr,
+        &[
+            "this draft retracts",
+            "stores no such entry",
+            "no certificate confirms",
+        ],
+    )?;
     let json = vatra(&lab, "charter show @draft --dir @lt-1 --json")?.json()?;
-    ensure!(json["revoked"][0]["node"] == "ua-1 of UA" && !json.to_string().contains("pl-9"), "{json}");
-    for line in ["charter show @draft", "charter sign @draft --member @members/lt"] {
+    ensure!(
+        json["revoked"][0]["node"] == "ua-1 of UA" && !json.to_string().contains("pl-9"),
+        "{json}"
+    );
+    for line in [
+        "charter show @draft",
+        "charter sign @draft --member @members/lt",
+    ] {
         let offline = vatra(&lab, line)?.expect_code(0)?;
-        ensure_contains(&offline.stdout, &["an UNKNOWN node, which may belong to ANY MEMBER"])?;
+        ensure_contains(
+            &offline.stdout,
+            &["an UNKNOWN node, which may belong to ANY MEMBER"],
+        )?;
         ensure_contains(&offline.stderr, &["CANNOT VERIFY WHO LOSES KEY"])?;
-        ensure!(!(offline.stdout + &offline.stderr).contains("pl-9"), "{line} repeats the drafter's text");
+        ensure!(
+            !(offline.stdout + &offline.stderr).contains("pl-9"),
+            "{line} repeats the drafter's text"
+        );
     }
 
     // PL can certify the key of UA's node as its own, and that certificate is valid.
-    let claimed = NodeCertificate { member: "PL".parse()?, node: "pl-9".into(), ..victim.clone() };
-    revoke(&format!("certificates = [\"{}\"]", certified_by_pl(&lab, claimed)?))?;
+    let claimed = NodeCertificate {
+        member: "PL".parse()?,
+        node: "pl-9".into(),
+        ..victim.clone()
+    };
+    revoke(&format!(
+        "certificates = [\"{}\"]",
+        certified_by_pl(&lab, claimed)?
+    ))?;
     let offline = vatra(&lab, "charter show @draft")?.expect_code(0)?;
-    ensure_contains(&(offline.stdout + &offline.stderr), &["ANY OTHER MEMBER'S node", "CANNOT VERIFY WHO LOSES KEY"])?;
-    ensure_contains(&vatra(&lab, "charter show @draft --dir @lt-1")?.stdout, &["pl-9 of PL and ua-1 of UA"])?;
+    ensure_contains(
+        &(offline.stdout + &offline.stderr),
+        &["ANY OTHER MEMBER'S node", "CANNOT VERIFY WHO LOSES KEY"],
+    )?;
+    ensure_contains(
+        &vatra(&lab, "charter show @draft --dir @lt-1")?.stdout,
+        &["pl-9 of PL and ua-1 of UA"],
+    )?;
 
-    let forged = NodeCertificate { node: "retired".into(), ..victim };
+    let forged = NodeCertificate {
+        node: "retired".into(),
+        ..victim
+    };
     for (certificate, problem) in [
         (certified_by_pl(&lab, forged)?, "not signed by a root key"),
-        (certified_by_pl(&lab, certificate_of(&lab, 2)?)?, "for another key"),
+        (
+            certified_by_pl(&lab, certificate_of(&lab, 2)?)?,
+            "for another key",
+        ),
         ("AAAA".to_owned(), "invalid certificate"),
     ] {
         revoke(&format!("certificates = [\"{certificate}\"]"))?;
-        for line in ["charter show @draft", "charter sign @draft --member @members/ua"] {
+        for line in [
+            "charter show @draft",
+            "charter sign @draft --member @members/ua",
+        ] {
             ensure_contains(&vatra(&lab, line)?.expect_code(1)?.stderr, &[problem])?;
         }
     }
@@ -113,10 +162,26 @@ fn drafted_revocation_is_verifiable_offline() -> anyhow::Result<()> {
     for node in ["ua-1", "pl-1"] {
         vatra(&lab, &format!("charter revoke @draft {node} --dir @lt-1"))?.expect_code(0)?;
     }
-    for line in ["charter show @draft", "charter show @draft --dir @lt-1", "charter sign @draft --member @members/lt"] {
+    for line in [
+        "charter show @draft",
+        "charter show @draft --dir @lt-1",
+        "charter sign @draft --member @members/lt",
+    ] {
         let output = vatra(&lab, line)?.expect_code(0)?;
-        ensure_contains(&output.stdout, &["- ua-1 of UA (key ", "- pl-1 of PL (key ", "except entries 0 to "])?;
-        ensure!(output.stderr.is_empty() && !output.stdout.contains("ANY"), "{}{}", output.stdout, output.stderr);
+        ensure_contains(
+            &output.stdout,
+            &[
+                "- ua-1 of UA (key ",
+                "- pl-1 of PL (key ",
+                "except entries 0 to ",
+            ],
+        )?;
+        ensure!(
+            output.stderr.is_empty() && !output.stdout.contains("ANY"),
+            "{}{}",
+            output.stdout,
+            output.stderr
+        );
     }
     Ok(())
 }
@@ -126,7 +191,12 @@ fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
     let lab = Lab::new(&LabConfig::of(&MEMBERS))?;
     vatra(&lab, "member new --code UA --name Ukraine --out @other")?.expect_code(0)?;
     let path = write_draft(&lab, |draft| draft)?;
-    for line in ["add @draft @other", "remove @draft PL", "group @draft G UA,LT", "retention @draft 1d --waive LT"] {
+    for line in [
+        "add @draft @other",
+        "remove @draft PL",
+        "group @draft G UA,LT",
+        "retention @draft 1d --waive LT",
+    ] {
         vatra(&lab, &format!("charter {line}"))?.expect_code(0)?;
     }
     let mut file: toml::Table = fs::read_to_string(&path)?.parse()?;
@@ -136,7 +206,10 @@ fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
     lt["name"] = "LT\u{200f}\u{2028}".into();
     lt["addresses"] = vec!["a:1\n  no changes\u{1b}[2J"].into();
     fs::write(&path, file.to_string())?;
-    for line in ["charter show @draft", "charter sign @draft --member @members/lt"] {
+    for line in [
+        "charter show @draft",
+        "charter sign @draft --member @members/lt",
+    ] {
         let output = vatra(&lab, line)?.expect_code(0)?.stdout;
         ensure_contains(
             &output,
@@ -153,7 +226,10 @@ fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
                 "after 1d; pruning does not wait for LT",
             ],
         )?;
-        ensure!(output.is_ascii() && !output.contains('\u{1b}'), "{output:?}");
+        ensure!(
+            output.is_ascii() && !output.contains('\u{1b}'),
+            "{output:?}"
+        );
     }
     Ok(())
 }
@@ -161,21 +237,42 @@ fn every_changed_field_is_displayed_and_escaped() -> anyhow::Result<()> {
 #[test]
 fn draft_of_other_charter_is_reported() -> anyhow::Result<()> {
     let lab = Lab::new(&LabConfig::of(&MEMBERS))?;
-    vatra(&lab, "charter new --federation lab --member @members/lt --out @first")?.expect_code(0)?;
+    vatra(
+        &lab,
+        "charter new --federation lab --member @members/lt --out @first",
+    )?
+    .expect_code(0)?;
     vatra(&lab, "charter retention @first 1d")?.expect_code(0)?;
     let first = vatra(&lab, "charter sign @first --member @members/lt")?.expect_code(0)?;
-    ensure_contains(&first.stdout, &["founds a new federation", "deleted on all nodes after 1d"])?;
+    ensure_contains(
+        &first.stdout,
+        &["founds a new federation", "deleted on all nodes after 1d"],
+    )?;
     vatra(&lab, "charter verify @first --out @forged")?.expect_code(0)?;
     vatra(&lab, "charter new --from @forged --out @second")?.expect_code(0)?;
-    ensure_contains(&vatra(&lab, "charter show @second --dir @lt-1")?.stderr, &["ANOTHER FEDERATION"])?;
+    ensure_contains(
+        &vatra(&lab, "charter show @second --dir @lt-1")?.stderr,
+        &["ANOTHER FEDERATION"],
+    )?;
 
     write_draft(&lab, |draft| draft)?;
-    ensure!(vatra(&lab, "charter show @draft --dir @lt-1")?.stderr.is_empty());
-    for line in ["sign @draft --member @members/ua", "sign @draft --member @members/lt", "verify @draft --dir @lt-1"] {
+    ensure!(
+        vatra(&lab, "charter show @draft --dir @lt-1")?
+            .stderr
+            .is_empty()
+    );
+    for line in [
+        "sign @draft --member @members/ua",
+        "sign @draft --member @members/lt",
+        "verify @draft --dir @lt-1",
+    ] {
         vatra(&lab, &format!("charter {line}"))?.expect_code(0)?;
     }
     write_draft(&lab, |draft| draft)?;
-    ensure_contains(&vatra(&lab, "charter show @draft --dir @lt-1")?.stderr, &["not the current epoch of the node"])
+    ensure_contains(
+        &vatra(&lab, "charter show @draft --dir @lt-1")?.stderr,
+        &["not the current epoch of the node"],
+    )
 }
 
 /// Signs `@draft` at a pseudo-terminal, calls `respond` at the prompt, and returns the exit code and the screen.
@@ -196,7 +293,10 @@ fn sign_at_terminal(
         .spawn()?;
     let mut screen = String::new();
     // Reading fails when the command has exited.
-    for line in BufReader::new(master.try_clone()?).lines().map_while(Result::ok) {
+    for line in BufReader::new(master.try_clone()?)
+        .lines()
+        .map_while(Result::ok)
+    {
         screen.push_str(&line);
         if line.contains("[y/N]") {
             master.write_all(respond()?.as_bytes())?;
@@ -218,20 +318,33 @@ fn signing_at_terminal_requires_confirmation_of_unchanged_draft() -> anyhow::Res
     for response in ["n\n", "\n", "\u{4}"] {
         let (code, screen) = sign_at_terminal(&lab, "--member @members/lt", || Ok(response))?;
         let before_prompt = screen.split_once("[y/N]").context("no prompt")?.0;
-        ensure!(code == Some(1) && before_prompt.contains("PL leaves") && !is_signed(&draft)?, "{screen}");
+        ensure!(
+            code == Some(1) && before_prompt.contains("PL leaves") && !is_signed(&draft)?,
+            "{screen}"
+        );
     }
     let (code, screen) = sign_at_terminal(&lab, "--member @members/lt", || {
         vatra(&lab, "charter retention @draft 1d")?.expect_code(0)?;
         Ok("y\n")
     })?;
-    ensure!(code == Some(1) && screen.contains("changed after it was displayed") && !is_signed(&draft)?, "{screen}");
-    ensure!(!lab.dir().join("lab/members/lt/signed.toml").exists(), "a signature was recorded");
+    ensure!(
+        code == Some(1) && screen.contains("changed after it was displayed") && !is_signed(&draft)?,
+        "{screen}"
+    );
+    ensure!(
+        !lab.dir().join("lab/members/lt/signed.toml").exists(),
+        "a signature was recorded"
+    );
 
     let (code, screen) = sign_at_terminal(&lab, "--member @members/lt", || Ok("y\n"))?;
     ensure!(code == Some(0) && is_signed(&draft)?, "{screen}");
     let (code, screen) = sign_at_terminal(&lab, "--member @members/ua --yes", || Ok("n\n"))?;
     ensure!(code == Some(0), "{screen}");
-    let scripted = vatra(&lab, "charter sign @draft --member @members/pl --json")?.expect_code(0)?;
+    let scripted =
+        vatra(&lab, "charter sign @draft --member @members/pl --json")?.expect_code(0)?;
     ensure!(scripted.json()?["have"] == 3, "{}", scripted.stdout);
-    ensure_contains(&scripted.stderr, &["PL leaves", &text(&scripted.json()?, "hash")])
+    ensure_contains(
+        &scripted.stderr,
+        &["PL leaves", &text(&scripted.json()?, "hash")],
+    )
 }

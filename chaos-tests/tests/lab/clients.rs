@@ -16,20 +16,34 @@ fn lab() -> anyhow::Result<Lab> {
     client.publish(&json!({
         "kind": "outage", "title": "Substation tripped", "severity": "severe", "sectors": ["energy"], "tlp": "green",
     }))?;
-    client.post("/api/v1/contacts", &json!({"name": "Duty desk", "tlp": "green"}))?.expect_status(201)?;
+    client
+        .post(
+            "/api/v1/contacts",
+            &json!({"name": "Duty desk", "tlp": "green"}),
+        )?
+        .expect_status(201)?;
     Ok(lab)
 }
 
 #[test]
 fn api_conforms_to_openapi_document() -> anyhow::Result<()> {
-    let Some(programs) = tools_dir() else { return Ok(()) };
+    let Some(programs) = tools_dir() else {
+        return Ok(());
+    };
     let lab = lab()?;
     let scratch = tempfile::tempdir()?;
     let client = lab.client(0);
     run(Command::new(programs.join("st"))
         .arg("--config-file")
         .arg(scripts_dir().join("schemathesis.toml"))
-        .args(["run", &format!("{}/api/v1/openapi.json", client.url()), "--max-examples", "10", "--warnings", "off"])
+        .args([
+            "run",
+            &format!("{}/api/v1/openapi.json", client.url()),
+            "--max-examples",
+            "10",
+            "--warnings",
+            "off",
+        ])
         .arg("--header")
         .arg(format!("Authorization: Bearer {}", client.token()))
         .env("PYTHONPATH", scripts_dir())
@@ -40,13 +54,26 @@ fn api_conforms_to_openapi_document() -> anyhow::Result<()> {
 
 #[test]
 fn generated_client_runs_duty_desk_workflow() -> anyhow::Result<()> {
-    let Some(programs) = tools_dir() else { return Ok(()) };
+    let Some(programs) = tools_dir() else {
+        return Ok(());
+    };
     let lab = lab()?;
     let scratch = tempfile::tempdir()?;
     let client = lab.client(0);
-    fs::write(scratch.path().join("vatra.json"), client.get("/api/v1/openapi.json")?.text)?;
+    fs::write(
+        scratch.path().join("vatra.json"),
+        client.get("/api/v1/openapi.json")?.text,
+    )?;
     run(Command::new(programs.join("openapi-python-client"))
-        .args(["generate", "--path", "vatra.json", "--meta", "none", "--output-path", "vatra_client"])
+        .args([
+            "generate",
+            "--path",
+            "vatra.json",
+            "--meta",
+            "none",
+            "--output-path",
+            "vatra_client",
+        ])
         .current_dir(scratch.path()))?;
     run(Command::new(programs.join("python"))
         .arg(scripts_dir().join("generated.py"))
@@ -60,7 +87,10 @@ fn generated_client_runs_duty_desk_workflow() -> anyhow::Result<()> {
 #[test]
 fn two_duty_desks_use_console_in_browser() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let Some(mut desks) = browser_command("console.py", &[], &[lab.client(0), lab.client(1)]) else { return Ok(()) };
+    let Some(mut desks) = browser_command("console.py", &[], &[lab.client(0), lab.client(1)])
+    else {
+        return Ok(());
+    };
     lab.client(0).publish(&json!({
         "kind": "outage", "title": "Substation tripped", "severity": "severe", "sectors": ["energy"], "tlp": "green",
     }))?;
@@ -72,11 +102,25 @@ fn two_duty_desks_use_console_in_browser() -> anyhow::Result<()> {
 #[test]
 fn two_duty_desks_work_an_incident_across_a_partition() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let Some(mut desks) = browser_command("incident.py", &[], &[lab.client(0), lab.client(1)]) else { return Ok(()) };
+    let Some(mut desks) = browser_command("incident.py", &[], &[lab.client(0), lab.client(1)])
+    else {
+        return Ok(());
+    };
     let data = scripts_dir().join("../../crates/vatra-formats/data");
-    for feed in ["kev/kev-extract.json", "misp/misp-telebots.json", "misp/misp-turla-crutch-event.json"] {
+    for feed in [
+        "kev/kev-extract.json",
+        "misp/misp-telebots.json",
+        "misp/misp-turla-crutch-event.json",
+    ] {
         let path = data.join(feed).display().to_string();
-        let import = ["alert", "import", path.as_str(), "--unlabelled-tlp", "clear", "--include-unpublished"];
+        let import = [
+            "alert",
+            "import",
+            path.as_str(),
+            "--unlabelled-tlp",
+            "clear",
+            "--include-unpublished",
+        ];
         lab.cli(1).run(import)?.expect_code(0)?;
     }
     run(&mut desks)?;

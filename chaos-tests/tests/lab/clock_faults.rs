@@ -18,7 +18,8 @@ fn use_adjustable_clock(lab: &mut Lab, node: usize) -> Result<bool> {
     let file = lab.dir().join(format!("clock-{node}"));
     fs::write(&file, "+0\n")?;
     let is_installed = set_clock(lab.node_mut(node), "");
-    lab.node_mut(node).set_environment("FAKETIME_TIMESTAMP_FILE", &file.to_string_lossy());
+    lab.node_mut(node)
+        .set_environment("FAKETIME_TIMESTAMP_FILE", &file.to_string_lossy());
     lab.node_mut(node).set_environment("FAKETIME_NO_CACHE", "1");
     Ok(is_installed)
 }
@@ -40,29 +41,44 @@ struct Poller(String);
 impl Poller {
     /// Returns the name and `modified` of each report that is new since the last poll.
     fn poll(&mut self, lab: &Lab) -> Result<Vec<(String, String)>> {
-        let path = format!("/api/ops/collections/alerts/objects/?match%5Btype%5D=report&added_after={}", self.0);
+        let path = format!(
+            "/api/ops/collections/alerts/objects/?match%5Btype%5D=report&added_after={}",
+            self.0
+        );
         let response = lab.client(0).get(&path)?;
         let page = response.expect_status(200)?;
         if !response.added_last.is_empty() {
             self.0 = response.added_last;
         }
         let reports = page["objects"].as_array().into_iter().flatten();
-        Ok(reports.map(|report| (text(report, "name"), text(report, "modified"))).collect())
+        Ok(reports
+            .map(|report| (text(report, "name"), text(report, "modified")))
+            .collect())
     }
 }
 
 /// Publishes an alert at node 0 and waits for its serial number, which is a separate change after a change of year.
 fn publish(lab: &Lab, title: &str) -> Result<String> {
     let id = lab.client(0).publish(&alert(title))?.id;
-    lab.wait_until(SECONDS_MAX, "the serial number", || Ok(lab.client(0).alert(&id)?["serial"].is_string()))?;
+    lab.wait_until(SECONDS_MAX, "the serial number", || {
+        Ok(lab.client(0).alert(&id)?["serial"].is_string())
+    })?;
     Ok(id)
 }
 
 fn misp_timestamp(lab: &Lab, title: &str) -> Result<u64> {
-    let manifest = lab.client(0).get("/feeds/misp/manifest.json")?.expect_status(200)?;
-    let event =
-        manifest.as_object().into_iter().flat_map(|events| events.values()).find(|event| event["info"] == title);
-    event.and_then(|event| event["timestamp"].as_u64()).with_context(|| format!("no event {title}"))
+    let manifest = lab
+        .client(0)
+        .get("/feeds/misp/manifest.json")?
+        .expect_status(200)?;
+    let event = manifest
+        .as_object()
+        .into_iter()
+        .flat_map(|events| events.values())
+        .find(|event| event["info"] == title);
+    event
+        .and_then(|event| event["timestamp"].as_u64())
+        .with_context(|| format!("no event {title}"))
 }
 
 #[test]
@@ -72,20 +88,30 @@ fn only_served_objects_stay_ahead_after_clock_is_corrected() -> Result<()> {
         return Ok(());
     }
     lab.start_all()?;
-    let (mut poller, backup) = (Poller("2000-01-01T00:00:00Z".to_owned()), lab.dir().join("backup"));
+    let (mut poller, backup) = (
+        Poller("2000-01-01T00:00:00Z".to_owned()),
+        lab.dir().join("backup"),
+    );
     publish(&lab, "Before")?;
     vatra(&lab, 0, &format!("node backup --to {}", backup.display()))?;
 
     set_offset(&lab, 0, "+365d")?;
     let served = publish(&lab, "Served")?;
-    let (first_version, first_timestamp) = (poller.poll(&lab)?.remove(1).1, misp_timestamp(&lab, "Served")?);
-    assert!(!is_today(&first_version) && !is_today(&poller.0), "the clock did not jump");
+    let (first_version, first_timestamp) = (
+        poller.poll(&lab)?.remove(1).1,
+        misp_timestamp(&lab, "Served")?,
+    );
+    assert!(
+        !is_today(&first_version) && !is_today(&poller.0),
+        "the clock did not jump"
+    );
     set_offset(&lab, 0, "+366d")?;
     publish(&lab, "Unserved")?;
     set_offset(&lab, 0, "+0")?;
 
     let after = publish(&lab, "After")?;
-    lab.client(0).update(&served, &json!({"title": "Revised"}))?;
+    lab.client(0)
+        .update(&served, &json!({"title": "Revised"}))?;
     assert!(is_today(&text(&lab.client(0).alert(&after)?, "issued_at")));
     for is_restarted in [false, true] {
         if is_restarted {
@@ -94,27 +120,57 @@ fn only_served_objects_stay_ahead_after_clock_is_corrected() -> Result<()> {
         }
         let mut poller = poller.clone();
         let reports = poller.poll(&lab)?;
-        let dated = Vec::from_iter(reports.iter().map(|(name, modified)| (name.as_str(), is_today(modified))));
-        assert_eq!(dated, [("Unserved", true), ("After", true), ("Revised", false)]);
-        assert!(reports[2].1 > first_version && is_today(&poller.0), "{reports:?}");
+        let dated = Vec::from_iter(
+            reports
+                .iter()
+                .map(|(name, modified)| (name.as_str(), is_today(modified))),
+        );
+        assert_eq!(
+            dated,
+            [("Unserved", true), ("After", true), ("Revised", false)]
+        );
+        assert!(
+            reports[2].1 > first_version && is_today(&poller.0),
+            "{reports:?}"
+        );
         assert_eq!(poller.poll(&lab)?, []);
         assert_eq!(misp_timestamp(&lab, "Revised")?, first_timestamp + 1);
-        assert!(is_today(&WallMs(misp_timestamp(&lab, "Unserved")? * 1_000).to_string()));
+        assert!(is_today(
+            &WallMs(misp_timestamp(&lab, "Unserved")? * 1_000).to_string()
+        ));
     }
-    assert!(!lab.cli(0).run(["doctor", "--json"])?.json()?.to_string().contains("stamp-ahead"));
+    assert!(
+        !lab.cli(0)
+            .run(["doctor", "--json"])?
+            .json()?
+            .to_string()
+            .contains("stamp-ahead")
+    );
 
     // The restored store has no trace of the fault, and the client still has its cursor from that time.
     lab.node_mut(0).stop()?;
-    vatra(&lab, 0, &format!("node restore --from {}", backup.display()))?;
+    vatra(
+        &lab,
+        0,
+        &format!("node restore --from {}", backup.display()),
+    )?;
     lab.start(0)?;
     publish(&lab, "Restored")?;
-    assert!(poller.poll(&lab)?.iter().any(|(name, _)| name == "Restored"));
+    assert!(
+        poller
+            .poll(&lab)?
+            .iter()
+            .any(|(name, _)| name == "Restored")
+    );
 
     // A clock that is behind moves no date.
     set_offset(&lab, 0, "-365d")?;
     publish(&lab, "Behind")?;
     let reports = poller.poll(&lab)?;
-    assert!(matches!(&reports[..], [(name, modified)] if name == "Behind" && is_today(modified)), "{reports:?}");
+    assert!(
+        matches!(&reports[..], [(name, modified)] if name == "Behind" && is_today(modified)),
+        "{reports:?}"
+    );
     Ok(())
 }
 
@@ -129,12 +185,19 @@ fn foreign_clock_neither_pins_modified_at_nor_prevents_pruning() -> Result<()> {
     draft["writers"] = json!(["LT", "UA"]);
     let id = lab.client(0).publish(&draft)?.id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
-    lab.client(1).respond(&id, &json!({"assessment": "unknown"}))?;
-    lab.wait_until(SECONDS_MAX, "the response", || Ok(lab.client(0).alert(&id)?["responses"]["LT"] != Value::Null))?;
+    lab.client(1)
+        .respond(&id, &json!({"assessment": "unknown"}))?;
+    lab.wait_until(SECONDS_MAX, "the response", || {
+        Ok(lab.client(0).alert(&id)?["responses"]["LT"] != Value::Null)
+    })?;
     assert!(is_today(&text(&lab.client(0).alert(&id)?, "modified_at")));
     lab.client(1).update(&id, &json!({"title": "Edited"}))?;
-    lab.wait_until(SECONDS_MAX, "the edit", || Ok(lab.client(0).alert(&id)?["title"] == "Edited"))?;
-    lab.client(0).post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?.expect_status(200)?;
+    lab.wait_until(SECONDS_MAX, "the edit", || {
+        Ok(lab.client(0).alert(&id)?["title"] == "Edited")
+    })?;
+    lab.client(0)
+        .post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
+        .expect_status(200)?;
     assert!(is_today(&text(&lab.client(0).alert(&id)?, "modified_at")));
 
     lab.amend_charter("retention", &["1s"])?;

@@ -12,9 +12,12 @@ const SECONDS_MAX: u64 = 40;
 type Edits<'a, T> = &'a dyn Fn(&Client) -> anyhow::Result<T>;
 
 fn draft(fields: &Value) -> Value {
-    let mut draft =
-        json!({"kind": "threat", "title": "Feed", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
-    fields.as_object().into_iter().flatten().for_each(|(field, value)| draft[field] = value.clone());
+    let mut draft = json!({"kind": "threat", "title": "Feed", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
+    fields
+        .as_object()
+        .into_iter()
+        .flatten()
+        .for_each(|(field, value)| draft[field] = value.clone());
     draft
 }
 
@@ -23,7 +26,11 @@ fn indicators(numbers: std::ops::Range<usize>) -> Vec<Value> {
 }
 
 fn import(client: &Client, item: &str, fields: &Value) -> anyhow::Result<String> {
-    let response = client.json(Method::PUT, &format!("/api/v1/alerts/by-external-id/{item}"), &draft(fields))?;
+    let response = client.json(
+        Method::PUT,
+        &format!("/api/v1/alerts/by-external-id/{item}"),
+        &draft(fields),
+    )?;
     anyhow::ensure!(response.status < 300, "{}", response.text);
     Ok(text(&response.json(), "id"))
 }
@@ -44,22 +51,42 @@ fn partitioned<T>(lab: &mut Lab, edits: [Edits<'_, T>; 2]) -> anyhow::Result<T> 
 fn listed(client: &Client, id: &str) -> anyhow::Result<Vec<String>> {
     let (mut iids, mut after) = (Vec::new(), String::new());
     loop {
-        let page = client.get(&format!("/api/v1/alerts/{id}/indicators?limit=170{after}"))?.expect_status(200)?;
-        iids.extend(page["items"].as_array().into_iter().flatten().map(|item| text(item, "iid")));
-        let Some(next) = page["next"].as_str() else { return Ok(iids) };
+        let page = client
+            .get(&format!("/api/v1/alerts/{id}/indicators?limit=170{after}"))?
+            .expect_status(200)?;
+        iids.extend(
+            page["items"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(|item| text(item, "iid")),
+        );
+        let Some(next) = page["next"].as_str() else {
+            return Ok(iids);
+        };
         after = format!("&cursor={next}");
     }
 }
 
 #[test]
 fn import_at_a_second_node_leaves_manual_changes_alone() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&LabConfig { nodes_per_site: 2, ..LabConfig::of(&["UA"]) })?;
+    let mut lab = Lab::running(&LabConfig {
+        nodes_per_site: 2,
+        ..LabConfig::of(&["UA"])
+    })?;
     let fields = json!({"countries": ["LT", "UA"], "indicators": indicators(0..300)});
-    let import_all = |client: &Client| ["a", "b", "c"].iter().map(|item| import(client, item, &fields)).collect();
+    let import_all = |client: &Client| {
+        ["a", "b", "c"]
+            .iter()
+            .map(|item| import(client, item, &fields))
+            .collect()
+    };
     let import_and_edit = |client: &Client| {
         let ids: anyhow::Result<Vec<String>> = import_all(client);
         let ids = ids?;
-        client.post(&format!("/api/v1/alerts/{}/cancel", ids[0]), &json!({}))?.expect_status(200)?;
+        client
+            .post(&format!("/api/v1/alerts/{}/cancel", ids[0]), &json!({}))?
+            .expect_status(200)?;
         let removals = json!({"remove": ["i0001", "i0200"]});
         client.update(
             &ids[1],
@@ -69,37 +96,73 @@ fn import_at_a_second_node_leaves_manual_changes_alone() -> anyhow::Result<()> {
     };
     let ids = partitioned(&mut lab, [&import_and_edit, &import_all])?;
     for client in [lab.client(0), lab.client(1)] {
-        let views: Vec<Value> = ids.iter().map(|id| client.alert(id)).collect::<anyhow::Result<_>>()?;
-        assert!(views.iter().all(|view| view.get("conflicts").is_none()), "{views:?}");
+        let views: Vec<Value> = ids
+            .iter()
+            .map(|id| client.alert(id))
+            .collect::<anyhow::Result<_>>()?;
+        assert!(
+            views.iter().all(|view| view.get("conflicts").is_none()),
+            "{views:?}"
+        );
         assert_eq!(views[0]["status"], "cancelled");
-        let edited = ["title", "severity", "countries", "indicators_total"].map(|field| &views[1][field]);
+        let edited =
+            ["title", "severity", "countries", "indicators_total"].map(|field| &views[1][field]);
         assert_eq!(json!(edited), json!(["Ours", "minor", ["UA"], 298]));
     }
-    let history = lab.client(1).get(&format!("/api/v1/alerts/{}/history", ids[0]))?.expect_status(200)?;
-    let sources: BTreeSet<String> =
-        history["items"].as_array().into_iter().flatten().map(|item| text(item, "source")).collect();
-    assert!(sources.contains("import") && sources.contains("person"), "{sources:?}");
+    let history = lab
+        .client(1)
+        .get(&format!("/api/v1/alerts/{}/history", ids[0]))?
+        .expect_status(200)?;
+    let sources: BTreeSet<String> = history["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|item| text(item, "source"))
+        .collect();
+    assert!(
+        sources.contains("import") && sources.contains("person"),
+        "{sources:?}"
+    );
     Ok(())
 }
 
 #[test]
 fn indicator_count_is_exact_after_concurrent_edits_by_two_writers() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let id = lab.client(0).publish(&draft(&json!({"writers": ["UA", "LT"], "indicators": indicators(0..400)})))?.id;
+    let id = lab
+        .client(0)
+        .publish(&draft(
+            &json!({"writers": ["UA", "LT"], "indicators": indicators(0..400)}),
+        ))?
+        .id;
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
     let patch = |add, remove| json!({"indicators": {"add": indicators(add), "remove": remove}});
-    let (ua, lt) = (patch(1000..1300, ["i0150", "i0151"]), patch(1290..1600, ["i0151", "i0152"]));
-    partitioned(&mut lab, [&|client| client.update(&id, &ua), &|client| client.update(&id, &lt)])?;
+    let (ua, lt) = (
+        patch(1000..1300, ["i0150", "i0151"]),
+        patch(1290..1600, ["i0151", "i0152"]),
+    );
+    partitioned(
+        &mut lab,
+        [&|client| client.update(&id, &ua), &|client| {
+            client.update(&id, &lt)
+        }],
+    )?;
     for client in [lab.client(0), lab.client(1)] {
         let iids = listed(client, &id)?;
         assert_eq!((iids.len(), BTreeSet::from_iter(&iids).len()), (997, 997));
         assert_eq!(client.alert(&id)?["indicators_total"], 997);
-        assert_eq!(client.get("/api/v1/alerts")?.json()["items"][0]["indicators_total"], 997);
+        assert_eq!(
+            client.get("/api/v1/alerts")?.json()["items"][0]["indicators_total"],
+            997
+        );
     }
     let follower = lab.client(0).follow(Start::Now)?;
-    lab.client(1).update(&id, &json!({"indicators": {"remove": ["i1295"]}}))?;
+    lab.client(1)
+        .update(&id, &json!({"indicators": {"remove": ["i1295"]}}))?;
     follower.wait(SECONDS_MAX, "an event with the new count", |events| {
-        events.last().is_some_and(|event| event.body["data"]["indicators_total"] == 996)
+        events
+            .last()
+            .is_some_and(|event| event.body["data"]["indicators_total"] == 996)
     })
 }
 
@@ -111,10 +174,26 @@ fn only_current_content_counts_and_the_limit_is_announced() -> anyhow::Result<()
     for n in 0..40 {
         id = import(client, "report", &json!({"body": format!("{n} {long}")}))?;
     }
-    assert_eq!(client.alert(&id)?["source_states"].as_array().map(Vec::len), Some(32));
+    assert_eq!(
+        client.alert(&id)?["source_states"].as_array().map(Vec::len),
+        Some(32)
+    );
 
-    let has_finding = || anyhow::Ok(client.get("/api/v1/doctor")?.text.contains("record-near-limit"));
-    let lang = |n: u8| format!("a{}-{}a", char::from(b'a' + n / 26), char::from(b'a' + n % 26));
+    let has_finding = || {
+        anyhow::Ok(
+            client
+                .get("/api/v1/doctor")?
+                .text
+                .contains("record-near-limit"),
+        )
+    };
+    let lang = |n: u8| {
+        format!(
+            "a{}-{}a",
+            char::from(b'a' + n / 26),
+            char::from(b'a' + n % 26)
+        )
+    };
     let translate = |n| {
         let patch = json!({"translations": {lang(n): {"title": "T", "body": long}}});
         client.json(Method::PATCH, &format!("/api/v1/alerts/{id}"), &patch)
@@ -122,12 +201,23 @@ fn only_current_content_counts_and_the_limit_is_announced() -> anyhow::Result<()
     assert!(!has_finding()?);
     for n in 0..33 {
         let receipt = translate(n)?.expect_status(200)?;
-        assert_eq!(receipt.get("limit_used_percent").is_some(), n >= 26, "translation {n}: {receipt}");
+        assert_eq!(
+            receipt.get("limit_used_percent").is_some(),
+            n >= 26,
+            "translation {n}: {receipt}"
+        );
     }
     translate(33)?.expect_status(409)?;
     assert!(has_finding()?);
-    let removals: serde_json::Map<String, Value> = (0..20).map(|n| (lang(n), Value::Null)).collect();
+    let removals: serde_json::Map<String, Value> =
+        (0..20).map(|n| (lang(n), Value::Null)).collect();
     client.update(&id, &json!({"translations": removals}))?;
-    assert!(translate(33)?.expect_status(200)?.get("limit_used_percent").is_none() && !has_finding()?);
+    assert!(
+        translate(33)?
+            .expect_status(200)?
+            .get("limit_used_percent")
+            .is_none()
+            && !has_finding()?
+    );
     Ok(())
 }

@@ -10,7 +10,10 @@ use vatra_bundle::{BundleWriter, Manifest};
 use vatra_client::reqwest::Method;
 use vatra_model::change::{Create, IdSource};
 use vatra_model::wire::LogDescriptor;
-use vatra_model::{Change, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, Op, Realm, RecordKind, Seq, WallMs};
+use vatra_model::{
+    Change, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, Op, Realm, RecordKind, Seq,
+    WallMs,
+};
 use vatra_node::config::NodeConfig;
 
 const SECONDS_MAX: u64 = 30;
@@ -21,13 +24,19 @@ const PL: usize = 2;
 /// Runs a command line, in which `@` stands for the directory of the federation, and expects it to succeed.
 fn vatra(lab: &Lab, line: &str) -> anyhow::Result<CommandOutput> {
     let dir = format!("{}/lab/", lab.dir().display());
-    lab.vatra(line.split(' ').map(|word| word.replace('@', &dir)))?.expect_code(0).with_context(|| line.to_owned())
+    lab.vatra(line.split(' ').map(|word| word.replace('@', &dir)))?
+        .expect_code(0)
+        .with_context(|| line.to_owned())
 }
 
 fn sign(lab: &Lab, draft: &str, members: &[&str]) -> anyhow::Result<()> {
-    members
-        .iter()
-        .try_for_each(|member| vatra(lab, &format!("charter sign {draft} --member @members/{member}")).map(drop))
+    members.iter().try_for_each(|member| {
+        vatra(
+            lab,
+            &format!("charter sign {draft} --member @members/{member}"),
+        )
+        .map(drop)
+    })
 }
 
 fn publish(lab: &Lab, node: usize, writers: &[&str]) -> anyhow::Result<String> {
@@ -40,7 +49,10 @@ fn publish(lab: &Lab, node: usize, writers: &[&str]) -> anyhow::Result<String> {
 
 fn wait_for(lab: &Lab, node: usize, id: &str, is_shown: bool) -> anyhow::Result<()> {
     let what = format!("alert {id} at node {node}, shown: {is_shown}");
-    lab.wait_until(SECONDS_MAX, &what, || Ok(lab.client(node).has_alert(id)? == is_shown)).map(drop)
+    lab.wait_until(SECONDS_MAX, &what, || {
+        Ok(lab.client(node).has_alert(id)? == is_shown)
+    })
+    .map(drop)
 }
 
 #[test]
@@ -49,46 +61,87 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
     let before_draft = publish(&lab, UA, &["UA"])?;
     lab.wait_alert_count(1, SECONDS_MAX)?;
     vatra(&lab, "member new --code UA --name UA --out @members/ua-new")?;
-    let draft = vatra(&lab, "charter new --dir @lt-1 --member @members/ua-new/member.toml --out @draft")?.stdout;
-    ensure!(draft.contains("ua-1 of UA (key ") && draft.contains("REMAINS TRUSTED"), "{draft}");
+    let draft = vatra(
+        &lab,
+        "charter new --dir @lt-1 --member @members/ua-new/member.toml --out @draft",
+    )?
+    .stdout;
+    ensure!(
+        draft.contains("ua-1 of UA (key ") && draft.contains("REMAINS TRUSTED"),
+        "{draft}"
+    );
     let after_draft = publish(&lab, UA, &["UA"])?;
     lab.wait_alert_count(2, SECONDS_MAX)?;
     sign(&lab, "@draft", &["lt", "pl"])?;
-    [UA, LT].into_iter().try_for_each(|node| lab.node_mut(node).stop().map(drop))?;
+    [UA, LT]
+        .into_iter()
+        .try_for_each(|node| lab.node_mut(node).stop().map(drop))?;
     vatra(&lab, "charter verify @draft --out @lt-1/next.vatra")?;
-    std::fs::rename(lab.node(LT).dir().join("next.vatra"), lab.node(LT).dir().join("charter.vatra"))?;
+    std::fs::rename(
+        lab.node(LT).dir().join("next.vatra"),
+        lab.node(LT).dir().join("charter.vatra"),
+    )?;
 
     // PL lags. The thief certifies a node, publishes through it, and revokes the genuine node.
     let (mesh, api) = lab.addresses(lab.len());
     let place = format!("--dir @ua-9 --charter @charter.vatra --mesh {mesh} --api {api}");
-    vatra(&lab, &format!("node init --member @members/ua --site x --node ua-9 {place}"))?;
+    vatra(
+        &lab,
+        &format!("node init --member @members/ua --site x --node ua-9 {place}"),
+    )?;
     let thief = lab.adopt("ua-9", "UA", &lab.dir().join("lab/ua-9"))?;
     lab.start(thief)?;
     let forged = publish(&lab, thief, &["UA"])?;
     wait_for(&lab, PL, &forged, true)?;
-    let log = text(&lab.client(PL).get(&format!("/api/v1/alerts/{before_draft}/history"))?.json()["items"][0], "log");
-    vatra(&lab, &format!("node revoke ua-1 --member @members/ua --dir @pl-1 --keep {log}:none --force"))?;
+    let log = text(
+        &lab.client(PL)
+            .get(&format!("/api/v1/alerts/{before_draft}/history"))?
+            .json()["items"][0],
+        "log",
+    );
+    vatra(
+        &lab,
+        &format!("node revoke ua-1 --member @members/ua --dir @pl-1 --keep {log}:none --force"),
+    )?;
     wait_for(&lab, PL, &before_draft, false)?;
     let review = vatra(&lab, "charter show @draft --dir @pl-1 --json")?.json()?;
-    ensure!(review["voided"]["records"] == 1 && review["warnings"].to_string().contains("lapses"), "{review}");
+    ensure!(
+        review["voided"]["records"] == 1 && review["warnings"].to_string().contains("lapses"),
+        "{review}"
+    );
     // A draft made now includes the thief's revocation. Without it, the genuine node is trusted again.
-    vatra(&lab, "charter new --dir @pl-1 --member @members/ua-new/member.toml --out @second")?;
+    vatra(
+        &lab,
+        "charter new --dir @pl-1 --member @members/ua-new/member.toml --out @second",
+    )?;
     let path = lab.dir().join("lab/second");
     let mut second: toml::Table = std::fs::read_to_string(&path)?.parse()?;
-    second.remove("revoked").context("the draft omits the revocation")?;
+    second
+        .remove("revoked")
+        .context("the draft omits the revocation")?;
     std::fs::write(&path, second.to_string())?;
-    let trusted = vatra(&lab, "charter show @second --json")?.json()?["cuts"][0]["trusted"].to_string();
+    let trusted =
+        vatra(&lab, "charter show @second --json")?.json()?["cuts"][0]["trusted"].to_string();
     ensure!(trusted.contains("ua-1"), "{trusted}");
     vatra(&lab, "bundle export @forged.bundle --dir @ua-9")?;
 
     lab.start(LT)?;
     wait_for(&lab, PL, &forged, false)?;
-    lab.cli(LT).run(["bundle", "import", &format!("{}/lab/forged.bundle", lab.dir().display())])?;
+    lab.cli(LT).run([
+        "bundle",
+        "import",
+        &format!("{}/lab/forged.bundle", lab.dir().display()),
+    ])?;
     lab.start(UA)?;
-    lab.wait_until(SECONDS_MAX, "epoch 2 at UA", || Ok(lab.client(UA).status()?["charter_epoch"] == 2))?;
+    lab.wait_until(SECONDS_MAX, "epoch 2 at UA", || {
+        Ok(lab.client(UA).status()?["charter_epoch"] == 2)
+    })?;
     let after_epoch = publish(&lab, UA, &["UA"])?;
     lab.node_mut(UA).stop()?;
-    vatra(&lab, "node rotate-key --dir @ua-1 --member @members/ua-new --force")?;
+    vatra(
+        &lab,
+        "node rotate-key --dir @ua-1 --member @members/ua-new --force",
+    )?;
     lab.start(UA)?;
     let under_new_root = publish(&lab, UA, &["UA"])?;
     for node in [UA, LT, PL] {
@@ -105,13 +158,19 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
 #[test]
 fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    let (own, shared) = (publish(&lab, PL, &["PL"])?, publish(&lab, PL, &["LT", "PL"])?);
+    let (own, shared) = (
+        publish(&lab, PL, &["PL"])?,
+        publish(&lab, PL, &["LT", "PL"])?,
+    );
     let sealed = json!({
         "kind": "outage", "title": "Sealed", "severity": "severe", "tlp": "amber", "sectors": ["energy"],
         "audience": ["LT", "UA"],
     });
     let sealed = lab.client(PL).publish(&sealed)?.id;
-    let contact = lab.client(PL).post("/api/v1/contacts", &json!({"name": "Duty desk", "tlp": "green"}))?;
+    let contact = lab.client(PL).post(
+        "/api/v1/contacts",
+        &json!({"name": "Duty desk", "tlp": "green"}),
+    )?;
     let contact = text(&contact.expect_status(201)?, "id");
     wait_for(&lab, UA, &sealed, true)?;
     lab.wait_converged(&[UA, LT, PL], SECONDS_MAX)?;
@@ -122,7 +181,11 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
     ensure!(vatra(&lab, "charter remove @draft PL")?.stderr.is_empty());
     sign(&lab, "@draft", &["ua", "lt"])?;
     vatra(&lab, "charter new --from @charter.vatra --out @headless")?;
-    ensure!(vatra(&lab, "charter remove @headless PL")?.stderr.contains("ALL RECORDS OF PL ARE RETRACTED"));
+    ensure!(
+        vatra(&lab, "charter remove @headless PL")?
+            .stderr
+            .contains("ALL RECORDS OF PL ARE RETRACTED")
+    );
     lab.start(UA)?;
     let late = publish(&lab, PL, &["PL"])?;
     wait_for(&lab, UA, &late, true)?;
@@ -133,49 +196,107 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
 
     let taxii = |lab: &Lab| -> anyhow::Result<Vec<Value>> {
         let path = "/api/ops/collections/alerts/objects/?match[type]=report";
-        let page = lab.client(UA).send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())?.expect_status(200)?;
+        let page = lab
+            .client(UA)
+            .send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())?
+            .expect_status(200)?;
         Ok(page["objects"].as_array().context("no objects")?.clone())
     };
     let (reports, follower) = (taxii(&lab)?, lab.client(UA).follow_lines(Start::Now)?);
     vatra(&lab, "charter verify @draft --dir @ua-1")?;
     for (subject, kind, field, value) in [
-        (&own, "vatra.alert.cancelled", "end_reason", json!("member_removed")),
-        (&sealed, "vatra.alert.cancelled", "end_reason", json!("member_removed")),
-        (&contact, "vatra.contact.removed", "end_reason", json!("member_removed")),
-        (&shared, "vatra.alert.updated", "owner_status", json!("removed")),
+        (
+            &own,
+            "vatra.alert.cancelled",
+            "end_reason",
+            json!("member_removed"),
+        ),
+        (
+            &sealed,
+            "vatra.alert.cancelled",
+            "end_reason",
+            json!("member_removed"),
+        ),
+        (
+            &contact,
+            "vatra.contact.removed",
+            "end_reason",
+            json!("member_removed"),
+        ),
+        (
+            &shared,
+            "vatra.alert.updated",
+            "owner_status",
+            json!("removed"),
+        ),
         (&late, "vatra.alert.retracted", "shown", json!(false)),
     ] {
         follower.wait(SECONDS_MAX, kind, |events| {
-            events
-                .iter()
-                .any(|event| event.subject == *subject && event.kind == kind && event.body["data"][field] == value)
+            events.iter().any(|event| {
+                event.subject == *subject
+                    && event.kind == kind
+                    && event.body["data"][field] == value
+            })
         })?;
     }
-    let report_of = |reports: &[Value]| reports.iter().find(|report| report.to_string().contains(&own)).cloned();
-    let (before, after) = report_of(&reports).zip(report_of(&taxii(&lab)?)).context("no TAXII report")?;
-    ensure!(after["revoked"] == true && text(&after, "modified") > text(&before, "modified"), "{before} {after}");
+    let report_of = |reports: &[Value]| {
+        reports
+            .iter()
+            .find(|report| report.to_string().contains(&own))
+            .cloned()
+    };
+    let (before, after) = report_of(&reports)
+        .zip(report_of(&taxii(&lab)?))
+        .context("no TAXII report")?;
+    ensure!(
+        after["revoked"] == true && text(&after, "modified") > text(&before, "modified"),
+        "{before} {after}"
+    );
     let cap = lab.client(UA).get(&format!("/feeds/cap/{own}.xml"))?.text;
-    ensure!(cap.contains("<msgType>Cancel</msgType>") && cap.contains("<references>"), "no new revision: {cap}");
-    ensure!(!lab.client(UA).get("/feeds/roster.vcf")?.text.contains("Duty desk"));
+    ensure!(
+        cap.contains("<msgType>Cancel</msgType>") && cap.contains("<references>"),
+        "no new revision: {cap}"
+    );
+    ensure!(
+        !lab.client(UA)
+            .get("/feeds/roster.vcf")?
+            .text
+            .contains("Duty desk")
+    );
     lab.node_mut(UA).stop()?;
     vatra(&lab, "fsck --dir @ua-1")?;
     lab.start(UA)?;
 
-    vatra(&lab, "charter new --dir @ua-1 --member @members/pl/member.toml --out @back")?;
+    vatra(
+        &lab,
+        "charter new --dir @ua-1 --member @members/pl/member.toml --out @back",
+    )?;
     sign(&lab, "@back", &["ua", "lt"])?;
     for node in ["ua-1", "pl-1"] {
         vatra(&lab, &format!("charter verify @back --dir @{node}"))?;
     }
-    lab.wait_until(SECONDS_MAX, "epoch 3 at LT", || Ok(lab.client(LT).status()?["charter_epoch"] == 3))?;
+    lab.wait_until(SECONDS_MAX, "epoch 3 at LT", || {
+        Ok(lab.client(LT).status()?["charter_epoch"] == 3)
+    })?;
     lab.start(PL)?;
     let new = publish(&lab, PL, &["PL"])?;
     for node in [UA, LT, PL] {
         wait_for(&lab, node, &new, true)?;
-        lab.wait_until(SECONDS_MAX, "only the new and the shared alert active", || {
-            let active = lab.client(node).get("/api/v1/alerts?status=active")?.expect_status(200)?;
-            let active = active["items"].as_array().context("no items")?;
-            Ok(active.len() == 2 && active.iter().all(|alert| [&new, &shared].contains(&&text(alert, "id"))))
-        })?;
+        lab.wait_until(
+            SECONDS_MAX,
+            "only the new and the shared alert active",
+            || {
+                let active = lab
+                    .client(node)
+                    .get("/api/v1/alerts?status=active")?
+                    .expect_status(200)?;
+                let active = active["items"].as_array().context("no items")?;
+                Ok(active.len() == 2
+                    && active
+                        .iter()
+                        .all(|alert| [&new, &shared].contains(&&text(alert, "id"))))
+            },
+        )?;
         ensure!(lab.client(node).alert(&shared)?["owner_status"].is_null());
     }
     lab.wait_converged(&[UA, LT, PL], SECONDS_MAX).map(drop)
@@ -184,22 +305,40 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
 #[test]
 fn extended_cut_closes_gap_left_by_deletion_during_removal() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    let (deleted, erased, kept) =
-        (publish(&lab, PL, &["PL"])?, publish(&lab, PL, &["PL"])?, publish(&lab, PL, &["PL"])?);
+    let (deleted, erased, kept) = (
+        publish(&lab, PL, &["PL"])?,
+        publish(&lab, PL, &["PL"])?,
+        publish(&lab, PL, &["PL"])?,
+    );
     lab.wait_converged(&[UA, LT, PL], SECONDS_MAX)?;
     vatra(&lab, "charter new --dir @ua-1 --out @draft")?;
     vatra(&lab, "charter remove @draft PL")?;
     sign(&lab, "@draft", &["ua", "lt"])?;
-    vatra(&lab, &format!("erase {deleted} --reason personal --now --member @members/pl --dir @pl-1"))?;
-    vatra(&lab, &format!("erase {erased} --reason personal --dir @pl-1"))?;
+    vatra(
+        &lab,
+        &format!("erase {deleted} --reason personal --now --member @members/pl --dir @pl-1"),
+    )?;
+    vatra(
+        &lab,
+        &format!("erase {erased} --reason personal --dir @pl-1"),
+    )?;
     lab.wait_converged(&[UA, LT, PL], SECONDS_MAX)?;
     lab.node_mut(PL).stop()?;
     vatra(&lab, "charter verify @draft --dir @ua-1")?;
 
     let wait_for_gap = |lab: &Lab, node: usize, is_reported: bool| {
-        lab.wait_until(SECONDS_MAX, &format!("gap at node {node}: {is_reported}"), || {
-            Ok(lab.client(node).get("/api/v1/doctor")?.text.contains("charter extend-cut") == is_reported)
-        })
+        lab.wait_until(
+            SECONDS_MAX,
+            &format!("gap at node {node}: {is_reported}"),
+            || {
+                Ok(lab
+                    .client(node)
+                    .get("/api/v1/doctor")?
+                    .text
+                    .contains("charter extend-cut")
+                    == is_reported)
+            },
+        )
     };
     for node in [UA, LT] {
         wait_for(&lab, node, &erased, true)?;
@@ -208,15 +347,24 @@ fn extended_cut_closes_gap_left_by_deletion_during_removal() -> anyhow::Result<(
     // A node with an empty store has never received the statements.
     let (mesh, api) = lab.addresses(lab.len());
     let location = format!("--dir @lt-9 --charter @ua-1/charter.vatra --mesh {mesh} --api {api}");
-    vatra(&lab, &format!("node init --member @members/lt --site new --node lt-9 {location}"))?;
+    vatra(
+        &lab,
+        &format!("node init --member @members/lt --site new --node lt-9 {location}"),
+    )?;
     let new = lab.adopt("lt-9", "LT", &lab.dir().join("lab/lt-9"))?;
     lab.start(new)?;
 
     vatra(&lab, "charter new --dir @ua-1 --out @extension")?;
     ensure!(vatra(&lab, "charter extend-cut @extension LT --dir @ua-1").is_err());
     let review = vatra(&lab, "charter extend-cut @extension PL --dir @ua-1")?;
-    ensure!(review.stdout.contains("THE CUT OF PL IS EXTENDED") && review.stderr.is_empty(), "{review:?}");
-    ensure!(review.stdout.matches("BECOMES VALID").count() == 2, "{review:?}");
+    ensure!(
+        review.stdout.contains("THE CUT OF PL IS EXTENDED") && review.stderr.is_empty(),
+        "{review:?}"
+    );
+    ensure!(
+        review.stdout.matches("BECOMES VALID").count() == 2,
+        "{review:?}"
+    );
     sign(&lab, "@extension", &["ua", "lt"])?;
     vatra(&lab, "charter verify @extension --dir @ua-1")?;
     for node in [UA, LT, new] {
@@ -233,7 +381,11 @@ fn extended_cut_closes_gap_left_by_deletion_during_removal() -> anyhow::Result<(
 /// Imports into the node `index` one alert in each of `count` earlier incarnations of that node.
 fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()> {
     let config = NodeConfig::load(lab.node(index).dir())?;
-    let (secret, charter, certificate) = (config.key.secret(), config.charter.encode(), config.certificate.encode());
+    let (secret, charter, certificate) = (
+        config.key.secret(),
+        config.charter.encode(),
+        config.certificate.encode(),
+    );
     let manifest = Manifest {
         founding: config.charter.founding_hash(),
         certificate: certificate.clone(),
@@ -247,11 +399,21 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
     let path = lab.dir().join(format!("incarnations-{index}"));
     let mut bundle = BundleWriter::begin(File::create(&path)?, &secret, &manifest, &charter)?;
     for incarnation in (0..count).map(Incarnation) {
-        let descriptor = LogDescriptor { certificate: certificate.clone().into(), incarnation };
+        let descriptor = LogDescriptor {
+            certificate: certificate.clone().into(),
+            incarnation,
+        };
         let log = config.certificate.certificate().log(incarnation);
-        let fields = [("kind", "outage"), ("title", "Outage"), ("severity", "minor"), ("tlp", "green")];
-        let ops =
-            fields.map(|(field, text)| Op::Set { field: field.into(), value: vatra_model::Value::Text(text.into()) });
+        let fields = [
+            ("kind", "outage"),
+            ("title", "Outage"),
+            ("severity", "minor"),
+            ("tlp", "green"),
+        ];
+        let ops = fields.map(|(field, text)| Op::Set {
+            field: field.into(),
+            value: vatra_model::Value::Text(text.into()),
+        });
         let create = Change::Create(Create {
             kind: RecordKind::Alert,
             writers: vec![config.member],
@@ -270,19 +432,30 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
             expires_hours: 0,
             key: None,
         };
-        bundle.add(Entry::sign(&draft, vec![create.encode()], &secret)?.into_entry(), &descriptor)?;
+        bundle.add(
+            Entry::sign(&draft, vec![create.encode()], &secret)?.into_entry(),
+            &descriptor,
+        )?;
     }
     bundle.finish()?;
-    lab.cli(index).run(["bundle", "import", &path.display().to_string()])?.expect_code(0).map(drop)
+    lab.cli(index)
+        .run(["bundle", "import", &path.display().to_string()])?
+        .expect_code(0)
+        .map(drop)
 }
 
 #[test]
 fn key_with_many_logs_is_rotated_and_revoked_without_loss() -> anyhow::Result<()> {
     const LOGS: u64 = 70;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    [UA, PL].into_iter().try_for_each(|node| import_incarnations(&lab, node, LOGS))?;
+    [UA, PL]
+        .into_iter()
+        .try_for_each(|node| import_incarnations(&lab, node, LOGS))?;
     let erased = publish(&lab, UA, &["UA"])?;
-    vatra(&lab, &format!("erase {erased} --reason personal --dir @ua-1"))?;
+    vatra(
+        &lab,
+        &format!("erase {erased} --reason personal --dir @ua-1"),
+    )?;
     lab.wait_alert_count(2 * LOGS, SECONDS_MAX)?;
 
     lab.node_mut(UA).stop()?;
@@ -295,7 +468,11 @@ fn key_with_many_logs_is_rotated_and_revoked_without_loss() -> anyhow::Result<()
     let charter = vatra(&lab, "charter show --dir @lt-1 --json")?.json()?;
     let length = |list: &Value| list.as_array().map_or(0, |list| list.len() as u64);
     let revoked = charter["revoked"].as_array().context("no revocations")?;
-    let mut cuts = Vec::from_iter(revoked.iter().map(|cut| (length(&cut["last_valid"]), length(&cut["statements"]))));
+    let mut cuts = Vec::from_iter(
+        revoked
+            .iter()
+            .map(|cut| (length(&cut["last_valid"]), length(&cut["statements"]))),
+    );
     cuts.sort_unstable();
     ensure!(cuts == [(LOGS, 0), (LOGS + 1, 1)], "{cuts:?}");
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
@@ -311,20 +488,37 @@ fn revocation_voids_pending_erasure_unless_it_is_kept() -> anyhow::Result<()> {
     vatra(&lab, &format!("erase {id} --reason personal --dir @ua-1"))?;
     wait_for(&lab, LT, &id, false)?;
     let logs = lab.client(LT).get("/api/v1/logs")?.expect_status(200)?;
-    let log = logs["logs"].as_array().and_then(|logs| logs.iter().find(|log| log["name"] == "ua-1"));
+    let log = logs["logs"]
+        .as_array()
+        .and_then(|logs| logs.iter().find(|log| log["name"] == "ua-1"));
     let statement = text(&log.context("no log of ua-1")?["statements"][0], "id");
 
     vatra(&lab, "charter new --dir @lt-1 --out @draft")?;
-    let kept = vatra(&lab, &format!("charter revoke @draft ua-1 --keep-statement {statement} --dir @lt-1"))?.stdout;
-    ensure!(kept.contains(&format!("erasure {statement} by ua-1 of UA remains valid")), "{kept}");
+    let kept = vatra(
+        &lab,
+        &format!("charter revoke @draft ua-1 --keep-statement {statement} --dir @lt-1"),
+    )?
+    .stdout;
+    ensure!(
+        kept.contains(&format!("erasure {statement} by ua-1 of UA remains valid")),
+        "{kept}"
+    );
     let voided = vatra(&lab, "charter revoke @draft ua-1 --dir @lt-1")?.stderr;
-    ensure!(voided.contains(&format!("this draft voids erasure {statement}")), "{voided}");
+    ensure!(
+        voided.contains(&format!("this draft voids erasure {statement}")),
+        "{voided}"
+    );
 
     // A second revocation does not void what the first one kept, unless that is requested.
     let revoke = "node revoke ua-1 --member @members/ua --dir @lt-1";
     vatra(&lab, &format!("{revoke} --keep-statement all"))?;
-    let repeated = vatra(&lab, revoke).err().context("the second revocation changed the cut")?;
-    ensure!(format!("{repeated:#}").contains("already revoked") && !lab.client(LT).has_alert(&id)?, "{repeated:#}");
+    let repeated = vatra(&lab, revoke)
+        .err()
+        .context("the second revocation changed the cut")?;
+    ensure!(
+        format!("{repeated:#}").contains("already revoked") && !lab.client(LT).has_alert(&id)?,
+        "{repeated:#}"
+    );
     vatra(&lab, &format!("{revoke} --void-statement {statement}"))?;
     wait_for(&lab, LT, &id, true)
 }

@@ -14,54 +14,114 @@ use crate::erasure::{alert, vatra};
 const SECONDS_MAX: u64 = 30;
 
 fn keys_of(lab: &Lab, member: &str) -> String {
-    lab.dir().join("lab/members").join(member).display().to_string()
+    lab.dir()
+        .join("lab/members")
+        .join(member)
+        .display()
+        .to_string()
 }
 
 fn finding(lab: &Lab, node: usize, code: &str) -> Result<Option<Value>> {
     let doctor = lab.client(node).get("/api/v1/doctor")?.expect_status(200)?;
-    Ok(doctor["findings"].as_array().into_iter().flatten().find(|finding| finding["code"] == code).cloned())
+    Ok(doctor["findings"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|finding| finding["code"] == code)
+        .cloned())
 }
 
 fn has_event(events: &[Event], kind: &str, id: &str) -> bool {
-    events.iter().any(|event| event.kind == kind && event.subject == id)
+    events
+        .iter()
+        .any(|event| event.kind == kind && event.subject == id)
 }
 
 /// Fails if any read path of `node` returns the alert `id` or the text `marker`.
 fn check_invisible(lab: &Lab, node: usize, id: &str, marker: &str) -> Result<()> {
     let client = lab.client(node);
-    for path in ["", "/history", "/indicators", "/reach", "/comments", "/related", "/attachments"] {
-        client.get(&format!("/api/v1/alerts/{id}{path}"))?.expect_status(404)?;
+    for path in [
+        "",
+        "/history",
+        "/indicators",
+        "/reach",
+        "/comments",
+        "/related",
+        "/attachments",
+    ] {
+        client
+            .get(&format!("/api/v1/alerts/{id}{path}"))?
+            .expect_status(404)?;
     }
-    let (search, misp) = (format!("/api/v1/alerts?text={marker}"), "/feeds/misp/manifest.json");
-    for path in ["/api/v1/alerts", &search, "/api/v1/board", "/api/v1/claims", misp] {
+    let (search, misp) = (
+        format!("/api/v1/alerts?text={marker}"),
+        "/feeds/misp/manifest.json",
+    );
+    for path in [
+        "/api/v1/alerts",
+        &search,
+        "/api/v1/board",
+        "/api/v1/claims",
+        misp,
+    ] {
         let body = client.get(path)?.expect_status(200)?.to_string();
         ensure!(!body.contains(marker), "{path} returns {body}");
     }
     let replay = client.follow(Start::First)?;
-    replay.wait(SECONDS_MAX, "the retraction", |events| has_event(events, "vatra.alert.retracted", id))?;
-    ensure!(!format!("{:?}", replay.events()).contains(marker), "the stream replays the record");
+    replay.wait(SECONDS_MAX, "the retraction", |events| {
+        has_event(events, "vatra.alert.retracted", id)
+    })?;
+    ensure!(
+        !format!("{:?}", replay.events()).contains(marker),
+        "the stream replays the record"
+    );
     Ok(())
 }
 
 #[test]
 fn revocation_restores_erased_records_with_events() -> Result<()> {
     let (ua, stolen, lt) = (0, 1, 2);
-    let mut lab = Lab::new(&LabConfig { nodes_per_site: 2, ..LabConfig::of(&["UA", "LT"]) })?;
-    [ua, stolen, lt].into_iter().try_for_each(|node| lab.start(node).map(drop))?;
+    let mut lab = Lab::new(&LabConfig {
+        nodes_per_site: 2,
+        ..LabConfig::of(&["UA", "LT"])
+    })?;
+    [ua, stolen, lt]
+        .into_iter()
+        .try_for_each(|node| lab.start(node).map(drop))?;
     let id = lab.client(ua).publish(&alert("Substation"))?.id;
     lab.client(stolen).publish(&alert("Other"))?;
-    lab.wait_until(SECONDS_MAX, "the alert at LT", || lab.client(lt).has_alert(&id))?;
-    lab.client(lt).respond(&id, &json!({"note": "Substation checked"}))?;
+    lab.wait_until(SECONDS_MAX, "the alert at LT", || {
+        lab.client(lt).has_alert(&id)
+    })?;
+    lab.client(lt)
+        .respond(&id, &json!({"note": "Substation checked"}))?;
     lab.wait_converged(&[ua, stolen, lt], SECONDS_MAX)?;
 
     // The stolen node reaches LT before its revocation does.
-    [stolen, lt].into_iter().try_for_each(|node| lab.node_mut(node).stop().map(drop))?;
-    vatra(&lab, ua, &format!("node revoke {} --member {}", lab.node(stolen).name(), keys_of(&lab, "ua")))?;
+    [stolen, lt]
+        .into_iter()
+        .try_for_each(|node| lab.node_mut(node).stop().map(drop))?;
+    vatra(
+        &lab,
+        ua,
+        &format!(
+            "node revoke {} --member {}",
+            lab.node(stolen).name(),
+            keys_of(&lab, "ua")
+        ),
+    )?;
     lab.node_mut(ua).stop()?;
-    [lt, stolen].into_iter().try_for_each(|node| lab.start(node).map(drop))?;
+    [lt, stolen]
+        .into_iter()
+        .try_for_each(|node| lab.start(node).map(drop))?;
     let erasure = vatra(&lab, stolen, &format!("erase {id} --reason forged"))?;
-    ensure!(erasure["deletion"]["deleted"] == false && erasure["deletion"]["grace_remaining_seconds"] == 604_800);
-    lab.wait_until(SECONDS_MAX, "the erasure at LT", || Ok(!lab.client(lt).has_alert(&id)?))?;
+    ensure!(
+        erasure["deletion"]["deleted"] == false
+            && erasure["deletion"]["grace_remaining_seconds"] == 604_800
+    );
+    lab.wait_until(SECONDS_MAX, "the erasure at LT", || {
+        Ok(!lab.client(lt).has_alert(&id)?)
+    })?;
     check_invisible(&lab, lt, &id, "Substation")?;
     lab.node_mut(stolen).stop()?;
 
@@ -75,10 +135,16 @@ fn revocation_restores_erased_records_with_events() -> Result<()> {
     let events = lab.client(lt).follow(Start::Now)?;
     lab.start(ua)?;
     events.wait(SECONDS_MAX, "the restoration", |events| {
-        has_event(events, "vatra.alert.created", &id) && has_event(events, "vatra.alert.updated", &id)
+        has_event(events, "vatra.alert.created", &id)
+            && has_event(events, "vatra.alert.updated", &id)
     })?;
     lab.wait_converged(&[ua, lt], SECONDS_MAX)?;
-    ensure!(lab.client(lt).alert(&id)?.to_string().contains("Substation checked"));
+    ensure!(
+        lab.client(lt)
+            .alert(&id)?
+            .to_string()
+            .contains("Substation checked")
+    );
     lab.node_mut(lt).stop()?;
     vatra(&lab, lt, "fsck").map(drop)
 }
@@ -88,19 +154,27 @@ fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let id = lab.client(0).publish(&alert("Dispatcher"))?.id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
-    lab.client(1).respond(&id, &json!({"note": "We know the dispatcher"}))?;
+    lab.client(1)
+        .respond(&id, &json!({"note": "We know the dispatcher"}))?;
     let (ua, lt) = (keys_of(&lab, "ua"), keys_of(&lab, "lt"));
     let erase = |keys: &str| format!("erase {id} --reason personal --now --member {keys}");
-    lab.cli(0).run(["erase", &id, "--reason", "personal", "--now"])?.expect_code(2)?;
+    lab.cli(0)
+        .run(["erase", &id, "--reason", "personal", "--now"])?
+        .expect_code(2)?;
     lab.cli(0).run(erase(&lt).split(' '))?.expect_code(1)?;
     ensure!(lab.client(0).has_alert(&id)?);
 
     // Receipts confirm the hiding, whatever the state of the deletion.
-    let statements = vatra(&lab, 0, &format!("erase {id} --reason personal"))?["deletion"]["statements"].take();
+    let statements =
+        vatra(&lab, 0, &format!("erase {id} --reason personal"))?["deletion"]["statements"].take();
     let status = |node| vatra(&lab, node, &format!("erase status {id}"));
-    lab.wait_until(SECONDS_MAX, "both receipts", || Ok(status(0)?["confirmed"] == 2))?;
+    lab.wait_until(SECONDS_MAX, "both receipts", || {
+        Ok(status(0)?["confirmed"] == 2)
+    })?;
     let forged = json!({"statements": statements, "signature": "00".repeat(64)});
-    lab.client(0).post(&format!("/api/v1/erasures/{id}/delete"), &forged)?.expect_status(422)?;
+    lab.client(0)
+        .post(&format!("/api/v1/erasures/{id}/delete"), &forged)?
+        .expect_status(422)?;
     ensure!(status(1)?["deletion"]["stored_changes_of"] == json!(["LT", "UA"]));
 
     // The key that signed the erasure need not be the node's current one.
@@ -108,10 +182,14 @@ fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
     vatra(&lab, 0, &format!("node rotate-key --member {ua}"))?;
     lab.start(0)?;
     vatra(&lab, 0, &erase(&ua))?;
-    let is_deleted =
-        |node| vatra(&lab, node, &format!("erase status {id}")).map(|status| status["deletion"]["deleted"] == true);
-    lab.wait_until(SECONDS_MAX, "the deletion, including the response", || Ok(is_deleted(0)? && is_deleted(1)?))
-        .map(drop)
+    let is_deleted = |node| {
+        vatra(&lab, node, &format!("erase status {id}"))
+            .map(|status| status["deletion"]["deleted"] == true)
+    };
+    lab.wait_until(SECONDS_MAX, "the deletion, including the response", || {
+        Ok(is_deleted(0)? && is_deleted(1)?)
+    })
+    .map(drop)
 }
 
 #[test]
@@ -121,24 +199,37 @@ fn member_that_returns_after_pruning_gets_event_and_confirms_deletion() -> Resul
     let id = lab.client(ua).publish(&alert("Substation"))?.id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
     lab.node_mut(pl).stop()?;
-    lab.client(ua).post(&format!("/api/v1/alerts/{id}/resolve"), &json!({}))?.expect_status(200)?;
+    lab.client(ua)
+        .post(&format!("/api/v1/alerts/{id}/resolve"), &json!({}))?
+        .expect_status(200)?;
     lab.amend_charter("grace", &["1s"])?;
     lab.amend_charter("retention", &["1s", "--waive", "PL"])?;
     // Wait until no peer has the resolution any more.
     for node in [ua, 1] {
         lab.wait_until(SECONDS_MAX, "the deletion", || {
-            let replay = lab.client(node).get("/feeds/misp/manifest.json")?.expect_status(200)?;
+            let replay = lab
+                .client(node)
+                .get("/feeds/misp/manifest.json")?
+                .expect_status(200)?;
             Ok(replay.as_object().is_some_and(|events| events.is_empty()))
         })?;
         ensure!(finding(&lab, node, "deletion-suspended")?.is_none());
     }
 
     lab.start(pl)?;
-    lab.wait_until(SECONDS_MAX, "the finding", || Ok(finding(&lab, pl, "deletion-suspended")?.is_some()))?;
-    ensure!(finding(&lab, pl, "deletion-suspended")?.is_some_and(|finding| finding["severity"] == "critical"));
+    lab.wait_until(SECONDS_MAX, "the finding", || {
+        Ok(finding(&lab, pl, "deletion-suspended")?.is_some())
+    })?;
+    ensure!(
+        finding(&lab, pl, "deletion-suspended")?
+            .is_some_and(|finding| finding["severity"] == "critical")
+    );
     check_invisible(&lab, pl, &id, "Substation")?;
     let suspended = vatra(&lab, pl, "erase confirm --dry-run")?;
-    ensure!(suspended["suspended"][0]["records"] == 1 && vatra(&lab, pl, "erase confirm")? == suspended, "{suspended}");
+    ensure!(
+        suspended["suspended"][0]["records"] == 1 && vatra(&lab, pl, "erase confirm")? == suspended,
+        "{suspended}"
+    );
     ensure!(finding(&lab, pl, "deletion-suspended")?.is_none());
     Ok(())
 }

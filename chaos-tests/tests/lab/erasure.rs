@@ -17,14 +17,21 @@ pub(crate) fn alert(title: &str) -> Value {
 
 /// Runs a CLI command, split at spaces, expects it to succeed, and returns its JSON output.
 pub(crate) fn vatra(lab: &Lab, node: usize, command: &str) -> Result<Value> {
-    lab.cli(node).run(command.split(' ').chain(["--json"]))?.expect_code(0)?.json()
+    lab.cli(node)
+        .run(command.split(' ').chain(["--json"]))?
+        .expect_code(0)?
+        .json()
 }
 
 fn files_contain(path: &Path, bytes: &[u8]) -> bool {
     match fs::read_dir(path) {
-        Ok(items) => items.flatten().any(|item| files_contain(&item.path(), bytes)),
-        Err(_) => fs::read(path)
-            .is_ok_and(|file| file.windows(bytes.len()).any(|window| window[0] == bytes[0] && window == bytes)),
+        Ok(items) => items
+            .flatten()
+            .any(|item| files_contain(&item.path(), bytes)),
+        Err(_) => fs::read(path).is_ok_and(|file| {
+            file.windows(bytes.len())
+                .any(|window| window[0] == bytes[0] && window == bytes)
+        }),
     }
 }
 
@@ -32,10 +39,18 @@ fn files_contain(path: &Path, bytes: &[u8]) -> bool {
 fn creating_entry(store: &Path, alert: &str) -> Result<Vec<u8>> {
     let store = vatra_store::Store::open(store, vatra_store::OpenOptions::default())?;
     let snapshot = store.reader().snapshot()?;
-    let created = snapshot.id(alert.parse()?)?.context("the alert is not stored")?.created;
-    let row = snapshot.stream_row(created)?.context("the stream row is missing")?;
+    let created = snapshot
+        .id(alert.parse()?)?
+        .context("the alert is not stored")?
+        .created;
+    let row = snapshot
+        .stream_row(created)?
+        .context("the stream row is missing")?;
     let bytes = store.reader().entry(row.log, row.seq)?.unwrap_or_default();
-    let shorter = vatra_projection::entry_codec::compress_entry(&mut vatra_model::pack::Packer::default(), &bytes);
+    let shorter = vatra_projection::entry_codec::compress_entry(
+        &mut vatra_model::pack::Packer::default(),
+        &bytes,
+    );
     anyhow::ensure!(shorter.is_none(), "the node did not compress the entry");
     Ok(bytes[bytes.len() - 32..].to_vec())
 }
@@ -44,49 +59,96 @@ fn creating_entry(store: &Path, alert: &str) -> Result<Vec<u8>> {
 fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     lab.client(UA).publish(&alert("It stays"))?;
-    let id = lab.client(UA).publish(&alert("Home address of the dispatcher"))?.id;
+    let id = lab
+        .client(UA)
+        .publish(&alert("Home address of the dispatcher"))?
+        .id;
     lab.wait_alert_count(2, 30)?;
     lab.node_mut(PL).stop()?;
-    let (backup, stored) = (lab.dir().join("backup"), creating_entry(&lab.node(PL).dir().join("store"), &id)?);
+    let (backup, stored) = (
+        lab.dir().join("backup"),
+        creating_entry(&lab.node(PL).dir().join("store"), &id)?,
+    );
     vatra(&lab, PL, &format!("node backup --to {}", backup.display()))?;
     // The journal stores the entry uncompressed and the engine compresses it later. Both forms must be erased.
     let forms = [b"Home address of the dispatcher".as_slice(), &stored];
-    lab.wait_until(30, "both forms on disk", || Ok(forms.iter().all(|form| files_contain(lab.node(LT).dir(), form))))?;
-    lab.client(LT).respond(&id, &json!({"note": "We know the dispatcher"}))?;
+    lab.wait_until(30, "both forms on disk", || {
+        Ok(forms
+            .iter()
+            .all(|form| files_contain(lab.node(LT).dir(), form)))
+    })?;
+    lab.client(LT)
+        .respond(&id, &json!({"note": "We know the dispatcher"}))?;
 
-    lab.cli(LT).run(["erase", &id, "--reason", "not ours"])?.expect_code(1)?;
+    lab.cli(LT)
+        .run(["erase", &id, "--reason", "not ours"])?
+        .expect_code(1)?;
     let keys = lab.dir().join("lab/members/ua");
-    vatra(&lab, UA, &format!("erase {id} --reason personal --now --member {}", keys.display()))?;
+    vatra(
+        &lab,
+        UA,
+        &format!(
+            "erase {id} --reason personal --now --member {}",
+            keys.display()
+        ),
+    )?;
     let status = |lab: &Lab| vatra(lab, UA, &format!("erase status {id}"));
     lab.wait_until(30, "two receipts", || {
-        status(&lab).map(|status| status["confirmed"] == 2 && status.to_string().contains("PL unreachable since"))
+        status(&lab).map(|status| {
+            status["confirmed"] == 2 && status.to_string().contains("PL unreachable since")
+        })
     })?;
     let stream = lab.client(LT).follow(chaos_tests::lab::Start::First)?;
-    stream.wait(30, "the retraction", |events| format!("{events:?}").contains("vatra.alert.retracted"))?;
+    stream.wait(30, "the retraction", |events| {
+        format!("{events:?}").contains("vatra.alert.retracted")
+    })?;
     assert!(!format!("{:?}", stream.events()).contains("dispatcher"));
-    let feed = lab.client(LT).get("/feeds/misp/manifest.json")?.expect_status(200)?.to_string();
-    assert!(feed.contains("Erased by its owner") && !feed.contains("dispatcher"), "{feed}");
+    let feed = lab
+        .client(LT)
+        .get("/feeds/misp/manifest.json")?
+        .expect_status(200)?
+        .to_string();
+    assert!(
+        feed.contains("Erased by its owner") && !feed.contains("dispatcher"),
+        "{feed}"
+    );
 
     lab.start(PL)?;
     lab.wait_until(30, "three receipts", || Ok(status(&lab)?["confirmed"] == 3))?;
     for node in [UA, LT, PL] {
-        lab.wait_until(60, "compaction", || Ok(lab.node(node).log()?.contains("compacted store")))?;
+        lab.wait_until(60, "compaction", || {
+            Ok(lab.node(node).log()?.contains("compacted store"))
+        })?;
         lab.node_mut(node).kill()?;
         let found = forms.map(|form| files_contain(lab.node(node).dir(), form));
-        assert_eq!(found, [false; 2], "plain and compressed form at node {node}:\n{}", lab.node(node).log()?);
+        assert_eq!(
+            found,
+            [false; 2],
+            "plain and compressed form at node {node}:\n{}",
+            lab.node(node).log()?
+        );
         vatra(&lab, node, "fsck")?;
     }
 
     // On the same host, the erasure list next to the fence survives a restore. A new host must learn of the erasure
     // from peers.
     for is_new_host in [false, true] {
-        vatra(&lab, PL, &format!("node restore --from {}", backup.display()))?;
+        vatra(
+            &lab,
+            PL,
+            &format!("node restore --from {}", backup.display()),
+        )?;
         if is_new_host {
             fs::remove_file(lab.node(PL).dir().join("erasures"))?;
         }
         lab.start(PL)?;
         assert_eq!(lab.client(PL).has_alert(&id)?, is_new_host);
-        assert!(lab.client(PL).status()?.to_string().contains("may serve records that have been erased"));
+        assert!(
+            lab.client(PL)
+                .status()?
+                .to_string()
+                .contains("may serve records that have been erased")
+        );
         lab.node_mut(PL).stop()?;
     }
     lab.start_all()?;
@@ -99,7 +161,9 @@ fn ended_alerts_are_pruned_and_bundle_restores_remainder() -> Result<()> {
     for number in 0..9 {
         let id = lab.client(UA).publish(&alert("Grid"))?.id;
         if number % 3 != 1 {
-            lab.client(UA).post(&format!("/api/v1/alerts/{id}/resolve"), &json!({}))?.expect_status(200)?;
+            lab.client(UA)
+                .post(&format!("/api/v1/alerts/{id}/resolve"), &json!({}))?
+                .expect_status(200)?;
         }
     }
     lab.amend_charter("grace", &["1s"])?;
@@ -124,15 +188,26 @@ fn audit_log_hash_chain_detects_tampering() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let id = lab.client(UA).publish(&alert("Not for the log"))?.id;
     let token = text(
-        &vatra(&lab, UA, &format!("token add --name olena --role subscriber --token {}", lab.client(UA).token()))?,
+        &vatra(
+            &lab,
+            UA,
+            &format!(
+                "token add --name olena --role subscriber --token {}",
+                lab.client(UA).token()
+            ),
+        )?,
         "token",
     );
     let olena = lab.client(UA).with_token(&token);
     olena.get("/api/v1/me")?.expect_status(200)?;
-    olena.post("/api/v1/links/heal", &json!({}))?.expect_status(403)?;
+    olena
+        .post("/api/v1/links/heal", &json!({}))?
+        .expect_status(403)?;
     lab.amend_charter("retention", &["400d"])?;
     lab.client(UA).cut(json!("all"), 1, "cable works")?;
-    lab.wait_until(30, "last line", || Ok(vatra(&lab, UA, "audit list --text cable")?[0]["act"] == "cutLinks"))?;
+    lab.wait_until(30, "last line", || {
+        Ok(vatra(&lab, UA, "audit list --text cable")?[0]["act"] == "cutLinks")
+    })?;
 
     let head = text(&vatra(&lab, UA, "audit verify")?, "head");
     let log = lab.cli(UA).run(["audit", "export"])?.expect_code(0)?.stdout;
@@ -146,14 +221,28 @@ fn audit_log_hash_chain_detects_tampering() -> Result<()> {
     ] {
         assert!(log.contains(expected), "{expected} is missing from {log}");
     }
-    assert!(![&token, lab.client(UA).token(), "Not for the log"].iter().any(|secret| log.contains(secret)), "{log}");
-    let without = |word: &str| String::from_iter(log.split_inclusive('\n').filter(|line| !line.contains(word)));
-    for (copy, code) in
-        [(log.clone(), 0), (log.replace("olena", "taras"), 1), (without("signIn"), 1), (without(&head), 1)]
-    {
+    assert!(
+        ![&token, lab.client(UA).token(), "Not for the log"]
+            .iter()
+            .any(|secret| log.contains(secret)),
+        "{log}"
+    );
+    let without = |word: &str| {
+        String::from_iter(
+            log.split_inclusive('\n')
+                .filter(|line| !line.contains(word)),
+        )
+    };
+    for (copy, code) in [
+        (log.clone(), 0),
+        (log.replace("olena", "taras"), 1),
+        (without("signIn"), 1),
+        (without(&head), 1),
+    ] {
         let file = lab.dir().join("copy").display().to_string();
         fs::write(&file, copy)?;
-        lab.vatra(["audit", "verify", &file, "--head", &head])?.expect_code(code)?;
+        lab.vatra(["audit", "verify", &file, "--head", &head])?
+            .expect_code(code)?;
     }
     Ok(())
 }

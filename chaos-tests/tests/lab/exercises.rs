@@ -15,7 +15,9 @@ const LT: usize = 2;
 pub(crate) fn lab_with_exercise() -> Result<Lab> {
     let lab = Lab::running(&LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line))?;
     vatra(&lab, UA, "exercise start lantern --members LT --until 1h")?;
-    lab.wait_until(30, "exercise", || Ok(vatra(&lab, LT, "exercise status")?[0]["name"] == "LANTERN"))?;
+    lab.wait_until(30, "exercise", || {
+        Ok(vatra(&lab, LT, "exercise status")?[0]["name"] == "LANTERN")
+    })?;
     Ok(lab)
 }
 
@@ -25,14 +27,18 @@ fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
     let mut draft = alert("Blackout");
     draft["exercise"] = "lantern".into();
     let id = lab.client(LT).publish(&draft)?.id;
-    lab.wait_until(30, "receipt", || Ok(lab.client(LT).alert(&id)?["responses"]["UA"]["received_at"].is_string()))?;
+    lab.wait_until(30, "receipt", || {
+        Ok(lab.client(LT).alert(&id)?["responses"]["UA"]["received_at"].is_string())
+    })?;
     lab.node_mut(UA).stop()?;
     vatra(&lab, UA, "fsck")?;
     lab.start(UA)?;
     let ua = lab.client(UA);
     let real = ua.publish(&alert("Real"))?.id;
-    let read =
-        |path: &str| ua.send_with(Method::GET, path, &[("accept", "*/*")], Vec::new()).map(|response| response.text);
+    let read = |path: &str| {
+        ua.send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())
+            .map(|response| response.text)
+    };
     for path in [
         "/api/v1/alerts",
         "/api/v1/board",
@@ -42,31 +48,60 @@ fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
         "/feeds/misp/manifest.json",
     ] {
         let text = read(path)?;
-        assert!(text.contains("Real") && !text.contains("Blackout"), "{path}: {text}");
+        assert!(
+            text.contains("Real") && !text.contains("Blackout"),
+            "{path}: {text}"
+        );
     }
-    let token = vatra(&lab, UA, "token add --name platform --role subscriber --tlp amber --exercises")?;
+    let token = vatra(
+        &lab,
+        UA,
+        "token add --name platform --role subscriber --tlp amber --exercises",
+    )?;
     let platform = ua.with_token(&text(&token, "token"));
     for (path, mark) in [
         ("/api/v1/alerts?exercise=lantern", r#""name":"LANTERN""#),
-        ("/api/exercise/collections/alerts/objects/", "exercise:LANTERN"),
+        (
+            "/api/exercise/collections/alerts/objects/",
+            "exercise:LANTERN",
+        ),
         ("/feeds/exercise/misp/manifest.json", "exercise:LANTERN"),
-        (&format!("/feeds/exercise/cap/{id}.xml"), "<status>Exercise<"),
+        (
+            &format!("/feeds/exercise/cap/{id}.xml"),
+            "<status>Exercise<",
+        ),
     ] {
-        let text = platform.send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())?.text;
-        assert!(text.contains("EXERCISE Blackout") && text.contains(mark) && !text.contains("Real"), "{path}: {text}");
+        let text = platform
+            .send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())?
+            .text;
+        assert!(
+            text.contains("EXERCISE Blackout") && text.contains(mark) && !text.contains("Real"),
+            "{path}: {text}"
+        );
     }
     let stream = ua.follow(Start::First)?;
-    stream.wait(30, "the real alert", |events| format!("{events:?}").contains(&real))?;
+    stream.wait(30, "the real alert", |events| {
+        format!("{events:?}").contains(&real)
+    })?;
     assert!(!format!("{:?}", stream.events()).contains(&id));
 
     assert!(!lab.client(PL).has_alert(&id)?);
-    lab.client(PL).post("/api/v1/alerts", &draft)?.expect_status(404)?;
+    lab.client(PL)
+        .post("/api/v1/alerts", &draft)?
+        .expect_status(404)?;
     lab.client(LT)
-        .post(&format!("/api/v1/alerts/{id}/readdress"), &json!({"audience": ["@federation"]}))?
+        .post(
+            &format!("/api/v1/alerts/{id}/readdress"),
+            &json!({"audience": ["@federation"]}),
+        )?
         .expect_status(422)?;
-    lab.cli(LT).run(["exercise", "stop", "lantern"])?.expect_code(1)?;
+    lab.cli(LT)
+        .run(["exercise", "stop", "lantern"])?
+        .expect_code(1)?;
     vatra(&lab, UA, "exercise stop lantern")?;
-    ua.post("/api/v1/alerts", &draft)?.expect_status(409).map(drop)
+    ua.post("/api/v1/alerts", &draft)?
+        .expect_status(409)
+        .map(drop)
 }
 
 const SCRIPT: &str = r#"
@@ -94,22 +129,52 @@ sectors = ["transport"]
 #[test]
 fn exercise_script_runs_and_report_scores_targets() -> Result<()> {
     let lab = lab_with_exercise()?;
-    let [script, page] = ["script.toml", "report.html"].map(|name| lab.dir().join(name).display().to_string());
+    let [script, page] =
+        ["script.toml", "report.html"].map(|name| lab.dir().join(name).display().to_string());
     std::fs::write(&script, SCRIPT)?;
-    lab.cli(UA).run(["exercise", "run", "lantern", &script])?.expect_code(1)?;
+    lab.cli(UA)
+        .run(["exercise", "run", "lantern", &script])?
+        .expect_code(1)?;
     vatra(&lab, UA, "exercise skip lantern rail")?;
     for node in [UA, LT, UA] {
         lab.cli(node)
-            .run(["exercise", "run", "lantern", &script, "--speed", "60", "--allow-cuts", "1m"])?
+            .run([
+                "exercise",
+                "run",
+                "lantern",
+                &script,
+                "--speed",
+                "60",
+                "--allow-cuts",
+                "1m",
+            ])?
             .expect_code(0)?;
     }
     vatra(&lab, UA, "exercise pause lantern")?;
-    let report = || vatra(&lab, UA, &format!("exercise report lantern --script {script} --out {page}"));
-    lab.wait_until(30, "response", || Ok(report()?["injects"][0]["members"]["LT"]["said"] == json!(["Ours too"])))?;
+    let report = || {
+        vatra(
+            &lab,
+            UA,
+            &format!("exercise report lantern --script {script} --out {page}"),
+        )
+    };
+    lab.wait_until(30, "response", || {
+        Ok(report()?["injects"][0]["members"]["LT"]["said"] == json!(["Ours too"]))
+    })?;
     let (report, page) = (report()?, std::fs::read_to_string(&page)?);
-    assert_eq!([0, 1].map(|nth| &report["injects"][0]["targets"][nth]["result"]), ["missed", "met"], "{report}");
-    assert_eq!((&report["not_played"], &report["injects"][1]), (&json!({"rail": "skipped"}), &json!(null)));
-    assert!(report["cuts"][0]["to"]["time"].as_u64() >= Some(299_000) && page.contains("EXERCISE Grid &#60;down&#62;"));
+    assert_eq!(
+        [0, 1].map(|nth| &report["injects"][0]["targets"][nth]["result"]),
+        ["missed", "met"],
+        "{report}"
+    );
+    assert_eq!(
+        (&report["not_played"], &report["injects"][1]),
+        (&json!({"rail": "skipped"}), &json!(null))
+    );
+    assert!(
+        report["cuts"][0]["to"]["time"].as_u64() >= Some(299_000)
+            && page.contains("EXERCISE Grid &#60;down&#62;")
+    );
     assert_eq!(
         report["made"]["time"],
         vatra(&lab, UA, "exercise report lantern")?["made"]["time"],

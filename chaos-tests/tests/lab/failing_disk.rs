@@ -25,8 +25,9 @@ fn serialise_tests() -> MutexGuard<'static, ()> {
 ///
 /// Lowering and restoring the soft limit of one's own processes needs no privileges.
 fn set_writable(pid: Option<u32>, is_allowed: bool) -> anyhow::Result<()> {
-    let pid =
-        pid.map(|pid| Pid::from_raw(i32::try_from(pid)?).context("the process ID must be positive")).transpose()?;
+    let pid = pid
+        .map(|pid| Pid::from_raw(i32::try_from(pid)?).context("the process ID must be positive"))
+        .transpose()?;
     let maximum = getrlimit(Resource::Fsize).maximum;
     let current = if is_allowed { maximum } else { Some(0) };
     prlimit(pid, Resource::Fsize, Rlimit { current, maximum })?;
@@ -37,7 +38,10 @@ fn set_writable(pid: Option<u32>, is_allowed: bool) -> anyhow::Result<()> {
 fn peer_status(lab: &Lab, member: &str) -> anyhow::Result<Value> {
     let status = lab.client(1).status()?;
     let members = status["members"].as_array().context("members")?;
-    let member = members.iter().find(|known| known["member"] == member).context("the member is not in the status")?;
+    let member = members
+        .iter()
+        .find(|known| known["member"] == member)
+        .context("the member is not in the status")?;
     Ok(member["nodes"][0].clone())
 }
 
@@ -52,9 +56,17 @@ fn check_read_only(lab: &Lab, corpus: &Corpus, count: &str, status: u16) -> anyh
     let store = client.status()?["store"].clone();
     assert_eq!(store["state"], "read-only", "{store}");
     let doctor = lab.cli(0).run(["doctor"])?;
-    ensure!(doctor.stdout.contains("store-read-only"), "{}", doctor.stdout);
+    ensure!(
+        doctor.stdout.contains("store-read-only"),
+        "{}",
+        doctor.stdout
+    );
     let reason = store["reason"].as_str().unwrap_or_default();
-    ensure!(!reason.is_empty() && doctor.stdout.contains(reason), "{reason:?}: {}", doctor.stdout);
+    ensure!(
+        !reason.is_empty() && doctor.stdout.contains(reason),
+        "{reason:?}: {}",
+        doctor.stdout
+    );
     Ok(())
 }
 
@@ -64,7 +76,9 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let first = lab.client(0).publish(&corpus.alert(1))?;
-    lab.wait_until(SECONDS_MAX, "alert at both", || lab.client(1).has_alert(&first.id))?;
+    lab.wait_until(SECONDS_MAX, "alert at both", || {
+        lab.client(1).has_alert(&first.id)
+    })?;
     let follower = lab.client(0).follow(Start::Now)?;
     set_writable(lab.node(0).pid(), false)?;
     for _ in 0..3 {
@@ -87,20 +101,37 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
             Ok(now["writable"] == false && now["heard_at"] != last_seen["heard_at"])
         })?;
         let second = lab.cli(0).run(["fsck"])?;
-        ensure!(second.code != Some(0) && second.stderr.contains("open in another process"), "{}", second.stderr);
+        ensure!(
+            second.code != Some(0) && second.stderr.contains("open in another process"),
+            "{}",
+            second.stderr
+        );
     }
 
     set_writable(lab.node(0).pid(), true)?;
     lab.wait_until(SECONDS_MAX, "write after the disk recovered", || {
-        Ok(lab.client(0).post("/api/v1/alerts", &corpus.alert(3))?.status == 201)
+        Ok(lab
+            .client(0)
+            .post("/api/v1/alerts", &corpus.alert(3))?
+            .status
+            == 201)
     })?;
-    lab.wait_until(SECONDS_MAX, "other node's alert", || lab.client(0).has_alert(&elsewhere.id))?;
+    lab.wait_until(SECONDS_MAX, "other node's alert", || {
+        lab.client(0).has_alert(&elsewhere.id)
+    })?;
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
-    let (held, incarnation) = (lab.client(0).alert_count()?, lab.client(0).status()?["incarnation"].clone());
+    let (held, incarnation) = (
+        lab.client(0).alert_count()?,
+        lab.client(0).status()?["incarnation"].clone(),
+    );
     lab.node_mut(0).stop()?;
     lab.start(0)?;
     assert_eq!(lab.client(0).alert_count()?, held);
-    assert_eq!(lab.client(0).status()?["incarnation"], incarnation, "the store was mistaken for a backup or clone");
+    assert_eq!(
+        lab.client(0).status()?["incarnation"],
+        incarnation,
+        "the store was mistaken for a backup or clone"
+    );
     Ok(())
 }
 
@@ -116,7 +147,11 @@ impl BindMount {
     }
 
     fn set_writable(&self, is_allowed: bool) -> anyhow::Result<()> {
-        let access = if is_allowed { "remount,bind,rw" } else { "remount,bind,ro" };
+        let access = if is_allowed {
+            "remount,bind,rw"
+        } else {
+            "remount,bind,ro"
+        };
         mount(&["-o", access, &self.0.to_string_lossy()])
     }
 }
@@ -130,7 +165,11 @@ impl Drop for BindMount {
 
 fn mount(arguments: &[&str]) -> anyhow::Result<()> {
     let output = Command::new("mount").args(arguments).output()?;
-    ensure!(output.status.success(), "mount: {}", String::from_utf8_lossy(&output.stderr).trim());
+    ensure!(
+        output.status.success(),
+        "mount: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     Ok(())
 }
 
@@ -146,7 +185,9 @@ fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result
     let disk = match BindMount::over(lab.node(0).dir()) {
         Ok(disk) => disk,
         Err(error) => {
-            skip(format_args!("cannot create a read-only mount on this host ({error:#})"));
+            skip(format_args!(
+                "cannot create a read-only mount on this host ({error:#})"
+            ));
             return Ok(());
         }
     };
@@ -161,10 +202,18 @@ fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result
         lab.start(0)?;
         check_read_only(&lab, &corpus, &first.id, 503)?;
         let second = lab.cli(0).run(["fsck"])?;
-        ensure!(second.code != Some(0) && second.stderr.contains("open in another process"), "{}", second.stderr);
+        ensure!(
+            second.code != Some(0) && second.stderr.contains("open in another process"),
+            "{}",
+            second.stderr
+        );
         disk.set_writable(true)?;
         let second = lab.cli(0).run(["fsck"])?;
-        ensure!(second.code != Some(0) && second.stderr.contains("open in another process"), "{}", second.stderr);
+        ensure!(
+            second.code != Some(0) && second.stderr.contains("open in another process"),
+            "{}",
+            second.stderr
+        );
         lab.wait_until(SECONDS_MAX, "write after the disk recovered", || {
             let alert = corpus.alert(10 + u64::from(is_copied_without_lock));
             Ok(lab.client(0).post("/api/v1/alerts", &alert)?.status == 201)
@@ -186,18 +235,38 @@ struct FailingCalls(Child);
 impl FailingCalls {
     fn begin(pid: u32, calls: &str) -> anyhow::Result<FailingCalls> {
         let mut strace = Command::new("strace");
-        strace.args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={calls}")]);
-        strace.args(["-e", &format!("inject={calls}:error=EIO"), "-p", &pid.to_string()]);
-        let mut strace = strace.stdin(Stdio::null()).stderr(Stdio::null()).spawn().context("strace")?;
+        strace.args([
+            "-f",
+            "-qq",
+            "-o",
+            "/dev/null",
+            "-e",
+            &format!("trace={calls}"),
+        ]);
+        strace.args([
+            "-e",
+            &format!("inject={calls}:error=EIO"),
+            "-p",
+            &pid.to_string(),
+        ]);
+        let mut strace = strace
+            .stdin(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .context("strace")?;
         let tracer = format!("TracerPid:\t{}", strace.id());
         loop {
             // strace attaches to one thread at a time. A thread whose status is unreadable has exited.
             let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
-            let mut statuses = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
+            let mut statuses = threads
+                .filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
             if statuses.all(|status| status.lines().any(|line| line == tracer)) {
                 return Ok(FailingCalls(strace));
             }
-            ensure!(strace.try_wait()?.is_none(), "strace is not permitted to attach to another process");
+            ensure!(
+                strace.try_wait()?.is_none(),
+                "strace is not permitted to attach to another process"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -222,23 +291,34 @@ fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let mut acknowledged = vec![lab.client(0).publish(&corpus.alert(1))?.id];
     for (round, calls) in (0..).zip([FLUSHES, FLUSHES, FLUSHES_AND_READS, FLUSHES]) {
-        let failing = match FailingCalls::begin(lab.node(0).pid().context("the node is not running")?, calls) {
-            Ok(failing) => failing,
-            Err(error) => {
-                skip(format_args!("cannot inject fsync failures on this host ({error:#})"));
-                return Ok(());
-            }
-        };
+        let failing =
+            match FailingCalls::begin(lab.node(0).pid().context("the node is not running")?, calls)
+            {
+                Ok(failing) => failing,
+                Err(error) => {
+                    skip(format_args!(
+                        "cannot inject fsync failures on this host ({error:#})"
+                    ));
+                    return Ok(());
+                }
+            };
         for _ in 0..3 {
             if calls == FLUSHES {
                 check_read_only(&lab, &corpus, &acknowledged[0], 503)?;
             } else {
-                assert_eq!(lab.client(0).post("/api/v1/alerts", &corpus.alert(900_000))?.status, 503);
+                assert_eq!(
+                    lab.client(0)
+                        .post("/api/v1/alerts", &corpus.alert(900_000))?
+                        .status,
+                    503
+                );
             }
         }
         drop(failing);
         lab.wait_until(SECONDS_MAX, "write after the disk recovered", || {
-            let response = lab.client(0).post("/api/v1/alerts", &corpus.alert(10 + round))?;
+            let response = lab
+                .client(0)
+                .post("/api/v1/alerts", &corpus.alert(10 + round))?;
             acknowledged.extend(response.json()["id"].as_str().map(str::to_owned));
             Ok(response.status == 201)
         })?;
@@ -247,8 +327,15 @@ fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     for id in &acknowledged {
-        ensure!(lab.client(0).has_alert(id)? && lab.client(1).has_alert(id)?, "the acknowledged alert {id} was lost");
+        ensure!(
+            lab.client(0).has_alert(id)? && lab.client(1).has_alert(id)?,
+            "the acknowledged alert {id} was lost"
+        );
     }
-    assert_eq!(lab.client(0).alert_count()?, acknowledged.len() as u64, "a rejected alert was stored");
+    assert_eq!(
+        lab.client(0).alert_count()?,
+        acknowledged.len() as u64,
+        "a rejected alert was stored"
+    );
     Ok(())
 }

@@ -30,8 +30,14 @@ const ORIGIN_ENTRIES_PER_SECOND: u32 = 2;
 fn limit_origins(lab: &Lab) -> anyhow::Result<()> {
     for node in lab.nodes() {
         let path = node.dir().join("node.toml");
-        let mut file = OpenOptions::new().append(true).open(&path).with_context(|| path.display().to_string())?;
-        writeln!(file, "\n[limits]\norigin_entries_per_second = {ORIGIN_ENTRIES_PER_SECOND}")?;
+        let mut file = OpenOptions::new()
+            .append(true)
+            .open(&path)
+            .with_context(|| path.display().to_string())?;
+        writeln!(
+            file,
+            "\n[limits]\norigin_entries_per_second = {ORIGIN_ENTRIES_PER_SECOND}"
+        )?;
     }
     Ok(())
 }
@@ -42,14 +48,21 @@ fn flood(client: &Client, corpus: &Corpus, stop: &AtomicBool) -> anyhow::Result<
     let mut next = 1_000_000;
     while !stop.load(Ordering::Relaxed) {
         let results = client.bulk(corpus.lines(next..next + BULK))?;
-        accepted += results.iter().filter(|result| result["id"].is_string()).count() as u64;
+        accepted += results
+            .iter()
+            .filter(|result| result["id"].is_string())
+            .count() as u64;
         next += BULK;
     }
     Ok(accepted)
 }
 
 /// Publishes at a fixed rate, and returns the ID and submission time of each alert.
-fn publish_steadily(client: &Client, corpus: &Corpus, during: Duration) -> anyhow::Result<Vec<(String, Instant)>> {
+fn publish_steadily(
+    client: &Client,
+    corpus: &Corpus,
+    during: Duration,
+) -> anyhow::Result<Vec<(String, Instant)>> {
     let begin = Instant::now();
     let mut sent = Vec::new();
     for number in 0.. {
@@ -65,12 +78,20 @@ fn publish_steadily(client: &Client, corpus: &Corpus, during: Duration) -> anyho
 }
 
 /// Returns the sorted latencies of the `sent` alerts at `follower`.
-fn delays(follower: &StreamSubscriber, sent: &[(String, Instant)]) -> anyhow::Result<Vec<Duration>> {
+fn delays(
+    follower: &StreamSubscriber,
+    sent: &[(String, Instant)],
+) -> anyhow::Result<Vec<Duration>> {
     let events = follower.events();
     let mut delays = Vec::with_capacity(sent.len());
     for (id, at) in sent {
         let event = events.iter().find(|event| event.subject == *id);
-        delays.push(event.with_context(|| format!("{id} never arrived"))?.at.saturating_duration_since(*at));
+        delays.push(
+            event
+                .with_context(|| format!("{id} never arrived"))?
+                .at
+                .saturating_duration_since(*at),
+        );
     }
     delays.sort();
     Ok(delays)
@@ -78,8 +99,10 @@ fn delays(follower: &StreamSubscriber, sent: &[(String, Instant)]) -> anyhow::Re
 
 fn counter(client: &Client, name: &str) -> anyhow::Result<u64> {
     let metrics = client.get("/metrics")?.text;
-    let line =
-        metrics.lines().find(|line| line.starts_with(name)).with_context(|| format!("metric {name} not found"))?;
+    let line = metrics
+        .lines()
+        .find(|line| line.starts_with(name))
+        .with_context(|| format!("metric {name} not found"))?;
     let value = line.rsplit(' ').next().context("the metric has no value")?;
     value.parse().with_context(|| line.to_owned())
 }
@@ -92,12 +115,18 @@ fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
     let followers = [0, 2].map(|index| lab.client(index).follow(Start::Now));
-    let (flooding, honest, stop) = (lab.client(UA).clone(), lab.client(LT).clone(), AtomicBool::new(false));
+    let (flooding, honest, stop) = (
+        lab.client(UA).clone(),
+        lab.client(LT).clone(),
+        AtomicBool::new(false),
+    );
     let (flooded, sent) = std::thread::scope(|scope| {
         let flooder = scope.spawn(|| flood(&flooding, &corpus, &stop));
         let sent = publish_steadily(&honest, &corpus, FLOOD);
         stop.store(true, Ordering::Relaxed);
-        let flooded = flooder.join().map_err(|_| anyhow!("the flooder panicked"))?;
+        let flooded = flooder
+            .join()
+            .map_err(|_| anyhow!("the flooder panicked"))?;
         Ok::<_, anyhow::Error>((flooded?, sent?))
     })?;
     let total = flooded + sent.len() as u64;
@@ -111,12 +140,20 @@ fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
     for (follower, name) in followers.into_iter().zip(["UA", "PL"]) {
         let follower = follower?;
         follower.wait(CONVERGED_SECONDS_MAX, "every honest alert", |events| {
-            sent.iter().all(|(id, _)| events.iter().any(|event| event.subject == *id))
+            sent.iter()
+                .all(|(id, _)| events.iter().any(|event| event.subject == *id))
         })?;
         let delays = delays(&follower, &sent)?;
         let p99 = delays[(delays.len() * 99 / 100).min(delays.len() - 1)];
-        println!("{name}: {flooded} flooding alerts, honest p50 {:?}, p99 {p99:?}", delays[delays.len() / 2]);
-        ensure!(p99 <= HONEST_P99_MAX, "the p99 latency of honest alerts at {name} was {p99:?}\n{}", lab.diagnostics());
+        println!(
+            "{name}: {flooded} flooding alerts, honest p50 {:?}, p99 {p99:?}",
+            delays[delays.len() / 2]
+        );
+        ensure!(
+            p99 <= HONEST_P99_MAX,
+            "the p99 latency of honest alerts at {name} was {p99:?}\n{}",
+            lab.diagnostics()
+        );
     }
     let mut throttled = 0;
     for (index, node) in lab.nodes().iter().enumerate() {
@@ -126,9 +163,18 @@ fn flooding_member_delays_only_its_own_alerts() -> anyhow::Result<()> {
             node.name(),
             usage.rss_peak_bytes >> 20
         );
-        ensure!(usage.rss_peak_bytes <= RSS_BYTES_MAX, "{} used {} bytes of memory", node.name(), usage.rss_peak_bytes);
+        ensure!(
+            usage.rss_peak_bytes <= RSS_BYTES_MAX,
+            "{} used {} bytes of memory",
+            node.name(),
+            usage.rss_peak_bytes
+        );
         throttled += counter(lab.client(index), "vatra_pushes_throttled_total")?;
-        ensure!(counter(lab.client(index), "vatra_panics_total")? == 0, "{} panicked", node.name());
+        ensure!(
+            counter(lab.client(index), "vatra_panics_total")? == 0,
+            "{} panicked",
+            node.name()
+        );
     }
     ensure!(throttled > 0, "the flood was never throttled");
     Ok(())

@@ -23,7 +23,11 @@ fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
             copy_dir(&item.path(), &target)?;
         } else if let Err(error) = fs::copy(item.path(), &target) {
             // A running node can rename a temporary file after it was listed.
-            ensure!(error.kind() == ErrorKind::NotFound, "failed to copy {}: {error}", item.path().display());
+            ensure!(
+                error.kind() == ErrorKind::NotFound,
+                "failed to copy {}: {error}",
+                item.path().display()
+            );
         }
     }
     Ok(())
@@ -34,7 +38,10 @@ struct Snapshot(PathBuf);
 
 impl Snapshot {
     fn take(lab: &Lab, index: usize) -> anyhow::Result<Snapshot> {
-        let (dir, to) = (lab.node(index).dir(), lab.dir().join(format!("snapshot-{index}")));
+        let (dir, to) = (
+            lab.node(index).dir(),
+            lab.dir().join(format!("snapshot-{index}")),
+        );
         copy_dir(&dir.join("store"), &to.join("store"))?;
         fs::copy(dir.join("fence"), to.join("fence"))?;
         Ok(Snapshot(to))
@@ -70,7 +77,11 @@ fn snapshot_rollback_during_partition_loses_no_writes() -> anyhow::Result<()> {
     snapshot.restore(&lab, 0)?;
     (1..3).try_for_each(|index| lab.node_mut(index).stop().map(drop))?;
     lab.start(0)?;
-    assert_eq!(lab.client(0).alert_count()?, 20, "invalid test setup: the store was not rolled back");
+    assert_eq!(
+        lab.client(0).alert_count()?,
+        20,
+        "invalid test setup: the store was not rolled back"
+    );
     ids.extend(lab.publish(&corpus, 0, 200..220)?);
     lab.node_mut(0).stop()?;
     (1..3).try_for_each(|index| lab.start(index).map(drop))?;
@@ -98,8 +109,14 @@ fn clone_running(lab: &mut Lab, index: usize, peer: Option<usize>) -> anyhow::Re
     copy_dir(&from, &to)?;
     let path = to.join("node.toml");
     let text = fs::read_to_string(&path)?;
-    let text = text.replace(&format!("listen = \"{old_mesh}\""), &format!("listen = \"{mesh}\""));
-    let text = text.replace(&format!("listen = \"{old_api}\""), &format!("listen = \"{api}\""));
+    let text = text.replace(
+        &format!("listen = \"{old_mesh}\""),
+        &format!("listen = \"{mesh}\""),
+    );
+    let text = text.replace(
+        &format!("listen = \"{old_api}\""),
+        &format!("listen = \"{api}\""),
+    );
     let text = match peer {
         None => text,
         Some(peer) => {
@@ -108,17 +125,25 @@ fn clone_running(lab: &mut Lab, index: usize, peer: Option<usize>) -> anyhow::Re
             let mut blocks = text.split("[[peer]]");
             let head = blocks.next().context("the configuration is empty")?;
             let peer = blocks.find(|block| block.contains(&wanted));
-            format!("{head}[[peer]]{}", peer.with_context(|| format!("no peer at {wanted}"))?)
+            format!(
+                "{head}[[peer]]{}",
+                peer.with_context(|| format!("no peer at {wanted}"))?
+            )
         }
     };
     fs::write(&path, text)?;
-    let (name, member) = (format!("{}-clone", lab.node(index).name()), lab.node(index).member().to_owned());
+    let (name, member) = (
+        format!("{}-clone", lab.node(index).name()),
+        lab.node(index).member().to_owned(),
+    );
     lab.adopt(&name, &member, &to)
 }
 
 /// Returns whether `status` reports a fork of `member`.
 fn shows_fork(status: &Value, member: &str) -> bool {
-    status["forks"].as_array().is_some_and(|forks| forks.iter().any(|fork| fork["member"] == member))
+    status["forks"]
+        .as_array()
+        .is_some_and(|forks| forks.iter().any(|fork| fork["member"] == member))
 }
 
 #[test]
@@ -127,8 +152,22 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
     // UA connects only to LT and its clone only to PL, while the link between LT and PL is cut.
     let mut lab = Lab::empty(4, None)?;
     let federation = lab.dir().join("lab");
-    let (base, dir) = (lab.addresses(0).0.port().to_string(), federation.display().to_string());
-    let make = ["lab", "new", "--members", "LT,UA,PL", "--base-port", &base, "--topology", "ring", "--dir", &dir];
+    let (base, dir) = (
+        lab.addresses(0).0.port().to_string(),
+        federation.display().to_string(),
+    );
+    let make = [
+        "lab",
+        "new",
+        "--members",
+        "LT,UA,PL",
+        "--base-port",
+        &base,
+        "--topology",
+        "ring",
+        "--dir",
+        &dir,
+    ];
     lab.vatra(make)?.expect_code(0)?;
     for (name, member) in [("lt-1", "LT"), ("ua-1", "UA"), ("pl-1", "PL")] {
         lab.adopt(name, member, &federation.join(name))?;
@@ -141,24 +180,35 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
     lab.wait_alert_count(20, SECONDS_MAX)?;
 
     // Cut the link between UA and PL for the rest of the test, then the link between LT and PL temporarily.
-    lab.client(ua).cut(serde_json::json!(["PL"]), 600, "the cable is the copy's")?;
+    lab.client(ua)
+        .cut(serde_json::json!(["PL"]), 600, "the cable is the copy's")?;
     cable.cut_all(true);
-    lab.wait_until(SECONDS_MAX, "loss of all links to PL", || Ok(lab.client(pl).links_up()?.is_empty()))?;
+    lab.wait_until(SECONDS_MAX, "loss of all links to PL", || {
+        Ok(lab.client(pl).links_up()?.is_empty())
+    })?;
     let clone = clone_running(&mut lab, ua, Some(pl))?;
     lab.start(clone)?;
-    lab.wait_until(SECONDS_MAX, "link between the clone and PL", || Ok(lab.client(clone).links_up()?.len() == 1))?;
+    lab.wait_until(SECONDS_MAX, "link between the clone and PL", || {
+        Ok(lab.client(clone).links_up()?.len() == 1)
+    })?;
     for round in 1..=5 {
         ids.extend(lab.publish(&corpus, ua, round * 100..round * 100 + 4)?);
         ids.extend(lab.publish(&corpus, clone, round * 1_000..round * 1_000 + 4)?);
     }
-    lab.wait_until(SECONDS_MAX, "clone's alerts at PL", || Ok(lab.client(pl).alert_count()? == 40))?;
-    lab.wait_until(SECONDS_MAX, "UA's alerts at LT", || Ok(lab.client(lt).alert_count()? == 40))?;
+    lab.wait_until(SECONDS_MAX, "clone's alerts at PL", || {
+        Ok(lab.client(pl).alert_count()? == 40)
+    })?;
+    lab.wait_until(SECONDS_MAX, "UA's alerts at LT", || {
+        Ok(lab.client(lt).alert_count()? == 40)
+    })?;
 
     cable.cut_all(false);
     lab.wait_alert_count(60, SECONDS_MAX)?;
     lab.check_everywhere(&ids)?;
     for index in [lt, ua, pl, clone] {
-        lab.wait_until(SECONDS_MAX, "fork in the status", || Ok(shows_fork(&lab.client(index).status()?, "UA")))?;
+        lab.wait_until(SECONDS_MAX, "fork in the status", || {
+            Ok(shows_fork(&lab.client(index).status()?, "UA"))
+        })?;
         let doctor = lab.cli(index).run(["doctor", "--json"])?.json()?;
         let codes: Vec<&str> = doctor["findings"]
             .as_array()
@@ -166,7 +216,11 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
             .iter()
             .filter_map(|f| f["code"].as_str())
             .collect();
-        ensure!(codes.contains(&"fork"), "{} does not report the fork: {codes:?}", lab.node(index).name());
+        ensure!(
+            codes.contains(&"fork"),
+            "{} does not report the fork: {codes:?}",
+            lab.node(index).name()
+        );
     }
     // Both the original and the clone can still publish.
     ids.extend(lab.publish(&corpus, ua, 9_000..9_005)?);
@@ -178,8 +232,12 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
 /// Returns the number of connections that a node has established since it started.
 fn connection_count(lab: &Lab, index: usize) -> anyhow::Result<u64> {
     let metrics = lab.client(index).get("/metrics")?.text;
-    let line = metrics.lines().find(|line| line.starts_with("vatra_mesh_links_up_total "));
-    let count = line.and_then(|line| line.rsplit(' ').next()).context("the links_up metric is missing")?;
+    let line = metrics
+        .lines()
+        .find(|line| line.starts_with("vatra_mesh_links_up_total "));
+    let count = line
+        .and_then(|line| line.rsplit(' ').next())
+        .context("the links_up metric is missing")?;
     Ok(count.parse::<f64>()? as u64)
 }
 
@@ -188,8 +246,21 @@ fn running_clone_is_reported_and_blocks_no_peer() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::empty(4, None)?;
     let federation = lab.dir().join("lab");
-    let (base, dir) = (lab.addresses(0).0.port().to_string(), federation.display().to_string());
-    lab.vatra(["lab", "new", "--members", "LT,UA,PL", "--base-port", &base, "--dir", &dir])?.expect_code(0)?;
+    let (base, dir) = (
+        lab.addresses(0).0.port().to_string(),
+        federation.display().to_string(),
+    );
+    lab.vatra([
+        "lab",
+        "new",
+        "--members",
+        "LT,UA,PL",
+        "--base-port",
+        &base,
+        "--dir",
+        &dir,
+    ])?
+    .expect_code(0)?;
     for (name, member) in [("lt-1", "LT"), ("ua-1", "UA"), ("pl-1", "PL")] {
         lab.adopt(name, member, &federation.join(name))?;
     }
@@ -203,23 +274,44 @@ fn running_clone_is_reported_and_blocks_no_peer() -> anyhow::Result<()> {
     let twin = |index: usize| {
         let doctor = lab.cli(index).run(["doctor", "--json"])?.json()?;
         let findings = doctor["findings"].as_array().cloned().unwrap_or_default();
-        Ok::<_, anyhow::Error>(findings.into_iter().find(|finding| finding["code"] == "twin"))
+        Ok::<_, anyhow::Error>(
+            findings
+                .into_iter()
+                .find(|finding| finding["code"] == "twin"),
+        )
     };
-    let addresses = [lab.node(pl).mesh().to_string(), lab.node(copy).mesh().to_string()];
+    let addresses = [
+        lab.node(pl).mesh().to_string(),
+        lab.node(copy).mesh().to_string(),
+    ];
     for index in [lt, ua, pl, copy] {
-        lab.wait_until(SECONDS_MAX, "finding with the addresses of both processes", || {
-            let message = twin(index)?.map(|twin_finding| twin_finding["message"].to_string()).unwrap_or_default();
-            Ok(addresses.iter().all(|address| message.contains(address)))
-        })?;
+        lab.wait_until(
+            SECONDS_MAX,
+            "finding with the addresses of both processes",
+            || {
+                let message = twin(index)?
+                    .map(|twin_finding| twin_finding["message"].to_string())
+                    .unwrap_or_default();
+                Ok(addresses.iter().all(|address| message.contains(address)))
+            },
+        )?;
     }
     let reconnects = connection_count(&lab, lt)? - before;
-    ensure!(reconnects < 12, "the original and its clone connected to LT {reconnects} times");
+    ensure!(
+        reconnects < 12,
+        "the original and its clone connected to LT {reconnects} times"
+    );
 
     // Replication between the other nodes is unaffected.
     let begin = std::time::Instant::now();
     let ids = lab.publish(&corpus, ua, 0..10)?;
-    lab.wait_until(SECONDS_MAX, "alerts of UA at LT", || Ok(lab.client(lt).alert_count()? == 10))?;
-    println!("10 alerts from UA reached LT after {:?}; PL connected to LT {reconnects} times", begin.elapsed());
+    lab.wait_until(SECONDS_MAX, "alerts of UA at LT", || {
+        Ok(lab.client(lt).alert_count()? == 10)
+    })?;
+    println!(
+        "10 alerts from UA reached LT after {:?}; PL connected to LT {reconnects} times",
+        begin.elapsed()
+    );
     lab.publish(&corpus, pl, 100..105)?;
     lab.publish(&corpus, copy, 200..205)?;
     lab.wait_alert_count(20, 2 * SECONDS_MAX)?;

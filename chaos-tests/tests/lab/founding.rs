@@ -22,7 +22,10 @@ impl Countries {
 
     /// Runs a CLI command in which `@name` is a path in the lab's directory and `_` is a space within an argument.
     fn run(&self, line: &str) -> anyhow::Result<CommandOutput> {
-        let word = |word: &str| word.strip_prefix('@').map_or_else(|| word.replace('_', " "), |name| self.path(name));
+        let word = |word: &str| {
+            word.strip_prefix('@')
+                .map_or_else(|| word.replace('_', " "), |name| self.path(name))
+        };
         self.lab.vatra(line.split_whitespace().map(word))
     }
 
@@ -56,9 +59,17 @@ impl Countries {
 
     /// Waits until each of `nodes` has exactly `links` connections.
     fn wait_links(&self, nodes: &[usize], links: usize) -> anyhow::Result<()> {
-        let condition =
-            || Ok(nodes.iter().all(|node| self.lab.client(*node).links_up().is_ok_and(|up| up.len() == links)));
-        self.lab.wait_until(SECONDS_MAX, "expected number of links", condition).map(|_| ())
+        let condition = || {
+            Ok(nodes.iter().all(|node| {
+                self.lab
+                    .client(*node)
+                    .links_up()
+                    .is_ok_and(|up| up.len() == links)
+            }))
+        };
+        self.lab
+            .wait_until(SECONDS_MAX, "expected number of links", condition)
+            .map(|_| ())
     }
 
     fn wait_epoch(&self, nodes: &[usize], epoch: u64) -> anyhow::Result<()> {
@@ -66,20 +77,33 @@ impl Countries {
             let of = |node: &usize| -> anyhow::Result<bool> {
                 // Check the charter file next to the configuration, which CLI commands read.
                 let dir = format!("@{}", self.lab.node(*node).name());
-                Ok(self.run_ok(&format!("charter show --json --dir {dir}"))?.json()?["epoch"] == epoch)
+                Ok(self
+                    .run_ok(&format!("charter show --json --dir {dir}"))?
+                    .json()?["epoch"]
+                    == epoch)
             };
-            nodes.iter().map(of).try_fold(true, |all, is| Ok(all && is?))
+            nodes
+                .iter()
+                .map(of)
+                .try_fold(true, |all, is| Ok(all && is?))
         };
-        self.lab.wait_until(SECONDS_MAX, "charter epoch at all nodes", condition).map(|_| ())
+        self.lab
+            .wait_until(SECONDS_MAX, "charter epoch at all nodes", condition)
+            .map(|_| ())
     }
 }
 
 fn found_federation() -> anyhow::Result<Countries> {
-    let mut countries = Countries { lab: Lab::empty(5, None)? };
+    let mut countries = Countries {
+        lab: Lab::empty(5, None)?,
+    };
     for (index, code) in ["UA", "LT", "PL"].into_iter().enumerate() {
         countries.request(index, code)?;
     }
-    countries.expect_error("join accept @lt.join --dir @lt-1", "is a join request; expected a charter (")?;
+    countries.expect_error(
+        "join accept @lt.join --dir @lt-1",
+        "is a join request; expected a charter (",
+    )?;
     countries.run_ok("charter found --federation Baltic --member @ua-keys --out @baltic @ua.join @lt.join @pl.join")?;
     for code in ["ua", "lt", "pl"] {
         countries.run_ok(&format!("join accept @baltic --dir @{code}-1"))?;
@@ -95,15 +119,29 @@ fn found_federation() -> anyhow::Result<Countries> {
 fn fourth_member_joins_running_federation_without_restarts() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut countries = found_federation()?;
-    let running: Vec<_> = countries.lab.nodes().iter().map(|node| node.pid()).collect();
+    let running: Vec<_> = countries
+        .lab
+        .nodes()
+        .iter()
+        .map(|node| node.pid())
+        .collect();
     countries.lab.client(0).publish(&corpus.alert(1))?;
 
     countries.request(3, "EE")?;
     countries.run_ok("charter new --dir @lt-1 --member @ee.join --out @draft")?;
     let output = countries.run_ok("charter show @draft")?.stdout;
-    ensure!(output.contains(r#"EE joins as member: "Centre of EE"; fingerprint "#), "{output}");
-    ensure!(output.contains("0 of 2 required signatures; eligible signers: LT, PL, UA"), "{output}");
-    countries.expect_error("join accept @draft --dir @ee-1", "is a draft of epoch 3 of a charter; expected a")?;
+    ensure!(
+        output.contains(r#"EE joins as member: "Centre of EE"; fingerprint "#),
+        "{output}"
+    );
+    ensure!(
+        output.contains("0 of 2 required signatures; eligible signers: LT, PL, UA"),
+        "{output}"
+    );
+    countries.expect_error(
+        "join accept @draft --dir @ee-1",
+        "is a draft of epoch 3 of a charter; expected a",
+    )?;
     fs::copy(countries.path("draft"), countries.path("copy"))?;
     countries.run_ok("charter sign @draft --member @lt-keys")?;
     countries.run_ok("charter sign @copy --member @pl-keys")?;
@@ -113,7 +151,13 @@ fn fourth_member_joins_running_federation_without_restarts() -> anyhow::Result<(
     countries.start("EE")?;
     countries.wait_links(&[0, 1, 2, 3], 3)?;
     countries.lab.wait_alert_count(1, SECONDS_MAX)?;
-    let still: Vec<_> = countries.lab.nodes().iter().take(3).map(|node| node.pid()).collect();
+    let still: Vec<_> = countries
+        .lab
+        .nodes()
+        .iter()
+        .take(3)
+        .map(|node| node.pid())
+        .collect();
     ensure!(still == running, "a node was restarted");
 
     // Signing a corrected draft of an epoch that the member has already signed could split the federation.
@@ -121,7 +165,10 @@ fn fourth_member_joins_running_federation_without_restarts() -> anyhow::Result<(
     countries.run_ok("charter remove @first PL")?;
     countries.run_ok("charter sign @first --member @ua-keys")?;
     countries.run_ok("charter new --dir @ua-1 --out @second")?;
-    countries.expect_error("charter sign @second --member @ua-keys", "already signed a different draft of epoch 4")?;
+    countries.expect_error(
+        "charter sign @second --member @ua-keys",
+        "already signed a different draft of epoch 4",
+    )?;
     countries.run_ok("charter sign @second --member @ua-keys --force")?;
     Ok(())
 }
@@ -133,25 +180,40 @@ fn member_rotates_and_revokes_own_node_keys_unilaterally() -> anyhow::Result<()>
     let old = countries.lab.client(1).publish(&corpus.alert(1))?.id;
     countries.lab.wait_alert_count(1, SECONDS_MAX)?;
 
-    countries.expect_error("node rotate-key --dir @lt-1 --member @lt-keys", "stop the node first")?;
+    countries.expect_error(
+        "node rotate-key --dir @lt-1 --member @lt-keys",
+        "stop the node first",
+    )?;
     countries.lab.node_mut(1).stop()?;
-    let before = text(&countries.run_ok("node show --dir @lt-1 --json")?.json()?, "key");
+    let before = text(
+        &countries.run_ok("node show --dir @lt-1 --json")?.json()?,
+        "key",
+    );
     countries.expect_error(
         "node rotate-key --dir @lt-1 --member @pl-keys",
         "contains the keys of PL, but the node belongs to LT",
     )?;
     countries.run_ok("node rotate-key --dir @lt-1 --member @lt-keys")?;
-    let after = text(&countries.run_ok("node show --dir @lt-1 --json")?.json()?, "key");
+    let after = text(
+        &countries.run_ok("node show --dir @lt-1 --json")?.json()?,
+        "key",
+    );
     ensure!(before != after, "the key was not rotated");
     countries.lab.start(1)?;
     countries.wait_links(&[0, 1, 2], 2)?;
     countries.lab.client(1).publish(&corpus.alert(2))?;
     countries.lab.wait_alert_count(2, SECONDS_MAX)?;
     countries.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
-    ensure!(countries.lab.client(2).has_alert(&old)?, "an alert signed with the old key was lost");
+    ensure!(
+        countries.lab.client(2).has_alert(&old)?,
+        "an alert signed with the old key was lost"
+    );
     for node in ["ua-1", "lt-1", "pl-1"] {
         let report = countries.run_ok(&format!("doctor --dir @{node}"))?.stdout;
-        ensure!(!report.contains("refusals"), "a routine rotation would fire VatraRefused at {node}: {report}");
+        ensure!(
+            !report.contains("refusals"),
+            "a routine rotation would fire VatraRefused at {node}: {report}"
+        );
     }
 
     // PL's node key is stolen. PL revokes it with its root key, through another member's node.
@@ -162,7 +224,10 @@ fn member_rotates_and_revokes_own_node_keys_unilaterally() -> anyhow::Result<()>
     countries.run_ok("node revoke pl-1 --dir @ua-1 --member @pl-keys")?;
     countries.wait_links(&[0, 1], 1)?;
     let output = countries.run_ok("charter show --dir @ua-1")?.stdout;
-    ensure!(output.contains("pl-1 of PL") && output.contains("is revoked"), "{output}");
+    ensure!(
+        output.contains("pl-1 of PL") && output.contains("is revoked"),
+        "{output}"
+    );
     countries.wait_epoch(&[0, 1], 2)?;
     Ok(())
 }
@@ -170,14 +235,24 @@ fn member_rotates_and_revokes_own_node_keys_unilaterally() -> anyhow::Result<()>
 #[test]
 fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow::Result<()> {
     let mut countries = found_federation()?;
-    let exposed =
-        |countries: &Countries| anyhow::Ok(countries.run("doctor --dir @ua-1")?.stdout.contains("ua-keys/root.key"));
+    let exposed = |countries: &Countries| {
+        anyhow::Ok(
+            countries
+                .run("doctor --dir @ua-1")?
+                .stdout
+                .contains("ua-keys/root.key"),
+        )
+    };
     ensure!(exposed(&countries)?);
     fs::create_dir(countries.path("safe"))?;
     fs::rename(countries.path("ua-keys"), countries.path("safe/ua-keys"))?;
     ensure!(!exposed(&countries)?);
     let sign = |countries: &Countries, name: &str| {
-        countries.run_ok(&format!("member sign @{name} --member @safe/ua-keys --out @{name}.signed --json"))?.json()
+        countries
+            .run_ok(&format!(
+                "member sign @{name} --member @safe/ua-keys --out @{name}.signed --json"
+            ))?
+            .json()
     };
     let sealed = json!({
         "kind": "threat", "title": "Sealed", "severity": "severe", "sectors": ["energy"], "tlp": "red", "audience": ["UA"],
@@ -186,7 +261,9 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
         let id = countries.lab.client(from).publish(&sealed)?.id;
         countries
             .lab
-            .wait_until(SECONDS_MAX, "the sealed alert", || countries.lab.client(to).has_alert(&id))
+            .wait_until(SECONDS_MAX, "the sealed alert", || {
+                countries.lab.client(to).has_alert(&id)
+            })
             .map(|_| id)
     };
 
@@ -195,12 +272,17 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
         "node init --request @new --code UA --node ua-2 --dir @ua-2 --mesh {mesh} --api {api} --charter @baltic"
     );
     let fingerprint = countries.run_ok(&format!("{init} --json"))?.json()?["fingerprint"].take();
-    countries.expect_error("member sign @new --member @lt-keys --out @wrong", "contains the keys of LT")?;
+    countries.expect_error(
+        "member sign @new --member @lt-keys --out @wrong",
+        "contains the keys of LT",
+    )?;
     countries.expect_error("node accept @new --dir @ua-2", "is not a signed request")?;
     assert_eq!(sign(&countries, "new")?["fingerprint"], fingerprint);
     countries.run_ok("node accept @new.signed --dir @ua-2")?;
     countries.run_ok("node key add @safe/ua-keys/sealing.key --dir @ua-2")?;
-    let second = countries.lab.adopt("ua-2", "UA", &countries.lab.dir().join("ua-2"))?;
+    let second = countries
+        .lab
+        .adopt("ua-2", "UA", &countries.lab.dir().join("ua-2"))?;
     countries.lab.start(second)?;
     let old = arrives(&countries, second, 0)?;
 
@@ -211,9 +293,15 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
     let later = arrives(&countries, second, 0)?;
     countries.lab.node_mut(second).stop()?;
     sign(&countries, "stale")?;
-    countries.expect_error("node accept @stale.signed --dir @ua-2", "has run since the request")?;
+    countries.expect_error(
+        "node accept @stale.signed --dir @ua-2",
+        "has run since the request",
+    )?;
     countries.run_ok("node rotate-key --force --request @rotate --dir @ua-2")?;
-    countries.expect_error("node accept @stale.signed --dir @ua-2", "not the response to the latest request")?;
+    countries.expect_error(
+        "node accept @stale.signed --dir @ua-2",
+        "not the response to the latest request",
+    )?;
     sign(&countries, "rotate")?;
     countries.run_ok("node accept @rotate.signed --dir @ua-2")?;
     countries.lab.start(second)?;
@@ -222,16 +310,38 @@ fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow:
 
     countries.run_ok("member rekey --request @rekey --dir @ua-1")?;
     let key = text(&sign(&countries, "rekey")?, "sealing_key");
-    countries.lab.cli(0).run(["node", "key", "add", &key])?.expect_code(0)?;
+    countries
+        .lab
+        .cli(0)
+        .run(["node", "key", "add", &key])?
+        .expect_code(0)?;
     countries.run_ok("node accept @rekey.signed --dir @ua-1")?;
-    countries.lab.wait_until(SECONDS_MAX, "the new sealing key at the node that lacks it", || {
-        Ok(countries.lab.client(second).status()?["issues"].to_string().contains("sealing-key"))
-    })?;
+    countries.lab.wait_until(
+        SECONDS_MAX,
+        "the new sealing key at the node that lacks it",
+        || {
+            Ok(countries.lab.client(second).status()?["issues"]
+                .to_string()
+                .contains("sealing-key"))
+        },
+    )?;
     arrives(&countries, 1, 0)?;
 
     countries.run_ok("node revoke ua-2 --request @revoke --dir @ua-1")?;
-    ensure!(sign(&countries, "revoke")?["effects"].to_string().contains("of node ua-2"));
-    countries.expect_error("node accept @rekey.signed --dir @ua-1", "no revocation or sealing key that is new")?;
-    ensure!(countries.run_ok("node accept @revoke.signed --dir @ua-1")?.stdout.contains("revoked key"));
+    ensure!(
+        sign(&countries, "revoke")?["effects"]
+            .to_string()
+            .contains("of node ua-2")
+    );
+    countries.expect_error(
+        "node accept @rekey.signed --dir @ua-1",
+        "no revocation or sealing key that is new",
+    )?;
+    ensure!(
+        countries
+            .run_ok("node accept @revoke.signed --dir @ua-1")?
+            .stdout
+            .contains("revoked key")
+    );
     countries.wait_links(&[0, 1, 2], 2)
 }

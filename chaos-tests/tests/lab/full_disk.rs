@@ -22,12 +22,29 @@ impl SmallDisk {
     fn mount(dir: &Path) -> anyhow::Result<SmallDisk> {
         ensure!(rustix::process::geteuid().is_root(), "not root");
         std::fs::create_dir_all(dir)?;
-        run("mount", &["-t", "tmpfs", "-o", &format!("size={SMALL_MIB}m,mode=700"), "tmpfs", &dir.to_string_lossy()])?;
+        run(
+            "mount",
+            &[
+                "-t",
+                "tmpfs",
+                "-o",
+                &format!("size={SMALL_MIB}m,mode=700"),
+                "tmpfs",
+                &dir.to_string_lossy(),
+            ],
+        )?;
         Ok(SmallDisk(dir.to_owned()))
     }
 
     fn enlarge(&self) -> anyhow::Result<()> {
-        run("mount", &["-o", &format!("remount,size={LARGE_MIB}m"), &self.0.to_string_lossy()])
+        run(
+            "mount",
+            &[
+                "-o",
+                &format!("remount,size={LARGE_MIB}m"),
+                &self.0.to_string_lossy(),
+            ],
+        )
     }
 }
 
@@ -43,7 +60,10 @@ impl Drop for SmallDisk {
 fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     let output = Command::new(program).args(arguments).output()?;
     if !output.status.success() {
-        bail!("{program}: {}", String::from_utf8_lossy(&output.stderr).trim());
+        bail!(
+            "{program}: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
     }
     Ok(())
 }
@@ -58,7 +78,9 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
     let disk = match SmallDisk::mount(&lab.node(0).dir().join("store")) {
         Ok(disk) => disk,
         Err(error) => {
-            skip(format_args!("cannot mount a tmpfs on this host ({error:#})"));
+            skip(format_args!(
+                "cannot mount a tmpfs on this host ({error:#})"
+            ));
             return Ok(());
         }
     };
@@ -73,7 +95,9 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
         match lab.client(0).bulk(lines) {
             Ok(results) if results.iter().all(|response| response["id"].is_string()) => {}
             Ok(_) | Err(_) => {
-                let response = lab.client(0).post("/api/v1/alerts", &corpus.alert(900_000))?;
+                let response = lab
+                    .client(0)
+                    .post("/api/v1/alerts", &corpus.alert(900_000))?;
                 if response.status != 201 {
                     rejected = Some(response);
                     break;
@@ -81,33 +105,54 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
             }
         }
     }
-    let Some(rejected) = rejected else { bail!("the {SMALL_MIB} MiB disk never filled up") };
-    assert_eq!(rejected.status, 507, "a full disk must return HTTP 507: {}", rejected.text);
+    let Some(rejected) = rejected else {
+        bail!("the {SMALL_MIB} MiB disk never filled up")
+    };
+    assert_eq!(
+        rejected.status, 507,
+        "a full disk must return HTTP 507: {}",
+        rejected.text
+    );
 
     // Reads, streams and links keep working.
     let count_when_full = lab.client(0).alert_count()?;
     assert!(lab.client(0).has_alert(&first.id)?);
-    lab.client(0).get("/api/v1/alerts?limit=10")?.expect_status(200)?;
+    lab.client(0)
+        .get("/api/v1/alerts?limit=10")?
+        .expect_status(200)?;
     assert_eq!(follower.ended(), None, "the stream ended");
     assert_eq!(lab.client(0).links_up()?.len(), 1);
     let elsewhere = lab.client(1).publish(&corpus.alert(900_001))?;
     let status = lab.client(0).status()?["store"].to_string();
-    assert!(!status.contains("\"ok\""), "the status does not report the full store: {status}");
+    assert!(
+        !status.contains("\"ok\""),
+        "the status does not report the full store: {status}"
+    );
 
     // Add space without restarting the node.
     disk.enlarge()?;
     let mut later = None;
     lab.wait_until(SECONDS_MAX, "write after the disk was enlarged", || {
-        let response = lab.client(0).post("/api/v1/alerts", &corpus.alert(900_002))?;
+        let response = lab
+            .client(0)
+            .post("/api/v1/alerts", &corpus.alert(900_002))?;
         later = response.json()["id"].as_str().map(str::to_owned);
         Ok(response.status == 201)
     })?;
-    lab.wait_until(SECONDS_MAX, "other node's alert", || lab.client(0).has_alert(&elsewhere.id))?;
+    lab.wait_until(SECONDS_MAX, "other node's alert", || {
+        lab.client(0).has_alert(&elsewhere.id)
+    })?;
     lab.wait_converged(&[0, 1], SECONDS_MAX)?;
     let after = lab.client(0).alert_count()?;
-    ensure!(after >= count_when_full + 2, "{count_when_full} alerts when full, {after} afterwards");
+    ensure!(
+        after >= count_when_full + 2,
+        "{count_when_full} alerts when full, {after} afterwards"
+    );
     let later = later.unwrap_or_default();
-    ensure!(lab.client(1).has_alert(&later)?, "the first alert after recovery did not replicate");
+    ensure!(
+        lab.client(1).has_alert(&later)?,
+        "the first alert after recovery did not replicate"
+    );
     follower.wait(SECONDS_MAX, "the first alert after recovery", |events| {
         events.iter().any(|event| event.subject == later)
     })?;

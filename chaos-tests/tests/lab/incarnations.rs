@@ -18,22 +18,39 @@ fn text(path: &Path) -> String {
 /// Returns the current incarnation of a node.
 fn incarnation(lab: &Lab, index: usize) -> anyhow::Result<String> {
     let status = lab.client(index).status()?;
-    Ok(status["incarnation"].as_str().context("the status has no incarnation")?.to_owned())
+    Ok(status["incarnation"]
+        .as_str()
+        .context("the status has no incarnation")?
+        .to_owned())
 }
 
 /// Runs `vatra doctor --json`, and returns its exit code, the codes of its findings and its output.
 fn doctor(lab: &Lab, index: usize) -> anyhow::Result<(Option<i32>, Vec<String>, CommandOutput)> {
     let outcome = lab.cli(index).run(["doctor", "--json"])?;
-    let findings = outcome.json()?["findings"].as_array().cloned().unwrap_or_default();
-    let codes = findings.iter().map(|finding| finding["code"].as_str().unwrap_or_default().to_owned()).collect();
+    let findings = outcome.json()?["findings"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
+    let codes = findings
+        .iter()
+        .map(|finding| finding["code"].as_str().unwrap_or_default().to_owned())
+        .collect();
     Ok((outcome.code, codes, outcome))
 }
 
 /// Expects `vatra doctor` to exit with `code` and to report a finding of `kind`, and returns that finding.
 fn expect_finding(lab: &Lab, index: usize, code: i32, kind: &str) -> anyhow::Result<Value> {
     let (exit, codes, outcome) = doctor(lab, index)?;
-    ensure!(exit == Some(code), "doctor exited with {exit:?} instead of {code}: {}{}", outcome.stdout, outcome.stderr);
-    let findings = outcome.json()?["findings"].as_array().cloned().unwrap_or_default();
+    ensure!(
+        exit == Some(code),
+        "doctor exited with {exit:?} instead of {code}: {}{}",
+        outcome.stdout,
+        outcome.stderr
+    );
+    let findings = outcome.json()?["findings"]
+        .as_array()
+        .cloned()
+        .unwrap_or_default();
     let matching = findings.into_iter().find(|finding| finding["code"] == kind);
     matching.with_context(|| format!("no {kind} finding among {codes:?}"))
 }
@@ -44,17 +61,30 @@ fn restored_backup_starts_new_incarnation_and_catches_up() -> anyhow::Result<()>
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let mut ids = lab.publish(&corpus, 0, 0..20)?;
     let backup = lab.dir().join("backup");
-    lab.cli(0).run(["node", "backup", "--to", &text(&backup)])?.expect_code(0)?;
-    ensure!(!lab.node(0).dir().join("store.snapshot").exists(), "the temporary snapshot was not removed");
+    lab.cli(0)
+        .run(["node", "backup", "--to", &text(&backup)])?
+        .expect_code(0)?;
+    ensure!(
+        !lab.node(0).dir().join("store.snapshot").exists(),
+        "the temporary snapshot was not removed"
+    );
     let before = incarnation(&lab, 0)?;
     ids.extend(lab.publish(&corpus, 0, 100..120)?);
     lab.wait_alert_count(40, SECONDS_MAX)?;
 
     let restore = ["node", "restore", "--from", &text(&backup)];
     let running = lab.cli(0).run(restore)?;
-    ensure!(running.code == Some(1) && running.stderr.contains("stop the node first"), "{}", running.stderr);
+    ensure!(
+        running.code == Some(1) && running.stderr.contains("stop the node first"),
+        "{}",
+        running.stderr
+    );
     let elsewhere = lab.cli(1).run(restore)?;
-    ensure!(elsewhere.code == Some(1), "the store of another running node was replaced: {}", elsewhere.stdout);
+    ensure!(
+        elsewhere.code == Some(1),
+        "the store of another running node was replaced: {}",
+        elsewhere.stdout
+    );
     lab.node_mut(0).stop()?;
     lab.node_mut(1).stop()?;
     let elsewhere = lab.cli(1).run(restore)?;
@@ -65,12 +95,27 @@ fn restored_backup_starts_new_incarnation_and_catches_up() -> anyhow::Result<()>
         elsewhere.stderr
     );
 
-    let done = lab.cli(0).run(["node", "restore", "--from", &text(&backup), "--json"])?.expect_code(0)?.json()?;
-    let kept = PathBuf::from(done["kept"].as_str().context("the previous store was not kept")?);
-    ensure!(kept.join("FORMAT").is_file(), "{} is not a store", kept.display());
+    let done = lab
+        .cli(0)
+        .run(["node", "restore", "--from", &text(&backup), "--json"])?
+        .expect_code(0)?
+        .json()?;
+    let kept = PathBuf::from(
+        done["kept"]
+            .as_str()
+            .context("the previous store was not kept")?,
+    );
+    ensure!(
+        kept.join("FORMAT").is_file(),
+        "{} is not a store",
+        kept.display()
+    );
     expect_finding(&lab, 0, 1, "node-stopped")?;
     let explained = expect_finding(&lab, 0, 1, "next-incarnation")?;
-    ensure!(explained.to_string().contains("restored from a backup"), "{explained}");
+    ensure!(
+        explained.to_string().contains("restored from a backup"),
+        "{explained}"
+    );
 
     // With no peer reachable, the node accepts alerts and reuses no sequence number.
     lab.start(0)?;
@@ -82,9 +127,18 @@ fn restored_backup_starts_new_incarnation_and_catches_up() -> anyhow::Result<()>
     lab.wait_alert_count(60, SECONDS_MAX)?;
     lab.check_everywhere(&ids)?;
     let status = lab.client(1).status()?;
-    assert_eq!(status["forks"], serde_json::json!([]), "a sequence number was reused");
+    assert_eq!(
+        status["forks"],
+        serde_json::json!([]),
+        "a sequence number was reused"
+    );
     let incarnation = expect_finding(&lab, 0, 0, "incarnation")?;
-    ensure!(incarnation["message"].as_str().is_some_and(|message| message.contains(&after)), "{incarnation}");
+    ensure!(
+        incarnation["message"]
+            .as_str()
+            .is_some_and(|message| message.contains(&after)),
+        "{incarnation}"
+    );
     expect_finding(&lab, 0, 0, "old-copy")?;
     Ok(())
 }
@@ -97,18 +151,33 @@ fn corrupt_backup_is_rejected_without_side_effects() -> anyhow::Result<()> {
     let ids = lab.publish(&corpus, 0, 0..20)?;
     lab.node_mut(0).stop()?;
     let backup = lab.dir().join("backup");
-    lab.cli(0).run(["node", "backup", "--to", &text(&backup)])?.expect_code(0)?;
+    lab.cli(0)
+        .run(["node", "backup", "--to", &text(&backup)])?
+        .expect_code(0)?;
     let mut bytes = fs::read(&backup)?;
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&backup, bytes)?;
     let files = || -> std::io::Result<std::collections::BTreeSet<_>> {
-        fs::read_dir(lab.node(0).dir())?.map(|item| Ok(item?.file_name())).collect()
+        fs::read_dir(lab.node(0).dir())?
+            .map(|item| Ok(item?.file_name()))
+            .collect()
     };
     let before = files()?;
-    let rejected = lab.cli(0).run(["node", "restore", "--from", &text(&backup)])?;
-    ensure!(rejected.code == Some(1) && rejected.stderr.contains("corrupt"), "{} {}", rejected.stdout, rejected.stderr);
-    assert_eq!(files()?, before, "the failed restore changed the node's directory");
+    let rejected = lab
+        .cli(0)
+        .run(["node", "restore", "--from", &text(&backup)])?;
+    ensure!(
+        rejected.code == Some(1) && rejected.stderr.contains("corrupt"),
+        "{} {}",
+        rejected.stdout,
+        rejected.stderr
+    );
+    assert_eq!(
+        files()?,
+        before,
+        "the failed restore changed the node's directory"
+    );
     lab.start(0)?;
     lab.check_everywhere(&ids)
 }
@@ -120,7 +189,16 @@ fn cloned_node_gets_new_key_and_existing_data() -> anyhow::Result<()> {
     let federation = lab.dir().join("lab");
     let base = lab.addresses(0).0.port().to_string();
     let federation_dir = text(&federation);
-    let make = ["lab", "new", "--members", "UA,LT", "--base-port", &base, "--dir", &federation_dir];
+    let make = [
+        "lab",
+        "new",
+        "--members",
+        "UA,LT",
+        "--base-port",
+        &base,
+        "--dir",
+        &federation_dir,
+    ];
     lab.vatra(make)?.expect_code(0)?;
     for (name, member) in [("ua-1", "UA"), ("lt-1", "LT")] {
         lab.adopt(name, member, &federation.join(name))?;
@@ -133,10 +211,17 @@ fn cloned_node_gets_new_key_and_existing_data() -> anyhow::Result<()> {
 
     let dir = federation.join("ua-2");
     let (mesh, api) = lab.addresses(2);
-    let (from, to, member) = (text(lab.node(0).dir()), text(&dir), text(&federation.join("members/ua")));
+    let (from, to, member) = (
+        text(lab.node(0).dir()),
+        text(&dir),
+        text(&federation.join("members/ua")),
+    );
     let (mesh, api) = (mesh.to_string(), api.to_string());
-    let clone = ["node", "clone", "--from", &from, "--to", &to, "--member", &member, "--node", "ua-2"];
-    lab.vatra(clone.into_iter().chain(["--mesh", &mesh, "--api", &api]))?.expect_code(0)?;
+    let clone = [
+        "node", "clone", "--from", &from, "--to", &to, "--member", &member, "--node", "ua-2",
+    ];
+    lab.vatra(clone.into_iter().chain(["--mesh", &mesh, "--api", &api]))?
+        .expect_code(0)?;
     let clone = lab.adopt("ua-2", "UA", &dir)?;
 
     // On its own, the clone serves the original's alerts and writes under its own key.

@@ -15,15 +15,21 @@ const PL: usize = 2;
 
 /// Returns a public alert, with `fields` overriding the defaults.
 fn alert(fields: Value) -> Value {
-    let mut draft =
-        json!({"kind": "threat", "title": "Wiper", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
-    fields.as_object().into_iter().flatten().for_each(|(field, value)| draft[field] = value.clone());
+    let mut draft = json!({"kind": "threat", "title": "Wiper", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
+    fields
+        .as_object()
+        .into_iter()
+        .flatten()
+        .for_each(|(field, value)| draft[field] = value.clone());
     draft
 }
 
 /// Creates a token. `words` are its name and further options.
 fn token(lab: &Lab, node: usize, words: &str) -> anyhow::Result<Client> {
-    let added = lab.cli(node).run("token add --json --name".split(' ').chain(words.split(' ')))?.json()?;
+    let added = lab
+        .cli(node)
+        .run("token add --json --name".split(' ').chain(words.split(' ')))?
+        .json()?;
     Ok(lab.client(node).with_token(&text(&added, "token")))
 }
 
@@ -40,54 +46,134 @@ fn path(id: &str, suffix: &str) -> String {
 
 /// Waits until the view of an alert at `node` contains `marker`.
 fn wait_text(lab: &Lab, node: usize, id: &str, marker: &str) -> anyhow::Result<()> {
-    lab.wait_until(SECONDS_MAX, marker, || Ok(lab.client(node).get(&path(id, ""))?.text.contains(marker))).map(drop)
+    lab.wait_until(SECONDS_MAX, marker, || {
+        Ok(lab.client(node).get(&path(id, ""))?.text.contains(marker))
+    })
+    .map(drop)
 }
 
 /// Waits for a `changeLabel` line in the audit log that contains all of `words` as whole values.
 fn wait_audited(lab: &Lab, node: usize, words: &[&str]) -> anyhow::Result<()> {
-    let is_match = |line: &str| words.iter().chain(&["changeLabel"]).all(|word| line.contains(&format!("\"{word}\"")));
-    let is_logged = || Ok(lab.cli(node).run(["audit", "export"])?.stdout.lines().any(is_match));
-    lab.wait_until(SECONDS_MAX, &format!("audit line with {words:?}"), is_logged).map(drop)
+    let is_match = |line: &str| {
+        words
+            .iter()
+            .chain(&["changeLabel"])
+            .all(|word| line.contains(&format!("\"{word}\"")))
+    };
+    let is_logged = || {
+        Ok(lab
+            .cli(node)
+            .run(["audit", "export"])?
+            .stdout
+            .lines()
+            .any(is_match))
+    };
+    lab.wait_until(
+        SECONDS_MAX,
+        &format!("audit line with {words:?}"),
+        is_logged,
+    )
+    .map(drop)
 }
 
 #[test]
 fn only_an_operator_of_the_owner_widens_disclosure() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    let id = lab.client(UA).publish(&alert(json!({"tlp": "red", "audience": ["LT"], "writers": ["UA", "LT"]})))?.id;
+    let id = lab
+        .client(UA)
+        .publish(&alert(
+            json!({"tlp": "red", "audience": ["LT"], "writers": ["UA", "LT"]}),
+        ))?
+        .id;
     wait_text(&lab, LT, &id, "Wiper")?;
-    let (contributor, operator) =
-        (token(&lab, UA, "desk --role contributor --tlp red")?, token(&lab, UA, "lead --role operator --tlp red")?);
+    let (contributor, operator) = (
+        token(&lab, UA, "desk --role contributor --tlp red")?,
+        token(&lab, UA, "lead --role operator --tlp red")?,
+    );
     let before = lab.client(UA).alert(&id)?;
     for client in [lab.client(LT), &contributor] {
         for (request, field) in [
             (json!({"audience": ["@federation"], "tlp": "clear"}), "tlp"),
-            (json!({"audience": ["UA", "LT"], "tlp": "amber+strict"}), "tlp"),
+            (
+                json!({"audience": ["UA", "LT"], "tlp": "amber+strict"}),
+                "tlp",
+            ),
             (json!({"audience": ["PL"]}), "audience"),
             (json!({"audience": ["@all"]}), "audience"),
         ] {
-            let problem = client.post(&path(&id, "/readdress"), &request)?.expect_status(403)?;
-            assert!(problem["field"] == field && problem["remedy"].is_string(), "{request}: {problem}");
+            let problem = client
+                .post(&path(&id, "/readdress"), &request)?
+                .expect_status(403)?;
+            assert!(
+                problem["field"] == field && problem["remedy"].is_string(),
+                "{request}: {problem}"
+            );
         }
     }
     // A co-writer would own a narrower copy, and could widen that.
-    lab.client(LT).post(&path(&id, "/readdress"), &json!({"audience": ["LT"]}))?.expect_status(403)?;
-    assert_eq!((lab.client(UA).alert(&id)?, lab.client(LT).alert_count()?), (before, 1));
-    wait_audited(&lab, LT, &["forbidden", &id, "from=red", "to=clear", "to_audience=@federation"])?;
+    lab.client(LT)
+        .post(&path(&id, "/readdress"), &json!({"audience": ["LT"]}))?
+        .expect_status(403)?;
+    assert_eq!(
+        (lab.client(UA).alert(&id)?, lab.client(LT).alert_count()?),
+        (before, 1)
+    );
+    wait_audited(
+        &lab,
+        LT,
+        &[
+            "forbidden",
+            &id,
+            "from=red",
+            "to=clear",
+            "to_audience=@federation",
+        ],
+    )?;
 
-    let narrow = contributor.post(&path(&id, "/readdress"), &json!({"audience": ["UA"]}))?.expect_status(201)?;
-    let (narrow, request) = (text(&narrow, "id"), json!({"audience": ["@federation"], "tlp": "clear"}));
-    let public = text(&operator.post(&path(&narrow, "/readdress"), &request)?.expect_status(201)?, "id");
+    let narrow = contributor
+        .post(&path(&id, "/readdress"), &json!({"audience": ["UA"]}))?
+        .expect_status(201)?;
+    let (narrow, request) = (
+        text(&narrow, "id"),
+        json!({"audience": ["@federation"], "tlp": "clear"}),
+    );
+    let public = text(
+        &operator
+            .post(&path(&narrow, "/readdress"), &request)?
+            .expect_status(201)?,
+        "id",
+    );
     wait_text(&lab, PL, &public, "Wiper")?;
-    wait_audited(&lab, UA, &["token lead", "done", &narrow, "from=red", "to=clear", "from_audience=UA"])?;
-    operator.post(&path(&narrow, "/readdress"), &request)?.expect_status(200)?;
+    wait_audited(
+        &lab,
+        UA,
+        &[
+            "token lead",
+            "done",
+            &narrow,
+            "from=red",
+            "to=clear",
+            "from_audience=UA",
+        ],
+    )?;
+    operator
+        .post(&path(&narrow, "/readdress"), &request)?
+        .expect_status(200)?;
     let other_label = json!({"audience": ["@federation"], "tlp": "green"});
-    operator.post(&path(&narrow, "/readdress"), &other_label)?.expect_status(409).map(drop)
+    operator
+        .post(&path(&narrow, "/readdress"), &other_label)?
+        .expect_status(409)
+        .map(drop)
 }
 
 #[test]
 fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let (ua, lt, public) = (lab.client(UA), lab.client(LT), token(&lab, LT, "site --role subscriber --tlp clear")?);
+    let (ua, lt, public) = (
+        lab.client(UA),
+        lab.client(LT),
+        token(&lab, LT, "site --role subscriber --tlp clear")?,
+    );
     let domains = |name: &str, count| -> Value {
         (0..count)
             .map(|n| json!({"iid": format!("{name}{n}"), "type": "domain", "value": format!("{name}{n}.example")}))
@@ -97,7 +183,8 @@ fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
         "tlp": "red", "audience": ["LT"], "writers": ["UA", "LT"], "body": "secret draft", "indicators": domains("own", 300),
     });
     let first = ua.publish(&alert(fields))?.id;
-    let missing = |client: &Client| Ok(client.get(&path(&first, "/indicators"))?.json()["missing"] == 0);
+    let missing =
+        |client: &Client| Ok(client.get(&path(&first, "/indicators"))?.json()["missing"] == 0);
     lab.wait_until(SECONDS_MAX, "all indicators", || missing(lt))?;
     lt.update(&first, &json!({
         "title": "secret title", "body": "secret body", "instruction": "Isolate", "severity": "extreme",
@@ -108,31 +195,61 @@ fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
     wait_text(&lab, UA, &first, "secret title")?;
     lab.wait_until(SECONDS_MAX, "all indicators", || missing(ua))?;
     for client in [ua, lt] {
-        let problem = client.json(Method::PATCH, &path(&first, ""), &json!({"tlp": "clear"}))?.expect_status(403)?;
-        assert!(problem["field"] == "tlp" && text(&problem, "remedy").contains("readdress"), "{problem}");
+        let problem = client
+            .json(Method::PATCH, &path(&first, ""), &json!({"tlp": "clear"}))?
+            .expect_status(403)?;
+        assert!(
+            problem["field"] == "tlp" && text(&problem, "remedy").contains("readdress"),
+            "{problem}"
+        );
     }
 
     // A copy for the same readers is complete, but does not make the owner the author.
-    let second = ua.post(&path(&first, "/readdress"), &json!({"audience": ["LT"]}))?.expect_status(201)?;
+    let second = ua
+        .post(&path(&first, "/readdress"), &json!({"audience": ["LT"]}))?
+        .expect_status(201)?;
     let second = text(&second, "id");
     assert_eq!(ua.alert(&second)?["body"], "secret body");
     let request = json!({"audience": ["@federation"], "tlp": "clear"});
-    assert_eq!(ua.post(&path(&second, "/readdress"), &request)?.expect_status(403)?["field"], "title");
-    ua.update(&second, &json!({"title": "Public title", "instruction": "Isolate"}))?;
-    let result = ua.post(&path(&second, "/readdress"), &request)?.expect_status(201)?;
-    assert_eq!(result["left_out"], json!(["body", "indicators", "timeline"]));
+    assert_eq!(
+        ua.post(&path(&second, "/readdress"), &request)?
+            .expect_status(403)?["field"],
+        "title"
+    );
+    ua.update(
+        &second,
+        &json!({"title": "Public title", "instruction": "Isolate"}),
+    )?;
+    let result = ua
+        .post(&path(&second, "/readdress"), &request)?
+        .expect_status(201)?;
+    assert_eq!(
+        result["left_out"],
+        json!(["body", "indicators", "timeline"])
+    );
     let copy = text(&result, "id");
     wait_text(&lab, LT, &copy, "Public title")?;
     let view = public.alert(&copy)?;
     assert_eq!(
-        json!([view["instruction"], view["severity"], view["indicators_total"]]),
+        json!([
+            view["instruction"],
+            view["severity"],
+            view["indicators_total"]
+        ]),
         json!(["Isolate", "extreme", 300])
     );
-    let of_alerts =
-        [&first, &second, &copy].map(|id| ["", "/history", "/indicators?limit=1000"].map(|part| path(id, part)));
-    let lists = ["/api/v1/board", "/api/v1/alerts", "/api/ops/collections/responses/objects/"].map(str::to_owned);
+    let of_alerts = [&first, &second, &copy]
+        .map(|id| ["", "/history", "/indicators?limit=1000"].map(|part| path(id, part)));
+    let lists = [
+        "/api/v1/board",
+        "/api/v1/alerts",
+        "/api/ops/collections/responses/objects/",
+    ]
+    .map(str::to_owned);
     for path in of_alerts.iter().flatten().chain(&lists) {
-        let body = public.send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())?.text;
+        let body = public
+            .send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())?
+            .text;
         assert!(!body.contains("secret"), "{path}: {body}");
     }
     Ok(())
@@ -142,68 +259,150 @@ fn responses_and_co_writer_text_keep_their_label() -> anyhow::Result<()> {
 fn no_edit_or_import_lowers_a_label() -> anyhow::Result<()> {
     let lab = lone_node()?;
     let ua = lab.client(UA);
-    let version =
-        |tlp: &str, body: &str| alert(json!({"tlp": tlp, "body": body, "audience": ["LT"], "external_id": "x:1"}));
+    let version = |tlp: &str, body: &str| {
+        alert(json!({"tlp": tlp, "body": body, "audience": ["LT"], "external_id": "x:1"}))
+    };
     let put = |draft| ua.json(Method::PUT, "/api/v1/alerts/by-external-id/x:1", &draft);
     let id = text(&put(version("green", "one"))?.expect_status(201)?, "id");
     let state = || ua.alert(&id).map(|view| json!([view["tlp"], view["body"]]));
     ua.update(&id, &json!({"tlp": "amber"}))?;
     wait_audited(&lab, UA, &["done", &id, "from=green", "to=amber"])?;
-    ua.json(Method::PATCH, &path(&id, ""), &json!({"tlp": "green", "body": "x"}))?.expect_status(403)?;
+    ua.json(
+        Method::PATCH,
+        &path(&id, ""),
+        &json!({"tlp": "green", "body": "x"}),
+    )?
+    .expect_status(403)?;
     wait_audited(&lab, UA, &["forbidden", &id, "from=amber", "to=green"])?;
     assert_eq!(state()?, json!(["amber", "one"]));
 
     put(version("red", "two"))?.expect_status(200)?;
-    assert_eq!(state()?, json!(["red", "two"]), "the source's stricter label overrides a local one");
+    assert_eq!(
+        state()?,
+        json!(["red", "two"]),
+        "the source's stricter label overrides a local one"
+    );
     wait_audited(&lab, UA, &["done", &id, "from=amber", "to=red"])?;
-    assert_eq!(put(version("clear", "three"))?.expect_status(200)?["kept"], json!(["tlp"]));
+    assert_eq!(
+        put(version("clear", "three"))?.expect_status(200)?["kept"],
+        json!(["tlp"])
+    );
     assert_eq!(state()?, json!(["red", "three"]));
     wait_audited(&lab, UA, &["forbidden", &id, "from=red", "to=clear"])?;
 
     let file = lab.dir().join("feed.ndjson");
     fs::write(&file, format!("{}\n", version("green", "four")))?;
-    let import = || lab.cli(UA).run(["alert", "import", &file.display().to_string()]);
-    assert!(import()?.expect_code(3)?.stderr.contains("cannot lower a label"));
+    let import = || {
+        lab.cli(UA)
+            .run(["alert", "import", &file.display().to_string()])
+    };
+    assert!(
+        import()?
+            .expect_code(3)?
+            .stderr
+            .contains("cannot lower a label")
+    );
     import()?.expect_code(0)?;
     assert_eq!(state()?, json!(["red", "four"]));
     wait_audited(&lab, UA, &["forbidden", &id, "from=red", "to=green"])?;
 
-    let contact = ua.post("/api/v1/contacts", &json!({"name": "Desk", "tlp": "amber", "audience": ["LT"]}))?;
+    let contact = ua.post(
+        "/api/v1/contacts",
+        &json!({"name": "Desk", "tlp": "amber", "audience": ["LT"]}),
+    )?;
     let contact = text(&contact.expect_status(201)?, "id");
-    ua.json(Method::PATCH, &format!("/api/v1/contacts/{contact}"), &json!({"tlp": "green"}))?.expect_status(403)?;
+    ua.json(
+        Method::PATCH,
+        &format!("/api/v1/contacts/{contact}"),
+        &json!({"tlp": "green"}),
+    )?
+    .expect_status(403)?;
     wait_audited(&lab, UA, &["forbidden", &contact, "from=amber", "to=green"])
 }
 
 #[test]
 fn may_address_applies_to_every_write() -> anyhow::Result<()> {
     let lab = lone_node()?;
-    let (ua, bound) = (lab.client(UA), token(&lab, UA, "bound --role operator --tlp red --may-address LT")?);
-    lab.cli(UA).run("exercise start LANTERN --members PL --until 1h".split(' '))?.expect_code(0)?;
-    bound.post("/api/v1/exercises/LANTERN/control", &json!({"order": "pause"}))?.expect_status(403)?;
-    for (audience, is_allowed) in [(Value::Null, false), (json!(["LT", "PL"]), false), (json!(["LT"]), true)] {
+    let (ua, bound) = (
+        lab.client(UA),
+        token(&lab, UA, "bound --role operator --tlp red --may-address LT")?,
+    );
+    lab.cli(UA)
+        .run("exercise start LANTERN --members PL --until 1h".split(' '))?
+        .expect_code(0)?;
+    bound
+        .post(
+            "/api/v1/exercises/LANTERN/control",
+            &json!({"order": "pause"}),
+        )?
+        .expect_status(403)?;
+    for (audience, is_allowed) in [
+        (Value::Null, false),
+        (json!(["LT", "PL"]), false),
+        (json!(["LT"]), true),
+    ] {
         let draft = alert(json!({"audience": audience}));
-        let [open, cancelled, resolved, readdressed, erased] = [(); 5].map(|()| ua.publish(&draft).map(|new| new.id));
-        let contact =
-            ua.post("/api/v1/contacts", &json!({"name": "Desk", "audience": audience}))?.expect_status(201)?;
+        let [open, cancelled, resolved, readdressed, erased] =
+            [(); 5].map(|()| ua.publish(&draft).map(|new| new.id));
+        let contact = ua
+            .post(
+                "/api/v1/contacts",
+                &json!({"name": "Desk", "audience": audience}),
+            )?
+            .expect_status(201)?;
         let (open, contact) = (open?, format!("/api/v1/contacts/{}", text(&contact, "id")));
-        let (markers, reason) = (ua.get("/api/v1/alerts")?.text.matches("marker").count(), json!({"reason": "marker"}));
+        let (markers, reason) = (
+            ua.get("/api/v1/alerts")?.text.matches("marker").count(),
+            json!({"reason": "marker"}),
+        );
         for (method, path, body) in [
             (Method::PATCH, path(&open, ""), json!({"body": "marker"})),
-            (Method::PUT, path(&open, "/response"), json!({"note": "marker"})),
-            (Method::PUT, "/api/v1/alerts/by-external-id/x:1".to_owned(), draft.clone()),
+            (
+                Method::PUT,
+                path(&open, "/response"),
+                json!({"note": "marker"}),
+            ),
+            (
+                Method::PUT,
+                "/api/v1/alerts/by-external-id/x:1".to_owned(),
+                draft.clone(),
+            ),
             (Method::POST, path(&cancelled?, "/cancel"), reason.clone()),
             (Method::POST, path(&resolved?, "/resolve"), reason.clone()),
-            (Method::POST, path(&readdressed?, "/readdress"), json!({"audience": ["LT"]})),
-            (Method::POST, format!("/api/v1/erasures/{}", erased?), reason),
+            (
+                Method::POST,
+                path(&readdressed?, "/readdress"),
+                json!({"audience": ["LT"]}),
+            ),
+            (
+                Method::POST,
+                format!("/api/v1/erasures/{}", erased?),
+                reason,
+            ),
             (Method::PATCH, contact.clone(), json!({"note": "marker"})),
             (Method::DELETE, contact, Value::Null),
         ] {
-            let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+            let body = if body.is_null() {
+                Vec::new()
+            } else {
+                body.to_string().into_bytes()
+            };
             let response = bound.send(method.clone(), &path, "application/json", body)?;
             let is_refused = response.status == 403 && response.json()["field"] == "audience";
-            assert!(if is_allowed { response.status < 300 } else { is_refused }, "{method} {path}: {}", response.text);
+            assert!(
+                if is_allowed {
+                    response.status < 300
+                } else {
+                    is_refused
+                },
+                "{method} {path}: {}",
+                response.text
+            );
         }
-        assert_eq!(ua.get("/api/v1/alerts")?.text.matches("marker").count() > markers, is_allowed);
+        assert_eq!(
+            ua.get("/api/v1/alerts")?.text.matches("marker").count() > markers,
+            is_allowed
+        );
     }
     Ok(())
 }
@@ -212,8 +411,10 @@ fn may_address_applies_to_every_write() -> anyhow::Result<()> {
 fn grouping_never_hides_another_members_alert() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let mut ids = Vec::new();
-    for item in [json!({"external_id": "x:1"}), json!({"kind": "vulnerability", "vulnerabilities": ["CVE-2026-1234"]})]
-    {
+    for item in [
+        json!({"external_id": "x:1"}),
+        json!({"kind": "vulnerability", "vulnerabilities": ["CVE-2026-1234"]}),
+    ] {
         let mut louder = alert(item.clone());
         louder["severity"] = "extreme".into();
         ids.push(lab.client(LT).publish(&louder)?.id);
@@ -222,22 +423,38 @@ fn grouping_never_hides_another_members_alert() -> anyhow::Result<()> {
     }
     let listed = lab.cli(UA).run(["alert", "list"])?.stdout;
     assert!(ids.iter().all(|id| listed.contains(&id[..8])), "{listed}");
-    for list in ["alerts?grouped=true", "alerts?grouped=true&text=Wiper", "board?grouped=true"] {
-        assert_eq!(lab.client(UA).get(&format!("/api/v1/{list}"))?.json()["items"].as_array().map(Vec::len), Some(4));
+    for list in [
+        "alerts?grouped=true",
+        "alerts?grouped=true&text=Wiper",
+        "board?grouped=true",
+    ] {
+        assert_eq!(
+            lab.client(UA).get(&format!("/api/v1/{list}"))?.json()["items"]
+                .as_array()
+                .map(Vec::len),
+            Some(4)
+        );
     }
-    let stream = lab.client(UA).follow(Start::Query("from=start&grouped=true"))?;
+    let stream = lab
+        .client(UA)
+        .follow(Start::Query("from=start&grouped=true"))?;
     stream.wait(SECONDS_MAX, "all alerts", |events| {
-        ids.iter().all(|id| events.iter().any(|event| event.subject == *id))
+        ids.iter()
+            .all(|id| events.iter().any(|event| event.subject == *id))
     })?;
 
     // Only alerts that the same members can edit share a row.
-    let mut draft =
-        alert(json!({"kind": "vulnerability", "vulnerabilities": ["CVE-2026-1234"], "writers": ["UA", "LT"]}));
+    let mut draft = alert(
+        json!({"kind": "vulnerability", "vulnerabilities": ["CVE-2026-1234"], "writers": ["UA", "LT"]}),
+    );
     lab.client(UA).publish(&draft)?;
     draft["writers"] = json!(["UA"]);
     let duplicate = lab.client(UA).publish(&draft)?.id;
     let page = lab.client(UA).get("/api/v1/alerts?grouped=true")?.json();
-    assert_eq!(json!([page["total"], page["items"][0]["same_item"][0]["id"]]), json!([5, duplicate]));
+    assert_eq!(
+        json!([page["total"], page["items"][0]["same_item"][0]["id"]]),
+        json!([5, duplicate])
+    );
     Ok(())
 }
 
@@ -248,17 +465,33 @@ fn history_names_the_token_at_every_member() -> anyhow::Result<()> {
     for audience in [Value::Null, json!(["UA"])] {
         let id = intern.publish(&alert(json!({"audience": audience})))?.id;
         let past = "2020-01-01T00:00:00Z";
-        intern.update(&id, &json!({"timeline": [{"at": past, "author": "Minister", "text": "Approved"}]}))?;
-        intern.respond(&id, &json!({"acknowledged": {"by": "Director", "at": past}}))?;
+        intern.update(
+            &id,
+            &json!({"timeline": [{"at": past, "author": "Minister", "text": "Approved"}]}),
+        )?;
+        intern.respond(
+            &id,
+            &json!({"acknowledged": {"by": "Director", "at": past}}),
+        )?;
         wait_text(&lab, UA, &id, "Minister")?;
         wait_text(&lab, UA, &id, "Director")?;
         let history = lab.cli(UA).run(["alert", "show", &id, "--history"])?.stdout;
         let items = lab.client(UA).get(&path(&id, "/history"))?.json()["items"].take();
-        assert!(history.contains("intern as \"Minister\"") && history.contains("intern as \"Director\""), "{history}");
+        assert!(
+            history.contains("intern as \"Minister\"")
+                && history.contains("intern as \"Director\""),
+            "{history}"
+        );
         for name in ["Wiper", "Minister", "Director"] {
-            let item = items.as_array().into_iter().flatten().find(|item| item.to_string().contains(name));
+            let item = items
+                .as_array()
+                .into_iter()
+                .flatten()
+                .find(|item| item.to_string().contains(name));
             assert!(
-                item.is_some_and(|item| item["token"] == "intern" && !text(item, "at").starts_with("2020")),
+                item.is_some_and(
+                    |item| item["token"] == "intern" && !text(item, "at").starts_with("2020")
+                ),
                 "{items}"
             );
         }
@@ -269,14 +502,40 @@ fn history_names_the_token_at_every_member() -> anyhow::Result<()> {
 #[test]
 fn exercise_above_clearance_appears_nonexistent() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    lab.cli(UA).run("exercise start LANTERN --members LT --until 1h".split(' '))?.expect_code(0)?;
-    lab.wait_until(SECONDS_MAX, "exercise", || Ok(lab.client(LT).get("/api/v1/exercises")?.text.contains("LANTERN")))?;
-    let (control, order) = ("/api/v1/exercises/LANTERN/control", json!({"order": "pause"}));
-    assert!(lab.client(LT).post(control, &order)?.expect_status(403)?.to_string().contains("member UA"));
+    lab.cli(UA)
+        .run("exercise start LANTERN --members LT --until 1h".split(' '))?
+        .expect_code(0)?;
+    lab.wait_until(SECONDS_MAX, "exercise", || {
+        Ok(lab
+            .client(LT)
+            .get("/api/v1/exercises")?
+            .text
+            .contains("LANTERN"))
+    })?;
+    let (control, order) = (
+        "/api/v1/exercises/LANTERN/control",
+        json!({"order": "pause"}),
+    );
+    assert!(
+        lab.client(LT)
+            .post(control, &order)?
+            .expect_status(403)?
+            .to_string()
+            .contains("member UA")
+    );
     let uncleared = token(&lab, LT, "low --role operator --tlp clear")?;
-    assert!(!uncleared.post(control, &order)?.expect_status(404)?.to_string().contains("UA"));
+    assert!(
+        !uncleared
+            .post(control, &order)?
+            .expect_status(404)?
+            .to_string()
+            .contains("UA")
+    );
     let draft = alert(json!({"tlp": "clear", "exercise": "LANTERN"}));
-    uncleared.post("/api/v1/alerts?preview=true", &draft)?.expect_status(404).map(drop)
+    uncleared
+        .post("/api/v1/alerts?preview=true", &draft)?
+        .expect_status(404)
+        .map(drop)
 }
 
 #[test]
@@ -285,13 +544,25 @@ fn import_cannot_republish_an_alert_to_more_readers() -> anyhow::Result<()> {
     lab.start(UA)?;
     let put = |tlp: &str, audience: Value| {
         let alert = alert(json!({"tlp": tlp, "audience": audience}));
-        lab.client(UA).json(Method::PUT, "/api/v1/alerts/by-external-id/event-1", &alert)
+        lab.client(UA)
+            .json(Method::PUT, "/api/v1/alerts/by-external-id/event-1", &alert)
     };
     put("red", json!(["LT"]))?.expect_status(201)?;
-    for (tlp, audience) in [("red", json!(["LT", "PL"])), ("green", Value::Null), ("amber", json!(["UA"]))] {
+    for (tlp, audience) in [
+        ("red", json!(["LT", "PL"])),
+        ("green", Value::Null),
+        ("amber", json!(["UA"])),
+    ] {
         assert_eq!(put(tlp, audience)?.expect_status(403)?["field"], "audience");
     }
     assert_eq!(lab.client(UA).alert_count()?, 1);
-    let is_audited = || Ok(lab.cli(UA).run(["audit", "export"])?.stdout.contains("to=green"));
-    lab.wait_until(SECONDS_MAX, "the audit", is_audited).map(drop)
+    let is_audited = || {
+        Ok(lab
+            .cli(UA)
+            .run(["audit", "export"])?
+            .stdout
+            .contains("to=green"))
+    };
+    lab.wait_until(SECONDS_MAX, "the audit", is_audited)
+        .map(drop)
 }

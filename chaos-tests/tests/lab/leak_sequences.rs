@@ -71,7 +71,10 @@ enum Step {
 }
 
 fn steps(seed: u64) -> anyhow::Result<Vec<Step>> {
-    let (index, tlp) = (|| 0..12_usize, || prop::sample::select(&[Tlp::Green, Tlp::Amber, Tlp::Red][..]));
+    let (index, tlp) = (
+        || 0..12_usize,
+        || prop::sample::select(&[Tlp::Green, Tlp::Amber, Tlp::Red][..]),
+    );
     let step = prop_oneof![
         6 => (any::<bool>(), tlp()).prop_map(|(at_home, tlp)| Step::Publish { at_home, tlp }),
         2 => index().prop_map(Step::Respond),
@@ -86,8 +89,11 @@ fn steps(seed: u64) -> anyhow::Result<Vec<Step>> {
         2 => index().prop_map(Step::Kill),
     ];
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
-    let tree = prop::collection::vec(step, STEPS).new_tree(&mut TestRunner::new_with_rng(Config::default(), rng));
-    Ok(tree.map_err(|reason| anyhow::anyhow!("{reason}"))?.current())
+    let tree = prop::collection::vec(step, STEPS)
+        .new_tree(&mut TestRunner::new_with_rng(Config::default(), rng));
+    Ok(tree
+        .map_err(|reason| anyhow::anyhow!("{reason}"))?
+        .current())
 }
 
 /// A fault that the model does not know about. The test must report a leak for each.
@@ -146,12 +152,25 @@ impl Model {
         if injected != Some(InjectedLeak::RelayDecrypts) {
             site.make_relay_only(RELAY)?;
         }
-        let operators =
-            (0..NODES).map(|node| site.token(node, "operator", "operator", "red")).collect::<anyhow::Result<_>>()?;
-        let contributors =
-            [site.token(0, "desk", "contributor", "red")?, site.token(FOREIGN, "desk", "contributor", "red")?];
+        let operators = (0..NODES)
+            .map(|node| site.token(node, "operator", "operator", "red"))
+            .collect::<anyhow::Result<_>>()?;
+        let contributors = [
+            site.token(0, "desk", "contributor", "red")?,
+            site.token(FOREIGN, "desk", "contributor", "red")?,
+        ];
         let (markers, alerts, sinks, backups) = Default::default();
-        Ok(Model { site, injected, markers, alerts, sinks, backups, down: None, operators, contributors })
+        Ok(Model {
+            site,
+            injected,
+            markers,
+            alerts,
+            sinks,
+            backups,
+            down: None,
+            operators,
+            contributors,
+        })
     }
 
     fn new_marker(&mut self, tlp: Tlp) -> String {
@@ -166,14 +185,19 @@ impl Model {
 
     /// Returns a running node with the sealing key, at UA or at LT, once it has the alert.
     fn reader_of(&self, id: &str, is_at_home: bool) -> anyhow::Result<&Client> {
-        let client = self.site.client(if is_at_home { self.node(0) } else { FOREIGN });
+        let client = self
+            .site
+            .client(if is_at_home { self.node(0) } else { FOREIGN });
         self.site.wait("the alert", || client.has_alert(id))?;
         Ok(client)
     }
 
     /// Starts the node that is down, if any.
     fn recover(&mut self) -> anyhow::Result<()> {
-        self.down.take().map(|node| self.site.lab.start(node)).transpose()?;
+        self.down
+            .take()
+            .map(|node| self.site.lab.start(node))
+            .transpose()?;
         self.site.wait_for_group().map(drop)
     }
 
@@ -202,31 +226,60 @@ impl Model {
     fn publish(&mut self, is_at_home: bool, tlp: Tlp) -> anyhow::Result<()> {
         let text = self.new_marker(tlp);
         let mut draft = alert(&text, tlp.as_str());
-        (draft["audience"], draft["writers"], draft["body"]) = (json!(["LT", "UA"]), json!(["LT", "UA"]), json!(text));
-        draft["indicators"] = json!([{"iid": "i", "type": "domain", "value": format!("{text}.example")}]);
-        let id = self.site.client(if is_at_home { self.node(0) } else { FOREIGN }).publish(&draft)?.id;
+        (draft["audience"], draft["writers"], draft["body"]) =
+            (json!(["LT", "UA"]), json!(["LT", "UA"]), json!(text));
+        draft["indicators"] =
+            json!([{"iid": "i", "type": "domain", "value": format!("{text}.example")}]);
+        let id = self
+            .site
+            .client(if is_at_home { self.node(0) } else { FOREIGN })
+            .publish(&draft)?
+            .id;
         // A node that loses its disk must not be the only one that has the alert.
         self.reader_of(&id, !is_at_home)?;
-        self.alerts.push(Alert { id, is_at_home, tlp, marker: self.markers.len() - 1 });
+        self.alerts.push(Alert {
+            id,
+            is_at_home,
+            tlp,
+            marker: self.markers.len() - 1,
+        });
         Ok(())
     }
 
     fn apply_to_alert(&mut self, step: &Step, index: usize) -> anyhow::Result<()> {
-        let Some(index) = pick(index, self.alerts.len()) else { return Ok(()) };
-        let Alert { ref id, is_at_home, tlp, marker } = self.alerts[index];
-        let (id, public) = (id.clone(), json!({"audience": ["@federation"], "tlp": "clear"}));
-        let (path, readdress) = (format!("/api/v1/alerts/{id}"), format!("/api/v1/alerts/{id}/readdress"));
+        let Some(index) = pick(index, self.alerts.len()) else {
+            return Ok(());
+        };
+        let Alert {
+            ref id,
+            is_at_home,
+            tlp,
+            marker,
+        } = self.alerts[index];
+        let (id, public) = (
+            id.clone(),
+            json!({"audience": ["@federation"], "tlp": "clear"}),
+        );
+        let (path, readdress) = (
+            format!("/api/v1/alerts/{id}"),
+            format!("/api/v1/alerts/{id}/readdress"),
+        );
         match step {
             Step::Respond(_) => {
                 let response = json!({"note": self.new_marker(tlp)});
-                self.reader_of(&id, !is_at_home)?.json(Method::PUT, &format!("{path}/response"), &response)?;
+                self.reader_of(&id, !is_at_home)?.json(
+                    Method::PUT,
+                    &format!("{path}/response"),
+                    &response,
+                )?;
             }
             Step::Release(_) => {
                 self.markers[marker] = None;
                 self.reader_of(&id, is_at_home)?.post(&readdress, &public)?;
             }
             _ => {
-                self.reader_of(&id, !is_at_home)?.post(&readdress, &public)?;
+                self.reader_of(&id, !is_at_home)?
+                    .post(&readdress, &public)?;
                 for is_owner in [true, false] {
                     self.reader_of(&id, is_at_home == is_owner)?.json(
                         Method::PATCH,
@@ -249,42 +302,78 @@ impl Model {
                 self.apply_to_alert(step, index)?
             }
             Step::AddSink { node, tlp } => {
-                let (node, name, receiver) =
-                    (self.node(node), format!("sink-{}", self.sinks.len()), Receiver::start()?);
+                let (node, name, receiver) = (
+                    self.node(node),
+                    format!("sink-{}", self.sinks.len()),
+                    Receiver::start()?,
+                );
                 let creator = self.site.token(node, &name, "admin", "red")?;
-                let status = self.status_of(|| put_sink(&creator, &name, &receiver, tlp.as_str()))?;
+                let status =
+                    self.status_of(|| put_sink(&creator, &name, &receiver, tlp.as_str()))?;
                 let clearance = (node != RELAY).then_some(tlp);
-                self.sinks.push(Sink { receiver, node, clearance, closed_at: (status != 200).then_some(0) });
+                self.sinks.push(Sink {
+                    receiver,
+                    node,
+                    clearance,
+                    closed_at: (status != 200).then_some(0),
+                });
             }
             Step::RemoveSink { node, sink } => {
-                let Some(sink) = pick(sink, self.sinks.len()) else { return Ok(()) };
-                let (client, path) = (self.site.client(self.node(node)), format!("/api/v1/subscriptions/sink-{sink}"));
+                let Some(sink) = pick(sink, self.sinks.len()) else {
+                    return Ok(());
+                };
+                let (client, path) = (
+                    self.site.client(self.node(node)),
+                    format!("/api/v1/subscriptions/sink-{sink}"),
+                );
                 let remove = || client.send_with(Method::DELETE, &path, &[], Vec::new());
-                if self.injected == Some(InjectedLeak::RemovalIsLost) || self.status_of(remove)? == 200 {
+                if self.injected == Some(InjectedLeak::RemovalIsLost)
+                    || self.status_of(remove)? == 200
+                {
                     self.close(sink)?;
                 }
             }
             Step::RevokeToken(sink) => {
-                let is_open =
-                    |sink: &usize| self.sinks[*sink].closed_at.is_none() && self.down != Some(self.sinks[*sink].node);
-                let Some(sink) = pick(sink, self.sinks.len()).filter(is_open) else { return Ok(()) };
-                self.site.run(self.sinks[sink].node, &format!("token remove sink-{sink}"))?;
+                let is_open = |sink: &usize| {
+                    self.sinks[*sink].closed_at.is_none()
+                        && self.down != Some(self.sinks[*sink].node)
+                };
+                let Some(sink) = pick(sink, self.sinks.len()).filter(is_open) else {
+                    return Ok(());
+                };
+                self.site
+                    .run(self.sinks[sink].node, &format!("token remove sink-{sink}"))?;
                 self.close(sink)?;
             }
             Step::Replay { node, sink } => {
-                let (operator, sink) = (&self.operators[self.node(node)], pick(sink, self.sinks.len()).unwrap_or(0));
+                let (operator, sink) = (
+                    &self.operators[self.node(node)],
+                    pick(sink, self.sinks.len()).unwrap_or(0),
+                );
                 for action in ["resume", "replay"] {
                     self.status_of(|| {
-                        operator.post(&format!("/api/v1/subscriptions/sink-{sink}/{action}"), &json!({}))
+                        operator.post(
+                            &format!("/api/v1/subscriptions/sink-{sink}/{action}"),
+                            &json!({}),
+                        )
                     })?;
                 }
             }
             Step::BackUp(node) => {
                 let node = self.node(node);
-                self.backups.push((node, self.site.back_up(node, &format!("backup-{}", self.backups.len()))?));
+                self.backups.push((
+                    node,
+                    self.site
+                        .back_up(node, &format!("backup-{}", self.backups.len()))?,
+                ));
             }
-            Step::Restore { backup, is_new_disk } => {
-                let Some(backup) = pick(backup, self.backups.len()) else { return Ok(()) };
+            Step::Restore {
+                backup,
+                is_new_disk,
+            } => {
+                let Some(backup) = pick(backup, self.backups.len()) else {
+                    return Ok(());
+                };
                 self.recover()?;
                 let (node, restore) = &self.backups[backup];
                 self.site.while_stopped(*node, |site| {
@@ -308,21 +397,53 @@ impl Model {
             "alerts alerts?text=marker* board duty attention claims contacts status doctor subscriptions sources inbox"
                 .split(' ');
         let of_alerts = self.alerts.iter().flat_map(|alert| {
-            ["", "/history", "/indicators", "/reach", "/comments", "/related", "/attachments"]
-                .map(|part| format!("alerts/{}{part}", alert.id))
+            [
+                "",
+                "/history",
+                "/indicators",
+                "/reach",
+                "/comments",
+                "/related",
+                "/attachments",
+            ]
+            .map(|part| format!("alerts/{}{part}", alert.id))
         });
-        let mut paths: Vec<String> =
-            lists.map(str::to_owned).chain(of_alerts).map(|path| format!("/api/v1/{path}")).collect();
-        paths.extend(["alerts", "indicators", "responses"].map(|name| format!("/api/ops/collections/{name}/objects/")));
+        let mut paths: Vec<String> = lists
+            .map(str::to_owned)
+            .chain(of_alerts)
+            .map(|path| format!("/api/v1/{path}"))
+            .collect();
+        paths.extend(
+            ["alerts", "indicators", "responses"]
+                .map(|name| format!("/api/ops/collections/{name}/objects/")),
+        );
         paths.extend(FEEDS.map(|name| format!("/feeds/{name}")));
         paths.extend(BLOCKLISTS.map(|name| format!("/feeds/indicators/{name}")));
         let stream = client.follow(Start::First)?;
-        stream.wait(SECONDS_MAX, "the last alert", |events| events.iter().any(|event| event.subject == last))?;
-        let mut text: String = stream.events().iter().map(|event| event.body.to_string()).collect();
-        let values = Vec::from_iter(self.alerts.iter().map(|alert| format!("{}.example", marker(alert.marker))));
-        text += &look_up(&self.site.lab, client, "", &Vec::from_iter(values.iter().map(String::as_str)))?.to_string();
+        stream.wait(SECONDS_MAX, "the last alert", |events| {
+            events.iter().any(|event| event.subject == last)
+        })?;
+        let mut text: String = stream
+            .events()
+            .iter()
+            .map(|event| event.body.to_string())
+            .collect();
+        let values = Vec::from_iter(
+            self.alerts
+                .iter()
+                .map(|alert| format!("{}.example", marker(alert.marker))),
+        );
+        text += &look_up(
+            &self.site.lab,
+            client,
+            "",
+            &Vec::from_iter(values.iter().map(String::as_str)),
+        )?
+        .to_string();
         for path in paths {
-            text += &client.send_with(Method::GET, &path, &[("accept", "*/*")], Vec::new())?.text;
+            text += &client
+                .send_with(Method::GET, &path, &[("accept", "*/*")], Vec::new())?
+                .text;
         }
         Ok(text)
     }
@@ -341,24 +462,39 @@ impl Model {
         for node in 0..=FOREIGN {
             let name = site.lab.node(node).name();
             for tlp in [Tlp::Clear, Tlp::Amber, Tlp::Red] {
-                let client = site.token(node, &format!("reader-{tlp}"), "operator", tlp.as_str())?;
+                let client =
+                    site.token(node, &format!("reader-{tlp}"), "operator", tlp.as_str())?;
                 let text = self.read_everything(&client, &last)?;
                 // The positive control: a cleared reader sees the markers, so the search could find them elsewhere.
                 let is_control = tlp == Tlp::Red && node != RELAY;
                 ensure!(
-                    !is_control || self.alerts.iter().all(|alert| text.contains(&marker(alert.marker))),
+                    !is_control
+                        || self
+                            .alerts
+                            .iter()
+                            .all(|alert| text.contains(&marker(alert.marker))),
                     "{name} has lost an alert"
                 );
-                outputs.push((format!("the API of {name} at {tlp}"), (node != RELAY).then_some(tlp), all, text));
+                outputs.push((
+                    format!("the API of {name} at {tlp}"),
+                    (node != RELAY).then_some(tlp),
+                    all,
+                    text,
+                ));
             }
             let logs = site.lab.node(node).log()? + &site.run(node, "audit export")?;
-            let ledger = String::from_utf8_lossy(&fs::read(site.path(node, "site-state"))?).into_owned();
+            let ledger =
+                String::from_utf8_lossy(&fs::read(site.path(node, "site-state"))?).into_owned();
             outputs.push((format!("the logs of {name}"), None, all, logs + &ledger));
         }
         for (number, sink) in self.sinks.iter().enumerate() {
             let name = format!("sink-{number}");
-            if !site.subscription(0, &name)?["sink"]["delivered_by"].is_null() || sink.closed_at.is_none() {
-                site.wait(&format!("delivery to {name}"), || Ok(has_seen(&sink.receiver, &last)))?;
+            if !site.subscription(0, &name)?["sink"]["delivered_by"].is_null()
+                || sink.closed_at.is_none()
+            {
+                site.wait(&format!("delivery to {name}"), || {
+                    Ok(has_seen(&sink.receiver, &last))
+                })?;
             }
             outputs.push((
                 name,
@@ -369,10 +505,16 @@ impl Model {
         }
         let mut leaks = Vec::new();
         for (output, clearance, closed_at, text) in outputs {
-            let is_forbidden = |(number, label): &(usize, &Option<Tlp>)| *number >= closed_at || **label > clearance;
+            let is_forbidden = |(number, label): &(usize, &Option<Tlp>)| {
+                *number >= closed_at || **label > clearance
+            };
             let forbidden = self.markers.iter().enumerate().filter(is_forbidden);
             let found = forbidden.filter(|(number, _)| text.contains(&marker(*number)));
-            leaks.extend(found.map(|(number, label)| format!("{} ({label:?}) reached {output}", marker(number))));
+            leaks.extend(
+                found.map(|(number, label)| {
+                    format!("{} ({label:?}) reached {output}", marker(number))
+                }),
+            );
         }
         Ok(leaks)
     }
@@ -381,7 +523,9 @@ impl Model {
 fn run(steps: &[Step], injected: Option<InjectedLeak>) -> anyhow::Result<Vec<String>> {
     let mut model = Model::start(injected)?;
     for (number, step) in steps.iter().enumerate() {
-        model.apply(step).with_context(|| format!("step {number}: {step:?}"))?;
+        model
+            .apply(step)
+            .with_context(|| format!("step {number}: {step:?}"))?;
     }
     model.leaks()
 }
@@ -389,7 +533,9 @@ fn run(steps: &[Step], injected: Option<InjectedLeak>) -> anyhow::Result<Vec<Str
 #[test]
 fn random_sequences_leak_nothing() -> anyhow::Result<()> {
     let seeds = std::env::var("VATRA_LEAK_SEEDS").unwrap_or_else(|_| "0..2".to_owned());
-    let (first, end) = seeds.split_once("..").context("VATRA_LEAK_SEEDS must be a range such as 10..50")?;
+    let (first, end) = seeds
+        .split_once("..")
+        .context("VATRA_LEAK_SEEDS must be a range such as 10..50")?;
     for seed in first.parse()?..end.parse()? {
         let steps = steps(seed)?;
         let leaks = run(&steps, None).with_context(|| format!("seed {seed}: {steps:?}"))?;
@@ -401,13 +547,25 @@ fn random_sequences_leak_nothing() -> anyhow::Result<()> {
 #[test]
 fn injected_leaks_are_caught() -> anyhow::Result<()> {
     let steps = [
-        Step::AddSink { node: RELAY, tlp: Tlp::Red },
-        Step::AddSink { node: 0, tlp: Tlp::Red },
+        Step::AddSink {
+            node: RELAY,
+            tlp: Tlp::Red,
+        },
+        Step::AddSink {
+            node: 0,
+            tlp: Tlp::Red,
+        },
         Step::RemoveSink { node: 0, sink: 1 },
     ];
-    for (injected, output) in [(InjectedLeak::RelayDecrypts, "sink-0"), (InjectedLeak::RemovalIsLost, "sink-1")] {
+    for (injected, output) in [
+        (InjectedLeak::RelayDecrypts, "sink-0"),
+        (InjectedLeak::RemovalIsLost, "sink-1"),
+    ] {
         let leaks = run(&steps, Some(injected))?;
-        ensure!(leaks.iter().any(|leak| leak.ends_with(output)), "the leak to {output} was missed: {leaks:?}");
+        ensure!(
+            leaks.iter().any(|leak| leak.ends_with(output)),
+            "the leak to {output} was missed: {leaks:?}"
+        );
     }
     Ok(())
 }

@@ -19,15 +19,31 @@ fn cursor_that_lists_one_log_covers_its_predecessors_and_nothing_else() -> Resul
         lab.start(0)?;
         published.push(lab.client(0).publish(&alert("Grid"))?);
     }
-    assert!(published.windows(2).all(|pair| pair[0].log != pair[1].log), "each isolated start opens a log");
+    assert!(
+        published.windows(2).all(|pair| pair[0].log != pair[1].log),
+        "each isolated start opens a log"
+    );
     lab.start(1)?;
     lab.wait_alert_count(5, 30)?;
-    let heights = [(published[2].log.parse()?, published[2].seq + 1), (other.log.parse()?, other.seq + 1)].into();
-    let cursor = ResumePoint::Portable(vec![CursorPart { heights, keys: None }]);
+    let heights = [
+        (published[2].log.parse()?, published[2].seq + 1),
+        (other.log.parse()?, other.seq + 1),
+    ]
+    .into();
+    let cursor = ResumePoint::Portable(vec![CursorPart {
+        heights,
+        keys: None,
+    }]);
     let follower = lab.client(1).follow(Start::After(cursor.to_string()))?;
     let last = lab.client(1).publish(&alert("Last"))?.id;
-    follower.wait(30, "the last alert", |events| events.iter().any(|event| event.subject == last))?;
-    let delivered = follower.events().into_iter().filter(|event| event.is_new_alert()).map(|event| event.subject);
+    follower.wait(30, "the last alert", |events| {
+        events.iter().any(|event| event.subject == last)
+    })?;
+    let delivered = follower
+        .events()
+        .into_iter()
+        .filter(|event| event.is_new_alert())
+        .map(|event| event.subject);
     assert_eq!(Vec::from_iter(delivered), [published[3].id.clone(), last]);
     Ok(())
 }

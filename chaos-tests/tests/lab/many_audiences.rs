@@ -18,31 +18,54 @@ fn node_with_many_audiences_and_rekeys_publishes_and_rotates_its_key() -> anyhow
     let mut ids = Vec::new();
     for _ in 0..2 {
         for subset in 0..36 {
-            let others = MEMBERS[2..].iter().enumerate().filter(|(bit, _)| subset >> bit & 1 == 1);
+            let others = MEMBERS[2..]
+                .iter()
+                .enumerate()
+                .filter(|(bit, _)| subset >> bit & 1 == 1);
             let audience = Vec::from_iter(others.map(|(_, code)| *code).chain(["UA"]));
             ids.push(lab.client(LT).publish(&amber(json!(audience)))?.id);
         }
         for id in &ids[ids.len() - 36..] {
             lab.wait_until(SECONDS_MAX, "alert at UA", || lab.client(UA).has_alert(id))?;
-            lab.client(UA).respond(id, &json!({"acknowledged": {"by": "Duty officer"}}))?;
+            lab.client(UA)
+                .respond(id, &json!({"acknowledged": {"by": "Duty officer"}}))?;
         }
-        let rekeyed = lab.cli(LT).run(["member", "rekey", "--json", "--member", &keys_of(&lab, "lt")])?;
+        let rekeyed = lab.cli(LT).run([
+            "member",
+            "rekey",
+            "--json",
+            "--member",
+            &keys_of(&lab, "lt"),
+        ])?;
         let key = text(&rekeyed.expect_code(0)?.json()?, "sealing");
         lab.wait_until(SECONDS_MAX, "new key at UA", || {
             Ok(lab.client(UA).get("/api/v1/charter")?.text.contains(&key))
         })?;
     }
     let own = lab.client(UA).publish(&amber(json!(["LT"])))?.id;
-    lab.wait_until(SECONDS_MAX, "UA's alert at LT", || lab.client(LT).has_alert(&own))?;
-    assert_eq!(lab.client(LT).get("/api/v1/logs")?.json()["logs"].as_array().map(Vec::len), Some(2));
+    lab.wait_until(SECONDS_MAX, "UA's alert at LT", || {
+        lab.client(LT).has_alert(&own)
+    })?;
+    assert_eq!(
+        lab.client(LT).get("/api/v1/logs")?.json()["logs"]
+            .as_array()
+            .map(Vec::len),
+        Some(2)
+    );
 
     lab.node_mut(UA).stop()?;
-    lab.cli(UA).run(["node", "rotate-key", "--member", &keys_of(&lab, "ua")])?.expect_code(0)?;
+    lab.cli(UA)
+        .run(["node", "rotate-key", "--member", &keys_of(&lab, "ua")])?
+        .expect_code(0)?;
     lab.start(UA)?;
     let later = lab.client(UA).publish(&amber(json!(["LT"])))?.id;
-    lab.wait_until(SECONDS_MAX, "alert of the new key at LT", || lab.client(LT).has_alert(&later))?;
+    lab.wait_until(SECONDS_MAX, "alert of the new key at LT", || {
+        lab.client(LT).has_alert(&later)
+    })?;
     for id in &ids {
-        lab.wait_until(SECONDS_MAX, "response at LT", || Ok(!lab.client(LT).alert(id)?["responses"]["UA"].is_null()))?;
+        lab.wait_until(SECONDS_MAX, "response at LT", || {
+            Ok(!lab.client(LT).alert(id)?["responses"]["UA"].is_null())
+        })?;
     }
     Ok(())
 }

@@ -27,7 +27,10 @@ fn stdout(lab: &Lab, command: &str) -> Result<String> {
 #[test]
 fn console_prints_strictest_label_and_notifies_by_code() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let Some(mut desk) = browser_command("markings.py", &[], &[lab.client(UA), lab.client(LT)]) else { return Ok(()) };
+    let Some(mut desk) = browser_command("markings.py", &[], &[lab.client(UA), lab.client(LT)])
+    else {
+        return Ok(());
+    };
     run(&mut desk).map(drop)
 }
 
@@ -36,8 +39,14 @@ fn duty_summary_and_handover_carry_strictest_label() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let expect = |label: &str, content: &str| -> Result<()> {
         let (summary, handover) = (stdout(&lab, "duty")?, stdout(&lab, "duty handover")?);
-        assert!(summary.starts_with(&format!("{label}\n")) && summary.contains(content), "{summary}");
-        assert!(handover.starts_with(&format!("# {label} ")) && handover.contains(content), "{handover}");
+        assert!(
+            summary.starts_with(&format!("{label}\n")) && summary.contains(content),
+            "{summary}"
+        );
+        assert!(
+            handover.starts_with(&format!("# {label} ")) && handover.contains(content),
+            "{handover}"
+        );
         assert_eq!(handover.lines().last(), Some(label));
         Ok(())
     };
@@ -45,14 +54,25 @@ fn duty_summary_and_handover_carry_strictest_label() -> Result<()> {
     expect("TLP:GREEN", "Outage")?;
 
     let contact = json!({"name": "Vault", "tlp": "amber", "audience": ["UA"], "phones": [{"number": "+37055500100"}]});
-    lab.client(LT).post("/api/v1/contacts", &contact)?.expect_status(201)?;
-    lab.wait_until(30, "the contact", || Ok(stdout(&lab, "contact list")?.contains("[AMBER] Vault")))?;
+    lab.client(LT)
+        .post("/api/v1/contacts", &contact)?
+        .expect_status(201)?;
+    lab.wait_until(30, "the contact", || {
+        Ok(stdout(&lab, "contact list")?.contains("[AMBER] Vault"))
+    })?;
     expect("TLP:AMBER", "[AMBER] Vault")?;
 
     lab.client(UA).publish(&sealed("Mole", "red"))?;
     expect("TLP:RED", "[RED] Mole")?;
     let duty = vatra(&lab, UA, "duty")?;
-    assert_eq!([&duty["tlp"], &duty["new"][0]["tlp"], &duty["on_call"][0]["tlp"]], ["red", "red", "amber"]);
+    assert_eq!(
+        [
+            &duty["tlp"],
+            &duty["new"][0]["tlp"],
+            &duty["on_call"][0]["tlp"]
+        ],
+        ["red", "red", "amber"]
+    );
     Ok(())
 }
 
@@ -79,13 +99,20 @@ fn listings_and_feeds_carry_label_and_diagnostics_have_no_content() -> Result<()
     let feed = |path: &str| ua.send_with(Method::GET, path, &[], Vec::new());
     let atom = feed("/feeds/cap.atom")?.text;
     let (head, entries) = atom.split_once("<entry>").unwrap_or_default();
-    assert!(head.contains("<rights>TLP:RED<") && entries.contains("<title>TLP:RED Mole<"), "{atom}");
+    assert!(
+        head.contains("<rights>TLP:RED<") && entries.contains("<title>TLP:RED Mole<"),
+        "{atom}"
+    );
     // The MISP feed replaces a TLP:RED alert with a TLP:AMBER placeholder.
-    for (path, label) in [("/feeds/cap.atom", "TLP:RED"), ("/feeds/misp/hashes.csv", "TLP:AMBER")] {
+    for (path, label) in [
+        ("/feeds/cap.atom", "TLP:RED"),
+        ("/feeds/misp/hashes.csv", "TLP:AMBER"),
+    ] {
         assert_eq!(feed(path)?.tlp, label, "{path}");
     }
 
-    let reports = ["/api/v1/doctor", "/api/v1/status", "/metrics"].map(|path| ua.get(path).map(|report| report.text));
+    let reports = ["/api/v1/doctor", "/api/v1/status", "/metrics"]
+        .map(|path| ua.get(path).map(|report| report.text));
     for report in reports.into_iter().chain([Ok(lab.diagnostics())]) {
         assert!(!report?.to_lowercase().contains("mole"));
     }
@@ -95,15 +122,19 @@ fn listings_and_feeds_carry_label_and_diagnostics_have_no_content() -> Result<()
 #[test]
 fn exercise_report_carries_strictest_label_of_alerts_and_script() -> Result<()> {
     let lab = lab_with_exercise()?;
-    let [script, page] = ["script.toml", "report.html"].map(|name| lab.dir().join(name).display().to_string());
+    let [script, page] =
+        ["script.toml", "report.html"].map(|name| lab.dir().join(name).display().to_string());
     let expect = |options: &str, tlp: &str| -> Result<()> {
-        let (command, label) =
-            (format!("exercise report lantern --out {page}{options}"), format!("TLP:{}", tlp.to_uppercase()));
+        let (command, label) = (
+            format!("exercise report lantern --out {page}{options}"),
+            format!("TLP:{}", tlp.to_uppercase()),
+        );
         assert_eq!(stdout(&lab, &command)?.lines().next(), Some(&*label));
         assert_eq!(vatra(&lab, UA, &command)?["tlp"], tlp);
         let html = fs::read_to_string(&page)?;
         assert!(
-            html.contains(&format!("<title>{label} ")) && html.contains(&format!("\"marking\">{label}<")),
+            html.contains(&format!("<title>{label} "))
+                && html.contains(&format!("\"marking\">{label}<")),
             "{html}"
         );
         Ok(())
@@ -117,6 +148,8 @@ fn exercise_report_carries_strictest_label_of_alerts_and_script() -> Result<()> 
     let step = r#"id = "mole", at = "1h", member = "UA", title = "Mole", tlp = "red", severity = "minor", sectors = ["energy"]"#;
     fs::write(&script, format!("inject = [{{ {step} }}]"))?;
     expect(&format!(" --script {script}"), "red")?;
-    assert!(stdout(&lab, &format!("exercise status lantern --script {script}"))?.contains("[RED] "));
+    assert!(
+        stdout(&lab, &format!("exercise status lantern --script {script}"))?.contains("[RED] ")
+    );
     Ok(())
 }

@@ -38,7 +38,11 @@ struct Event {
 
 impl Misp {
     fn pull(&mut self, client: &Client) -> Result<()> {
-        let get = |name: &str| client.get(&format!("/feeds/misp{}/{name}.json", self.conditions))?.expect_status(200);
+        let get = |name: &str| {
+            client
+                .get(&format!("/feeds/misp{}/{name}.json", self.conditions))?
+                .expect_status(200)
+        };
         for (uuid, entry) in get("manifest")?.as_object().into_iter().flatten() {
             let held = self.events.entry(uuid.clone()).or_default();
             if entry["timestamp"].as_u64() > Some(held.timestamp) {
@@ -51,12 +55,21 @@ impl Misp {
     }
 
     fn ids_export(&self) -> BTreeSet<String> {
-        let attributes = self.events.values().flat_map(|event| event.attributes.values());
-        attributes.filter(|it| it["to_ids"] == true && it["deleted"] == false).map(|it| text(it, "value")).collect()
+        let attributes = self
+            .events
+            .values()
+            .flat_map(|event| event.attributes.values());
+        attributes
+            .filter(|it| it["to_ids"] == true && it["deleted"] == false)
+            .map(|it| text(it, "value"))
+            .collect()
     }
 
     fn titles(&self) -> BTreeSet<&str> {
-        self.events.values().map(|event| event.info.as_str()).collect()
+        self.events
+            .values()
+            .map(|event| event.info.as_str())
+            .collect()
     }
 }
 
@@ -71,16 +84,29 @@ impl Event {
         }
         // All attributes are validated against the stored ones before any is saved.
         let key = |attribute: &Value| (text(attribute, "type"), text(attribute, "value"));
-        let live = self.attributes.iter().filter(|(_, held)| held["deleted"] == false);
+        let live = self
+            .attributes
+            .iter()
+            .filter(|(_, held)| held["deleted"] == false);
         let taken = BTreeMap::from_iter(live.map(|(uuid, held)| (key(held), uuid.clone())));
         for attribute in items(&event["Attribute"]) {
             let uuid = text(attribute, "uuid");
-            let held = self.attributes.get(&uuid).and_then(|held| held["timestamp"].as_u64());
-            if attribute["timestamp"].as_u64() > held && taken.get(&key(attribute)).is_none_or(|other| *other == uuid) {
+            let held = self
+                .attributes
+                .get(&uuid)
+                .and_then(|held| held["timestamp"].as_u64());
+            if attribute["timestamp"].as_u64() > held
+                && taken
+                    .get(&key(attribute))
+                    .is_none_or(|other| *other == uuid)
+            {
                 self.attributes.insert(uuid, attribute.clone());
             }
         }
-        (self.timestamp, self.info) = (event["timestamp"].as_u64().unwrap_or(0), text(event, "info"));
+        (self.timestamp, self.info) = (
+            event["timestamp"].as_u64().unwrap_or(0),
+            text(event, "info"),
+        );
     }
 }
 
@@ -97,8 +123,15 @@ impl Platform {
     fn pull(&mut self, client: &Client) -> Result<(usize, usize)> {
         let (mut received, mut changed) = (0, 0);
         loop {
-            let after = self.added_after.as_ref().map(|date| format!("&added_after={date}")).unwrap_or_default();
-            let path = format!("/api/ops{}/collections/alerts/objects/?limit=200{after}", self.conditions);
+            let after = self
+                .added_after
+                .as_ref()
+                .map(|date| format!("&added_after={date}"))
+                .unwrap_or_default();
+            let path = format!(
+                "/api/ops{}/collections/alerts/objects/?limit=200{after}",
+                self.conditions
+            );
             let response = client.get(&path)?;
             let page = response.expect_status(200)?;
             for object in items(&page["objects"]) {
@@ -118,7 +151,10 @@ impl Platform {
     }
 
     fn detections(&self) -> BTreeSet<String> {
-        let live = self.objects.values().filter(|object| object["x_opencti_detection"] == true);
+        let live = self
+            .objects
+            .values()
+            .filter(|object| object["x_opencti_detection"] == true);
         live.map(|object| text(object, "name")).collect()
     }
 }
@@ -129,7 +165,16 @@ struct Consumers(Misp, Platform);
 
 impl Consumers {
     fn with_conditions(conditions: &'static str) -> Consumers {
-        Consumers(Misp { conditions, ..Misp::default() }, Platform { conditions, ..Platform::default() })
+        Consumers(
+            Misp {
+                conditions,
+                ..Misp::default()
+            },
+            Platform {
+                conditions,
+                ..Platform::default()
+            },
+        )
     }
 
     /// Pulls, and returns whether both consumers now act on exactly the `expected` values.
@@ -143,11 +188,17 @@ impl Consumers {
 /// Returns the domains that are actionable according to the blocklist.
 fn actionable(client: &Client) -> Result<BTreeSet<String>> {
     let list = client.get("/feeds/indicators/domain.txt")?.text;
-    Ok(list.lines().filter(|line| line.ends_with(".example.org")).map(str::to_owned).collect())
+    Ok(list
+        .lines()
+        .filter(|line| line.ends_with(".example.org"))
+        .map(str::to_owned)
+        .collect())
 }
 
 fn domains(prefix: &str, numbers: std::ops::Range<usize>) -> Value {
-    numbers.map(|number| json!({"type": "domain", "value": format!("{prefix}{number}.example.org")})).collect()
+    numbers
+        .map(|number| json!({"type": "domain", "value": format!("{prefix}{number}.example.org")}))
+        .collect()
 }
 
 fn publish(client: &Client, title: &str, tlp: &str, fields: Value) -> Result<String> {
@@ -156,11 +207,18 @@ fn publish(client: &Client, title: &str, tlp: &str, fields: Value) -> Result<Str
 
 /// Waits until the alert has its serial number, which can be a separate change.
 fn wait_for_serial(lab: &Lab, id: &str) -> Result<()> {
-    lab.wait_until(SECONDS_MAX, "the serial number", || Ok(lab.client(0).alert(id)?["serial"].is_string())).map(drop)
+    lab.wait_until(SECONDS_MAX, "the serial number", || {
+        Ok(lab.client(0).alert(id)?["serial"].is_string())
+    })
+    .map(drop)
 }
 
 fn reader(lab: &Lab, tlp: &str) -> Result<Client> {
-    let added = vatra(lab, 0, &format!("token add --name {tlp} --role subscriber --tlp {tlp}"))?;
+    let added = vatra(
+        lab,
+        0,
+        &format!("token add --name {tlp} --role subscriber --tlp {tlp}"),
+    )?;
     Ok(lab.client(0).with_token(&text(&added, "token")))
 }
 
@@ -200,12 +258,24 @@ fn step() -> impl Strategy<Value = Step> {
 #[test]
 fn ids_export_equals_actionable_indicators_after_any_edits_and_pulls() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let (client, mut runner, mut consumers) = (lab.client(0), TestRunner::deterministic(), Consumers::default());
+    let (client, mut runner, mut consumers) = (
+        lab.client(0),
+        TestRunner::deterministic(),
+        Consumers::default(),
+    );
     let mut edits = 0;
     for case in 0..24 {
-        let steps = prop::collection::vec(step(), 4..16).new_tree(&mut runner).expect("nothing is rejected").current();
+        let steps = prop::collection::vec(step(), 4..16)
+            .new_tree(&mut runner)
+            .expect("nothing is rejected")
+            .current();
         let prefix = format!("c{case}-");
-        let id = publish(client, "Case", "green", json!({"indicators": domains(&prefix, 0..2)}))?;
+        let id = publish(
+            client,
+            "Case",
+            "green",
+            json!({"indicators": domains(&prefix, 0..2)}),
+        )?;
         let path = format!("/api/v1/alerts/{id}");
         // An edit may be refused, for example after a cancellation. That leaves the property intact.
         let mut patch = |patch: Value| edits += usize::from(client.update(&id, &patch).is_ok());
@@ -215,22 +285,34 @@ fn ids_export_equals_actionable_indicators_after_any_edits_and_pulls() -> Result
                     let item = |(iid, (value, to_ids)): (&u8, &(u8, bool))| json!({"iid": format!("i{iid}"), "value": format!("{prefix}{value}.example.org"), "to_ids": to_ids});
                     patch(json!({"indicators": Vec::from_iter(list.iter().map(item))}));
                 }
-                Step::Large(first) => patch(json!({"indicators": domains(&prefix, *first..first + 400)})),
+                Step::Large(first) => {
+                    patch(json!({"indicators": domains(&prefix, *first..first + 400)}))
+                }
                 Step::Patch(fields) => patch(fields.clone()),
-                Step::Acknowledge => drop(client.respond(&id, &json!({"acknowledged": {"by": "Desk"}}))),
+                Step::Acknowledge => {
+                    drop(client.respond(&id, &json!({"acknowledged": {"by": "Desk"}})))
+                }
                 Step::End(action) => drop(client.post(&format!("{path}/{action}"), &json!({}))?),
                 Step::Erase => {
-                    client.post(&format!("/api/v1/erasures/{id}"), &json!({"reason": "test"}))?;
+                    client.post(
+                        &format!("/api/v1/erasures/{id}"),
+                        &json!({"reason": "test"}),
+                    )?;
                     lab.wait_until(SECONDS_MAX, "the erasure", || Ok(!client.has_alert(&id)?))?;
                 }
                 Step::Pull => {
                     let description = format!("the consumers to agree in {steps:?}");
-                    lab.wait_until(SECONDS_MAX, &description, || consumers.act_on(client, &actionable(client)?))?;
+                    lab.wait_until(SECONDS_MAX, &description, || {
+                        consumers.act_on(client, &actionable(client)?)
+                    })?;
                 }
             }
         }
     }
-    ensure!(edits >= 30 && !consumers.0.ids_export().is_empty(), "only {edits} edits were accepted");
+    ensure!(
+        edits >= 30 && !consumers.0.ids_export().is_empty(),
+        "only {edits} edits were accepted"
+    );
     Ok(())
 }
 
@@ -238,65 +320,128 @@ fn ids_export_equals_actionable_indicators_after_any_edits_and_pulls() -> Result
 fn erased_alert_is_withdrawn_after_deletion_and_restart() -> Result<()> {
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     lab.start(0)?;
-    let fields =
-        json!({"indicators": domains("secret", 0..600), "instruction": "secret", "vulnerabilities": ["CVE-2026-0001"]});
-    let open =
-        publish(lab.client(0), "secret", "green", with(fields, json!({"external_id": format!("misp:{SOURCE}")})))?;
-    let sealed = publish(lab.client(0), "secret", "amber", json!({"indicators": domains("secret-sealed", 0..2)}))?;
+    let fields = json!({"indicators": domains("secret", 0..600), "instruction": "secret", "vulnerabilities": ["CVE-2026-0001"]});
+    let open = publish(
+        lab.client(0),
+        "secret",
+        "green",
+        with(fields, json!({"external_id": format!("misp:{SOURCE}")})),
+    )?;
+    let sealed = publish(
+        lab.client(0),
+        "secret",
+        "amber",
+        json!({"indicators": domains("secret-sealed", 0..2)}),
+    )?;
     // Quick edits push the timestamp ahead of the clock.
-    (0..40).try_for_each(|edit| lab.client(0).update(&open, &json!({"body": format!("secret {edit}")})).map(drop))?;
+    (0..40).try_for_each(|edit| {
+        lab.client(0)
+            .update(&open, &json!({"body": format!("secret {edit}")}))
+            .map(drop)
+    })?;
     let (mut consumers, values) = (Consumers::default(), actionable(lab.client(0))?);
     ensure!(values.len() == 602 && consumers.act_on(lab.client(0), &values)?);
 
     let keys = lab.dir().join("lab/members/ua");
     for id in [&open, &sealed] {
-        vatra(&lab, 0, &format!("erase {id} --reason personal --now --member {}", keys.display()))?;
+        vatra(
+            &lab,
+            0,
+            &format!(
+                "erase {id} --reason personal --now --member {}",
+                keys.display()
+            ),
+        )?;
     }
     let manifest = |client: &Client| anyhow::Ok(client.get("/feeds/misp/manifest.json")?.text);
-    lab.wait_until(SECONDS_MAX, "the stubs", || Ok(!manifest(lab.client(0))?.contains("secret")))?;
+    lab.wait_until(SECONDS_MAX, "the stubs", || {
+        Ok(!manifest(lab.client(0))?.contains("secret"))
+    })?;
     ensure!(lab.client(0).get("/feeds/misp/hashes.csv")?.text.is_empty());
-    lab.wait_until(60, "the deletion", || Ok(lab.node(0).log()?.contains("compacted store")))?;
+    lab.wait_until(60, "the deletion", || {
+        Ok(lab.node(0).log()?.contains("compacted store"))
+    })?;
     lab.node_mut(0).kill()?;
     lab.start(0)?;
 
     ensure!(consumers.act_on(lab.client(0), &BTreeSet::new())?);
     let Consumers(misp, platform) = consumers;
-    assert_eq!(misp.titles(), BTreeSet::from(["CANCELLED: Erased by its owner"]));
-    assert!(misp.events.len() == 2 && misp.events[SOURCE].attributes.values().all(|it| it["deleted"] == true));
+    assert_eq!(
+        misp.titles(),
+        BTreeSet::from(["CANCELLED: Erased by its owner"])
+    );
+    assert!(
+        misp.events.len() == 2
+            && misp.events[SOURCE]
+                .attributes
+                .values()
+                .all(|it| it["deleted"] == true)
+    );
     assert!(!json!(platform.objects).to_string().contains("secret"));
-    assert_eq!(manifest(&reader(&lab, "green")?)?.matches("Erased").count(), 1);
+    assert_eq!(
+        manifest(&reader(&lab, "green")?)?.matches("Erased").count(),
+        1
+    );
     Ok(())
 }
 
 #[test]
 fn only_changed_objects_get_a_new_version() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let id = publish(lab.client(0), "Large", "clear", json!({"indicators": domains("d", 0..600)}))?;
+    let id = publish(
+        lab.client(0),
+        "Large",
+        "clear",
+        json!({"indicators": domains("d", 0..600)}),
+    )?;
     wait_for_serial(&lab, &id)?;
     let Consumers(mut misp, mut platform) = Consumers::default();
     assert_eq!(platform.pull(lab.client(0))?, (600, 600));
     misp.pull(lab.client(0))?;
     // An analyst disables every attribute.
-    let attributes = misp.events.values_mut().flat_map(|event| event.attributes.values_mut());
+    let attributes = misp
+        .events
+        .values_mut()
+        .flat_map(|event| event.attributes.values_mut());
     attributes.for_each(|attribute| attribute["to_ids"] = false.into());
 
     let etag = lab.client(0).get("/feeds/misp/manifest.json")?.etag;
-    lab.client(0).respond(&id, &json!({"acknowledged": {"by": "Desk"}}))?;
+    lab.client(0)
+        .respond(&id, &json!({"acknowledged": {"by": "Desk"}}))?;
     assert_eq!(lab.client(0).get("/feeds/misp/manifest.json")?.etag, etag);
     assert_eq!(platform.pull(lab.client(0))?, (0, 0));
-    lab.client(0).update(&id, &json!({"title": "Renamed", "sectors": ["water"]}))?;
+    lab.client(0)
+        .update(&id, &json!({"title": "Renamed", "sectors": ["water"]}))?;
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     assert_eq!(platform.pull(lab.client(0))?, (0, 0));
-    assert!(platform.objects.values().any(|object| object["name"] == "Renamed"));
-    lab.client(0).update(&id, &json!({"indicators": {"add": domains("new", 0..1)}}))?;
+    assert!(
+        platform
+            .objects
+            .values()
+            .any(|object| object["name"] == "Renamed")
+    );
+    lab.client(0)
+        .update(&id, &json!({"indicators": {"add": domains("new", 0..1)}}))?;
     assert_eq!(platform.pull(lab.client(0))?.1, 1);
 
     lab.client(0).update(&id, &json!({"tlp": "green"}))?;
     misp.pull(lab.client(0))?;
     assert_eq!(Vec::from_iter(misp.ids_export()), ["new0.example.org"]);
-    let tags = Vec::from_iter(misp.events.values().flat_map(|event| &event.tags).filter(|tag| !tag.contains("origin")));
-    assert_eq!(tags, ["nis2:impact-sectors-impacted=\"drinking-water\"", "tlp:green", "vatra:kind=\"threat\""]);
+    let tags = Vec::from_iter(
+        misp.events
+            .values()
+            .flat_map(|event| &event.tags)
+            .filter(|tag| !tag.contains("origin")),
+    );
+    assert_eq!(
+        tags,
+        [
+            "nis2:impact-sectors-impacted=\"drinking-water\"",
+            "tlp:green",
+            "vatra:kind=\"threat\""
+        ]
+    );
     Ok(())
 }
 
@@ -304,11 +449,19 @@ fn only_changed_objects_get_a_new_version() -> Result<()> {
 fn first_import_keeps_its_source_uuid_and_cannot_take_another() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let import = |node: usize, title: &str, tlp: &str, uuid: &str| {
-        publish(lab.client(node), title, tlp, json!({"external_id": format!("misp:{uuid}")}))
+        publish(
+            lab.client(node),
+            title,
+            tlp,
+            json!({"external_id": format!("misp:{uuid}")}),
+        )
     };
     let manifest = |client: &Client| client.get("/feeds/misp/manifest.json")?.expect_status(200);
     publish(lab.client(0), "Native", "green", json!({}))?;
-    let native = manifest(lab.client(0))?.as_object().and_then(|it| it.keys().next().cloned()).unwrap_or_default();
+    let native = manifest(lab.client(0))?
+        .as_object()
+        .and_then(|it| it.keys().next().cloned())
+        .unwrap_or_default();
     let restricted = SOURCE.replace("7c1f", "8d2e");
     import(0, "First", "green", SOURCE)?;
     import(0, "Restricted", "amber", &restricted)?;
@@ -324,12 +477,21 @@ fn first_import_keeps_its_source_uuid_and_cannot_take_another() -> Result<()> {
         let mut misp = Misp::default();
         misp.pull(lab.client(node))?;
         let titles = [SOURCE, &native, &restricted].map(|uuid| misp.events[uuid].info.as_str());
-        assert_eq!((titles, misp.events.len()), (["First", "Native", "Restricted"], 6));
+        assert_eq!(
+            (titles, misp.events.len()),
+            (["First", "Native", "Restricted"], 6)
+        );
     }
     // An alert above the clearance has no visible effect, even though its entry is cached.
     let events = manifest(&reader(&lab, "green")?)?;
-    assert!(events[&restricted]["info"] == "Open" && !events.to_string().contains("Restricted"), "{events}");
-    let mut source = Misp { conditions: "/skip_imports_of=UA", ..Misp::default() };
+    assert!(
+        events[&restricted]["info"] == "Open" && !events.to_string().contains("Restricted"),
+        "{events}"
+    );
+    let mut source = Misp {
+        conditions: "/skip_imports_of=UA",
+        ..Misp::default()
+    };
     source.pull(lab.client(0))?;
     assert_eq!(source.titles(), BTreeSet::from(["Hostile", "Native"]));
     Ok(())
@@ -339,8 +501,18 @@ fn first_import_keeps_its_source_uuid_and_cannot_take_another() -> Result<()> {
 fn alert_that_has_matched_a_filter_stays_in_it() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let (client, mut consumers) = (lab.client(0), Consumers::with_conditions("/sector=water"));
-    let id = publish(client, "Enters", "green", json!({"indicators": domains("a", 0..1)}))?;
-    publish(client, "Never", "green", json!({"indicators": domains("b", 0..1)}))?;
+    let id = publish(
+        client,
+        "Enters",
+        "green",
+        json!({"indicators": domains("a", 0..1)}),
+    )?;
+    publish(
+        client,
+        "Never",
+        "green",
+        json!({"indicators": domains("b", 0..1)}),
+    )?;
     publish(client, "Always", "green", json!({"sectors": ["water"]}))?;
     let value = BTreeSet::from(["a0.example.org".to_owned()]);
     ensure!(consumers.act_on(client, &BTreeSet::new())?);
@@ -348,45 +520,103 @@ fn alert_that_has_matched_a_filter_stays_in_it() -> Result<()> {
         client.update(&id, &json!({"sectors": [sector]}))?;
         ensure!(consumers.act_on(client, &value)?, "{sector}");
     }
-    client.post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?.expect_status(200)?;
+    client
+        .post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?
+        .expect_status(200)?;
     ensure!(consumers.act_on(client, &BTreeSet::new())?);
-    assert_eq!(consumers.0.titles(), BTreeSet::from(["Always", "CANCELLED: Enters"]));
+    assert_eq!(
+        consumers.0.titles(),
+        BTreeSet::from(["Always", "CANCELLED: Enters"])
+    );
 
-    assert_eq!(client.get("/taxii2/sector=water/")?.expect_status(200)?["default"], "/api/ops/sector=water/");
+    assert_eq!(
+        client.get("/taxii2/sector=water/")?.expect_status(200)?["default"],
+        "/api/ops/sector=water/"
+    );
     let feed = client.get("/feeds/cap.atom?sector=water&days=1")?.text;
     assert!(feed.contains("Always") && !feed.contains("Never"), "{feed}");
-    assert_eq!(client.get("/feeds/misp/status=active/manifest.json")?.expect_status(400)?["field"], "status");
+    assert_eq!(
+        client
+            .get("/feeds/misp/status=active/manifest.json")?
+            .expect_status(400)?["field"],
+        "status"
+    );
     Ok(())
 }
 
 #[test]
 fn raised_label_withdraws_an_alert_from_a_filter_and_after_an_erasure() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let id = publish(lab.client(0), "Raised", "clear", json!({"indicators": domains("a", 0..1)}))?;
-    let token = text(&vatra(&lab, 0, "token add --name low --role subscriber --tlp clear")?, "token");
-    let (mut low, mut filtered) = (Consumers::default(), Consumers::with_conditions("/tlp=clear"));
-    let (value, none) = (BTreeSet::from(["a0.example.org".to_owned()]), BTreeSet::new());
-    ensure!(low.act_on(&lab.client(0).with_token(&token), &value)? && filtered.act_on(lab.client(0), &value)?);
-    lab.client(0).update(&id, &json!({"tlp": "green", "title": "secret"}))?;
+    let id = publish(
+        lab.client(0),
+        "Raised",
+        "clear",
+        json!({"indicators": domains("a", 0..1)}),
+    )?;
+    let token = text(
+        &vatra(
+            &lab,
+            0,
+            "token add --name low --role subscriber --tlp clear",
+        )?,
+        "token",
+    );
+    let (mut low, mut filtered) = (
+        Consumers::default(),
+        Consumers::with_conditions("/tlp=clear"),
+    );
+    let (value, none) = (
+        BTreeSet::from(["a0.example.org".to_owned()]),
+        BTreeSet::new(),
+    );
+    ensure!(
+        low.act_on(&lab.client(0).with_token(&token), &value)?
+            && filtered.act_on(lab.client(0), &value)?
+    );
+    lab.client(0)
+        .update(&id, &json!({"tlp": "green", "title": "secret"}))?;
     ensure!(filtered.act_on(lab.client(0), &none)?);
-    assert_eq!(filtered.0.titles(), BTreeSet::from(["SUPERSEDED: No longer shared with this recipient"]));
+    assert_eq!(
+        filtered.0.titles(),
+        BTreeSet::from(["SUPERSEDED: No longer shared with this recipient"])
+    );
 
-    lab.client(0).post(&format!("/api/v1/erasures/{id}"), &json!({"reason": "test"}))?;
-    lab.wait_until(SECONDS_MAX, "the erasure", || Ok(!lab.client(0).has_alert(&id)?))?;
+    lab.client(0).post(
+        &format!("/api/v1/erasures/{id}"),
+        &json!({"reason": "test"}),
+    )?;
+    lab.wait_until(SECONDS_MAX, "the erasure", || {
+        Ok(!lab.client(0).has_alert(&id)?)
+    })?;
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     let client = lab.client(0).with_token(&token);
-    lab.wait_until(SECONDS_MAX, "the withdrawal", || low.act_on(&client, &none)).map(drop)
+    lab.wait_until(SECONDS_MAX, "the withdrawal", || low.act_on(&client, &none))
+        .map(drop)
 }
 
 #[test]
 fn stub_obeys_the_owner_filter() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
-    let id = publish(client, "Claim", "green", json!({"external_id": format!("misp:{SOURCE}")}))?;
-    client.post(&format!("/api/v1/erasures/{id}"), &json!({"reason": "test"}))?;
-    let manifest = |owner: &str| client.get(&format!("/feeds/misp/owner={owner}/manifest.json"))?.expect_status(200);
-    lab.wait_until(SECONDS_MAX, "the stub", || Ok(manifest("UA")?.to_string().contains("Erased")))?;
+    let id = publish(
+        client,
+        "Claim",
+        "green",
+        json!({"external_id": format!("misp:{SOURCE}")}),
+    )?;
+    client.post(
+        &format!("/api/v1/erasures/{id}"),
+        &json!({"reason": "test"}),
+    )?;
+    let manifest = |owner: &str| {
+        client
+            .get(&format!("/feeds/misp/owner={owner}/manifest.json"))?
+            .expect_status(200)
+    };
+    lab.wait_until(SECONDS_MAX, "the stub", || {
+        Ok(manifest("UA")?.to_string().contains("Erased"))
+    })?;
     assert_eq!(manifest("LT")?, json!({}));
     Ok(())
 }
@@ -395,13 +625,22 @@ fn stub_obeys_the_owner_filter() -> Result<()> {
 fn csaf_metadata_leads_to_the_documents() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
-    publish(client, "Flaw", "green", json!({"kind": "vulnerability", "vulnerabilities": ["CVE-2026-10001"]}))?;
-    let metadata = client.get("/feeds/csaf/provider-metadata.json?days=7")?.expect_status(200)?;
+    publish(
+        client,
+        "Flaw",
+        "green",
+        json!({"kind": "vulnerability", "vulnerabilities": ["CVE-2026-10001"]}),
+    )?;
+    let metadata = client
+        .get("/feeds/csaf/provider-metadata.json?days=7")?
+        .expect_status(200)?;
     let directory = "/feeds/csaf/days=7/";
     let url = format!("{}{directory}", client.url().trim_end_matches('/'));
     assert_eq!(text(&metadata["distributions"][0], "directory_url"), url);
     let index = client.get(&format!("{directory}index.txt"))?.text;
-    let document = client.get(&format!("{directory}{}", index.trim()))?.expect_status(200)?;
+    let document = client
+        .get(&format!("{directory}{}", index.trim()))?
+        .expect_status(200)?;
     assert_eq!(document["document"]["publisher"], metadata["publisher"]);
     Ok(())
 }

@@ -11,8 +11,13 @@ const SECONDS_MAX: u64 = 20;
 fn publish_everywhere(lab: &Lab, corpus: &Corpus, per_node: u64) -> anyhow::Result<()> {
     for index in 0..lab.len() {
         let first = index as u64 * per_node;
-        let results = lab.client(index).bulk(corpus.lines(first..first + per_node))?;
-        ensure!(results.iter().all(|result| result["id"].is_string()), "an alert was rejected: {results:?}");
+        let results = lab
+            .client(index)
+            .bulk(corpus.lines(first..first + per_node))?;
+        ensure!(
+            results.iter().all(|result| result["id"].is_string()),
+            "an alert was rejected: {results:?}"
+        );
     }
     Ok(())
 }
@@ -23,27 +28,43 @@ fn three_nodes_serve_identical_views() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let mut ids = Vec::new();
     for number in 0..30 {
-        ids.push(lab.client(number % 3).publish(&corpus.alert(number as u64))?.id);
+        ids.push(
+            lab.client(number % 3)
+                .publish(&corpus.alert(number as u64))?
+                .id,
+        );
     }
     let contact = json!({"name": "Duty desk", "role": "duty-officer", "tlp": "green"});
-    lab.client(1).post("/api/v1/contacts", &contact)?.expect_status(201)?;
+    lab.client(1)
+        .post("/api/v1/contacts", &contact)?
+        .expect_status(201)?;
     lab.wait_alert_count(30, SECONDS_MAX)?;
 
     // Responses and edits replicate like alerts.
-    lab.client(2).respond(&ids[0], &json!({"assessment": "not-affected"}))?;
-    lab.client(0).update(&ids[0], &json!({"severity": "severe"}))?;
+    lab.client(2)
+        .respond(&ids[0], &json!({"assessment": "not-affected"}))?;
+    lab.client(0)
+        .update(&ids[0], &json!({"severity": "severe"}))?;
     lab.wait_until(SECONDS_MAX, "response and the edit at all nodes", || {
-        let views: Vec<_> = (0..3).map(|index| lab.client(index).alert(&ids[0])).collect::<Result<_, _>>()?;
-        Ok(views.iter().all(|view| view["severity"] == "severe" && view["responses"]["PL"].is_object()))
+        let views: Vec<_> = (0..3)
+            .map(|index| lab.client(index).alert(&ids[0]))
+            .collect::<Result<_, _>>()?;
+        Ok(views
+            .iter()
+            .all(|view| view["severity"] == "severe" && view["responses"]["PL"].is_object()))
     })?;
     lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
 
     for id in &ids {
         let path = format!("/api/v1/alerts/{id}");
         // Only `received_at` differs between nodes.
-        let shared = |text: String| text.split_once(",\"received_at\"").map(|(shared, _)| shared.to_owned());
-        let bodies: Vec<Option<String>> =
-            (0..3).map(|index| Ok(shared(lab.client(index).get(&path)?.text))).collect::<anyhow::Result<_>>()?;
+        let shared = |text: String| {
+            text.split_once(",\"received_at\"")
+                .map(|(shared, _)| shared.to_owned())
+        };
+        let bodies: Vec<Option<String>> = (0..3)
+            .map(|index| Ok(shared(lab.client(index).get(&path)?.text)))
+            .collect::<anyhow::Result<_>>()?;
         assert!(bodies[0].is_some());
         assert_eq!(bodies[0], bodies[1]);
         assert_eq!(bodies[1], bodies[2]);
@@ -60,7 +81,8 @@ fn reach_lists_members_that_store_alert() -> anyhow::Result<()> {
     lab.node_mut(2).stop()?;
     let id = lab.client(0).publish(&corpus.alert(1))?.id;
     let path = format!("/api/v1/alerts/{id}/reach");
-    let reach = || Ok::<_, anyhow::Error>(lab.client(0).get(&path)?.expect_status(200)?.to_string());
+    let reach =
+        || Ok::<_, anyhow::Error>(lab.client(0).get(&path)?.expect_status(200)?.to_string());
     lab.wait_until(SECONDS_MAX, "reach to LT", || Ok(reach()?.contains("LT")))?;
     lab.start(2)?;
     lab.wait_until(SECONDS_MAX, "alert at PL", || lab.client(2).has_alert(&id))?;
@@ -70,18 +92,29 @@ fn reach_lists_members_that_store_alert() -> anyhow::Result<()> {
 #[test]
 fn line_topology_relays_end_to_end() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Line))?;
+    let mut lab =
+        Lab::running(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Line))?;
     publish_everywhere(&lab, &corpus, 50)?;
     lab.wait_alert_count(200, SECONDS_MAX)?;
-    let neighbours: Vec<String> = lab.client(0).links_up()?.into_iter().map(|link| link.member).collect();
+    let neighbours: Vec<String> = lab
+        .client(0)
+        .links_up()?
+        .into_iter()
+        .map(|link| link.member)
+        .collect();
     assert_eq!(neighbours, ["BB"], "each end of a line has one link");
 
     // Without CC, the line is partitioned. Alerts written in the meantime arrive when CC returns.
     lab.node_mut(2).kill()?;
     let at_the_start = lab.client(0).publish(&corpus.alert(1_000))?;
     let at_the_end = lab.client(3).publish(&corpus.alert(1_001))?;
-    lab.wait_until(SECONDS_MAX, "alert at BB", || lab.client(1).has_alert(&at_the_start.id))?;
-    assert!(!lab.client(3).has_alert(&at_the_start.id)?, "an alert crossed the partition");
+    lab.wait_until(SECONDS_MAX, "alert at BB", || {
+        lab.client(1).has_alert(&at_the_start.id)
+    })?;
+    assert!(
+        !lab.client(3).has_alert(&at_the_start.id)?,
+        "an alert crossed the partition"
+    );
     lab.start(2)?;
     lab.wait_alert_count(202, SECONDS_MAX)?;
     assert!(lab.client(0).has_alert(&at_the_end.id)?);
@@ -91,14 +124,19 @@ fn line_topology_relays_end_to_end() -> anyhow::Result<()> {
 #[test]
 fn ring_topology_routes_around_failed_node() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Ring))?;
+    let mut lab =
+        Lab::running(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Ring))?;
     publish_everywhere(&lab, &corpus, 20)?;
     lab.wait_alert_count(80, SECONDS_MAX)?;
     lab.node_mut(1).kill()?;
     let first = lab.client(0).publish(&corpus.alert(1_000))?;
     let second = lab.client(2).publish(&corpus.alert(1_001))?;
-    lab.wait_until(SECONDS_MAX, "alert relayed by DD", || lab.client(2).has_alert(&first.id))?;
-    lab.wait_until(SECONDS_MAX, "alert relayed by DD", || lab.client(0).has_alert(&second.id))?;
+    lab.wait_until(SECONDS_MAX, "alert relayed by DD", || {
+        lab.client(2).has_alert(&first.id)
+    })?;
+    lab.wait_until(SECONDS_MAX, "alert relayed by DD", || {
+        lab.client(0).has_alert(&second.id)
+    })?;
     lab.wait_converged(&[0, 2, 3], SECONDS_MAX)?;
     Ok(())
 }
@@ -106,13 +144,16 @@ fn ring_topology_routes_around_failed_node() -> anyhow::Result<()> {
 #[test]
 fn star_topology_relays_through_hub() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::running(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Star))?;
+    let mut lab =
+        Lab::running(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Star))?;
     publish_everywhere(&lab, &corpus, 20)?;
     lab.wait_alert_count(80, SECONDS_MAX)?;
     lab.node_mut(0).stop()?;
     let apart = lab.client(1).publish(&corpus.alert(1_000))?;
     lab.start(0)?;
-    lab.wait_until(SECONDS_MAX, "alert at another leaf", || lab.client(3).has_alert(&apart.id))?;
+    lab.wait_until(SECONDS_MAX, "alert at another leaf", || {
+        lab.client(3).has_alert(&apart.id)
+    })?;
     lab.wait_converged(&[0, 1, 2, 3], SECONDS_MAX)?;
     Ok(())
 }
@@ -123,9 +164,13 @@ fn flash_alert_overtakes_backlog() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     lab.client(0).cut(json!("all"), 120, "backlog")?;
-    lab.wait_until(SECONDS_MAX, "cut", || Ok(lab.client(1).links_up()?.is_empty()))?;
+    lab.wait_until(SECONDS_MAX, "cut", || {
+        Ok(lab.client(1).links_up()?.is_empty())
+    })?;
     // Publish one at a time, so that each alert is a separate entry. Skip the few flash alerts in the corpus.
-    let routine = (0..).map(|number| corpus.alert(number)).filter(|alert| alert["severity"] != "severe");
+    let routine = (0..)
+        .map(|number| corpus.alert(number))
+        .filter(|alert| alert["severity"] != "severe");
     for alert in routine.take(BACKLOG) {
         lab.client(0).publish(&alert)?;
     }
@@ -139,8 +184,15 @@ fn flash_alert_overtakes_backlog() -> anyhow::Result<()> {
     follower.wait(SECONDS_MAX, "backlog and flash", |events| {
         events.iter().filter(|event| event.is_new_alert()).count() > BACKLOG
     })?;
-    let rank = follower.events().iter().filter(|event| event.is_new_alert()).position(|event| event.subject == urgent);
-    assert!(rank.is_some_and(|rank| rank < BACKLOG / 10), "the flash alert arrived at position {rank:?} of {BACKLOG}");
+    let rank = follower
+        .events()
+        .iter()
+        .filter(|event| event.is_new_alert())
+        .position(|event| event.subject == urgent);
+    assert!(
+        rank.is_some_and(|rank| rank < BACKLOG / 10),
+        "the flash alert arrived at position {rank:?} of {BACKLOG}"
+    );
     Ok(())
 }
 
@@ -153,14 +205,21 @@ fn duty_desk_lists_members_missing_alert_update() -> anyhow::Result<()> {
     }))?;
     let mark = || -> anyhow::Result<String> {
         let board = ua.get("/api/v1/board")?.expect_status(200)?;
-        Ok(board["items"][0]["members"]["LT"]["mark"].as_str().unwrap_or_default().to_owned())
+        Ok(board["items"][0]["members"]["LT"]["mark"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned())
     };
     lab.wait_until(SECONDS_MAX, "alert at LT", || Ok(mark()? == "received"))?;
 
     ua.cut(json!("all"), 60, "exercise")?;
     lab.wait_until(SECONDS_MAX, "cut", || Ok(ua.links_up()?.is_empty()))?;
     ua.update(&id.id, &json!({"severity": "extreme"}))?;
-    assert_eq!(mark()?, "missing", "LT has only the version with moderate severity");
+    assert_eq!(
+        mark()?,
+        "missing",
+        "LT has only the version with moderate severity"
+    );
     let duty = ua.get("/api/v1/duty")?.expect_status(200)?;
     assert_eq!(duty["not_reached"][0]["missing"], json!(["LT"]), "{duty}");
 

@@ -28,12 +28,22 @@ struct Internet {
 impl Internet {
     fn new() -> anyhow::Result<Internet> {
         let wan = Host::new("wan")?;
-        Ok(Internet { ua: Host::behind(&wan, "ua", "192.0.2")?, lt: Host::behind(&wan, "lt", "198.51.100")?, wan })
+        Ok(Internet {
+            ua: Host::behind(&wan, "ua", "192.0.2")?,
+            lt: Host::behind(&wan, "lt", "198.51.100")?,
+            wan,
+        })
     }
 
     /// Founds a federation in which LT has `address` in the charter.
     fn federation(&self, address: &str) -> anyhow::Result<Lab> {
-        Lab::found(&[Founder("UA", &self.ua, &[UA_ADDRESS]), Founder("LT", &self.lt, &[address])], 2)
+        Lab::found(
+            &[
+                Founder("UA", &self.ua, &[UA_ADDRESS]),
+                Founder("LT", &self.lt, &[address]),
+            ],
+            2,
+        )
     }
 
     /// Returns two nodes that are linked over QUIC.
@@ -55,7 +65,11 @@ fn deliver(lab: &Lab, from: usize, to: usize, seconds_max: u64) -> anyhow::Resul
     let body = hex::encode(Vec::from_iter((0..1_500).map(|_| rand::random::<u8>())));
     let id = lab.client(from).publish(&alert("extreme", &body))?.id;
     let took = lab.wait_until(seconds_max, "the alert", || lab.client(to).has_alert(&id))?;
-    println!("{} to {}: {took:.1?}", lab.node(from).name(), lab.node(to).name());
+    println!(
+        "{} to {}: {took:.1?}",
+        lab.node(from).name(),
+        lab.node(to).name()
+    );
     Ok(id)
 }
 
@@ -81,7 +95,8 @@ fn wait_doctor(lab: &Lab, index: usize, seconds_max: u64, parts: &[&str]) -> any
         ensure!(parts.iter().all(|part| report.contains(part)), "{report}");
         Ok(true)
     };
-    lab.wait_until(seconds_max, &format!("{parts:?}"), reports).map(drop)
+    lab.wait_until(seconds_max, &format!("{parts:?}"), reports)
+        .map(drop)
 }
 
 /// Adds `lines` to the `[mesh]` section of a stopped node, and appends `sections` to its configuration.
@@ -95,8 +110,15 @@ fn configure(lab: &Lab, index: usize, lines: &str, sections: &str) -> anyhow::Re
 fn replace_system_file(lab: &Lab, name: &str, content: &str) -> anyhow::Result<()> {
     let path = lab.dir().join(name);
     fs::write(&path, content)?;
-    let status = std::process::Command::new("mount").arg("--bind").arg(path).arg(format!("/etc/{name}")).status()?;
-    status.success().then_some(()).context("failed to mount a file")
+    let status = std::process::Command::new("mount")
+        .arg("--bind")
+        .arg(path)
+        .arg(format!("/etc/{name}"))
+        .status()?;
+    status
+        .success()
+        .then_some(())
+        .context("failed to mount a file")
 }
 
 #[test]
@@ -108,19 +130,29 @@ fn link_uses_tcp_while_udp_is_blocked() -> anyhow::Result<()> {
         deliver(&lab, UA, LT, 10)?;
         wait_transport(&lab, "tcp", 5)?;
         wait_doctor(&lab, UA, 10, &["link-fallback"])?;
-        ensure!(lab.client(UA).get("/metrics")?.text.contains(r#"node="lt-1",transport="tcp"} 1"#));
+        ensure!(
+            lab.client(UA)
+                .get("/metrics")?
+                .text
+                .contains(r#"node="lt-1",transport="tcp"} 1"#)
+        );
 
         // Alerts cross in both directions during the migration, which replaces the link once.
         let (losses, mut alerts) = (metric(&lab, UA, "vatra_mesh_links_down_total")?, 2_u64);
         internet.wan.nft("forward", "")?;
         let took = lab.wait_until(60, "QUIC", || {
-            lab.client(alerts as usize % 2).publish(&alert("minor", ""))?;
+            lab.client(alerts as usize % 2)
+                .publish(&alert("minor", ""))?;
             alerts += 1;
             Ok(link(&lab, UA)?["transport"] == "quic")
         })?;
         println!("back on QUIC after {took:.1?}");
         lab.wait_alert_count(alerts, 20)?;
-        ensure!(metric(&lab, UA, "vatra_mesh_links_down_total")? <= losses + 1, "{}", lab.diagnostics());
+        ensure!(
+            metric(&lab, UA, "vatra_mesh_links_down_total")? <= losses + 1,
+            "{}",
+            lab.diagnostics()
+        );
         Ok(())
     })
 }
@@ -149,10 +181,19 @@ fn fail_over_to_second_uplink(has_public_address: bool) -> anyhow::Result<()> {
     satellite.nft("postrouting", "oifname eth0 masquerade")?;
     let mut addresses = vec![UA_ADDRESS];
     if has_public_address {
-        satellite.nft("prerouting", "iifname eth0 udp dport 4100 dnat to 100.64.0.2")?;
+        satellite.nft(
+            "prerouting",
+            "iifname eth0 udp dport 4100 dnat to 100.64.0.2",
+        )?;
         addresses.push("203.0.113.2:4100");
     }
-    let mut lab = Lab::found(&[Founder("UA", &ua, &addresses), Founder("LT", &lt, &[LT_ADDRESS])], 0)?;
+    let mut lab = Lab::found(
+        &[
+            Founder("UA", &ua, &addresses),
+            Founder("LT", &lt, &[LT_ADDRESS]),
+        ],
+        0,
+    )?;
     satellite.nft("forward", "drop")?;
     lab.start_all()?;
     deliver(&lab, UA, LT, 30)?;
@@ -185,15 +226,27 @@ fn second_uplink_in_charter_is_used_until_first_returns() -> anyhow::Result<()> 
 fn new_source_port_escapes_stale_nat_mapping() -> anyhow::Result<()> {
     isolated(&[], || {
         let wan = Host::new("wan")?;
-        let (gateway, lt) = (Host::behind(&wan, "gw", "192.0.2")?, Host::behind(&wan, "lt", "198.51.100")?);
+        let (gateway, lt) = (
+            Host::behind(&wan, "gw", "192.0.2")?,
+            Host::behind(&wan, "lt", "198.51.100")?,
+        );
         gateway.attach(&wan, "eth1", "203.0.113")?;
-        gateway.nft("postrouting", "oifname eth0 snat to 192.0.2.2; oifname eth1 snat to 203.0.113.2")?;
+        gateway.nft(
+            "postrouting",
+            "oifname eth0 snat to 192.0.2.2; oifname eth1 snat to 203.0.113.2",
+        )?;
         gateway.nft("input", "drop")?;
-        let internet = Internet { ua: Host::behind(&gateway, "ua", "10.0.1")?, wan, lt };
+        let internet = Internet {
+            ua: Host::behind(&gateway, "ua", "10.0.1")?,
+            wan,
+            lt,
+        };
         let lab = internet.linked()?;
         // The old mapping keeps the address of the first uplink. TCP would hide a failure to replace it.
         let rules = "iifname gw-eth0 drop; oifname gw-eth0 drop; iifname gw-eth1 ip saddr != 203.0.113.2 drop";
-        internet.wan.nft("forward", &format!("{rules}; ip protocol tcp drop"))?;
+        internet
+            .wan
+            .nft("forward", &format!("{rules}; ip protocol tcp drop"))?;
         gateway.sh("ip route replace default via 203.0.113.1")?;
         deliver(&lab, UA, LT, 15).map(drop)
     })
@@ -206,26 +259,52 @@ fn check_single_claim(lab: &Lab, nodes: &[usize]) -> anyhow::Result<()> {
     for &index in nodes {
         let (client, mut status) = (lab.client(index), 0);
         lab.wait_until(60, "a decision on the claim", || {
-            let siblings = client.links_up()?.iter().filter(|link| link.member == "UA").count();
-            ensure!(siblings == nodes.len() - 1 && client.has_alert(&id)?, "{siblings} links to siblings");
-            status = client.post(&format!("/api/v1/alerts/{id}/claim"), &json!({"by": index.to_string()}))?.status;
+            let siblings = client
+                .links_up()?
+                .iter()
+                .filter(|link| link.member == "UA")
+                .count();
+            ensure!(
+                siblings == nodes.len() - 1 && client.has_alert(&id)?,
+                "{siblings} links to siblings"
+            );
+            status = client
+                .post(
+                    &format!("/api/v1/alerts/{id}/claim"),
+                    &json!({"by": index.to_string()}),
+                )?
+                .status;
             Ok(status < 500)
         })?;
         statuses.push(status);
     }
-    ensure!(statuses[0] < 300 && statuses[1..].iter().all(|status| *status == 409), "claims: {statuses:?}");
+    ensure!(
+        statuses[0] < 300 && statuses[1..].iter().all(|status| *status == 409),
+        "claims: {statuses:?}"
+    );
     Ok(())
 }
 
 #[test]
 fn site_behind_nat_links_over_its_lan() -> anyhow::Result<()> {
     isolated(&[], || {
-        let Internet { wan, ua: gateway, lt } = Internet::new()?;
+        let Internet {
+            wan,
+            ua: gateway,
+            lt,
+        } = Internet::new()?;
         // The gateway forwards one port to the first node, and does not support hairpinning.
         gateway.nft("postrouting", "oifname eth0 masquerade")?;
         gateway.nft("prerouting", "iifname eth0 udp dport 4100 dnat to 10.0.1.2")?;
-        let inside = |number: u8| Host::behind(&gateway, &format!("ua{number}"), &format!("10.0.{number}"));
-        let mut lab = Lab::found(&[Founder("UA", &inside(1)?, &[UA_ADDRESS]), Founder("LT", &lt, &[LT_ADDRESS])], 2)?;
+        let inside =
+            |number: u8| Host::behind(&gateway, &format!("ua{number}"), &format!("10.0.{number}"));
+        let mut lab = Lab::found(
+            &[
+                Founder("UA", &inside(1)?, &[UA_ADDRESS]),
+                Founder("LT", &lt, &[LT_ADDRESS]),
+            ],
+            2,
+        )?;
         lab.add_sibling("UA", "ua-2", &inside(2)?)?;
         lab.add_sibling("UA", "ua-3", &inside(3)?)?;
         lab.start_all()?;
@@ -247,14 +326,20 @@ fn node_with_unreachable_sibling_grants_no_claim() -> anyhow::Result<()> {
     isolated(&[], || {
         let internet = Internet::new()?;
         let mut lab = internet.linked()?;
-        lab.add_sibling("UA", "ua-2", &Host::behind(&internet.wan, "ua2", "203.0.113")?)?;
+        lab.add_sibling(
+            "UA",
+            "ua-2",
+            &Host::behind(&internet.wan, "ua2", "203.0.113")?,
+        )?;
         let rules = "iifname ua-eth0 oifname ua2-eth0 drop; iifname ua2-eth0 oifname ua-eth0 drop";
         internet.wan.nft("forward", rules)?;
         lab.start(2)?;
         let path = format!("/api/v1/alerts/{}/claim", deliver(&lab, UA, 2, 30)?);
         let began = Instant::now();
         while began.elapsed() < Duration::from_secs(15) {
-            lab.client(2).post(&path, &json!({"by": "second desk"}))?.expect_status(503)?;
+            lab.client(2)
+                .post(&path, &json!({"by": "second desk"}))?
+                .expect_status(503)?;
         }
         internet.wan.nft("forward", "")?;
         check_single_claim(&lab, &[UA, 2])
@@ -266,14 +351,25 @@ fn new_node_learns_of_sibling_without_known_address() -> anyhow::Result<()> {
     isolated(&[], || {
         let internet = Internet::new()?;
         let mut lab = internet.federation(LT_ADDRESS)?;
-        lab.add_sibling("UA", "ua-2", &Host::behind(&internet.wan, "ua2", "203.0.113")?)?;
+        lab.add_sibling(
+            "UA",
+            "ua-2",
+            &Host::behind(&internet.wan, "ua2", "203.0.113")?,
+        )?;
         let peers = |lab: &Lab| lab.cli(2).run(["peer", "list", "--json"])?.json();
         ensure!(peers(&lab)?[0]["address"] == UA_ADDRESS, "{}", peers(&lab)?);
 
         // The second node listens on all addresses, so the third learns only its certificate.
-        lab.add_sibling("UA", "ua-3", &Host::behind(&internet.wan, "ua3", "198.18.0")?)?;
+        lab.add_sibling(
+            "UA",
+            "ua-3",
+            &Host::behind(&internet.wan, "ua3", "198.18.0")?,
+        )?;
         let peers = lab.cli(3).run(["peer", "list", "--json"])?.json()?;
-        ensure!(peers[1]["node"] == "ua-2" && peers[1]["address"].is_null(), "{peers}");
+        ensure!(
+            peers[1]["node"] == "ua-2" && peers[1]["address"].is_null(),
+            "{peers}"
+        );
         lab.start_all()?;
         check_single_claim(&lab, &[UA, 2, 3])
     })
@@ -283,13 +379,23 @@ fn new_node_learns_of_sibling_without_known_address() -> anyhow::Result<()> {
 fn example_firewall_admits_site_and_fallback() -> anyhow::Result<()> {
     isolated(&[], || {
         let internet = Internet::new()?;
-        let (mut lab, second) = (internet.federation(LT_ADDRESS)?, Host::behind(&internet.wan, "ua2", "203.0.113")?);
+        let (mut lab, second) = (
+            internet.federation(LT_ADDRESS)?,
+            Host::behind(&internet.wan, "ua2", "203.0.113")?,
+        );
         lab.add_sibling("UA", "ua-2", &second)?;
         for host in [&internet.ua, &second] {
-            host.sh(concat!("nft -f ", env!("CARGO_MANIFEST_DIR"), "/../deploy/nftables.conf"))?;
+            host.sh(concat!(
+                "nft -f ",
+                env!("CARGO_MANIFEST_DIR"),
+                "/../deploy/nftables.conf"
+            ))?;
         }
         // Only TCP connections that LT opens can reach it.
-        internet.lt.nft("input", "iif lo accept; ip protocol tcp ct state established accept; drop")?;
+        internet.lt.nft(
+            "input",
+            "iif lo accept; ip protocol tcp ct state established accept; drop",
+        )?;
         lab.start_all()?;
         check_single_claim(&lab, &[UA, 2])?;
         deliver(&lab, UA, LT, 30)?;
@@ -299,7 +405,13 @@ fn example_firewall_admits_site_and_fallback() -> anyhow::Result<()> {
             std::net::TcpStream::connect_timeout(&UA_ADDRESS.parse()?, Duration::from_secs(1))
                 .map_err(anyhow::Error::from)
         };
-        ensure!(stranger.spawn(connect)?.join().is_ok_and(|stream| stream.is_err()), "a stranger can connect");
+        ensure!(
+            stranger
+                .spawn(connect)?
+                .join()
+                .is_ok_and(|stream| stream.is_err()),
+            "a stranger can connect"
+        );
         Ok(())
     })
 }
@@ -326,9 +438,15 @@ fn failed_dials_are_explained_and_isolation_is_critical() -> anyhow::Result<()> 
         wait_doctor(&lab, UA, 30, &causes)?;
         let log = lab.node(UA).log()?;
         ensure!(!log.contains("ERROR"), "{log}");
-        let is_critical =
-            || Ok(lab.client(UA).get("/metrics")?.text.contains(r#"code="isolated",severity="critical""#));
-        lab.wait_until(60, "a critical finding", is_critical).map(drop)
+        let is_critical = || {
+            Ok(lab
+                .client(UA)
+                .get("/metrics")?
+                .text
+                .contains(r#"code="isolated",severity="critical""#))
+        };
+        lab.wait_until(60, "a critical finding", is_critical)
+            .map(drop)
     })
 }
 
@@ -338,7 +456,9 @@ fn last_good_address_outlasts_dns_outage_and_restart() -> anyhow::Result<()> {
         let internet = Internet::new()?;
         let mut lab = internet.federation("node.lt.example:4100")?;
         // Only UA can dial, and LT does not announce a better address.
-        internet.ua.nft("input", "iif lo accept; ct state established accept; drop")?;
+        internet
+            .ua
+            .nft("input", "iif lo accept; ct state established accept; drop")?;
         replace_system_file(&lab, "resolv.conf", "nameserver 127.0.0.1\n")?;
         replace_system_file(&lab, "hosts", "198.51.100.2 node.lt.example\n")?;
         lab.start_all()?;
@@ -360,10 +480,17 @@ fn dials_to_silent_members_stay_within_budget() -> anyhow::Result<()> {
     const SAMPLE_BYTES: u64 = 8_000;
     isolated(&[], || {
         let Internet { wan, ua, lt } = Internet::new()?;
-        let silent = Vec::from_iter((1..=11).map(|number| (format!("M{number}"), format!("203.0.113.{number}:4100"))));
+        let silent = Vec::from_iter(
+            (1..=11).map(|number| (format!("M{number}"), format!("203.0.113.{number}:4100"))),
+        );
         let addresses = Vec::from_iter(silent.iter().map(|(_, address)| [address.as_str()]));
         let mut founders = vec![Founder("UA", &ua, &[UA_ADDRESS])];
-        founders.extend(silent.iter().zip(&addresses).map(|((code, _), address)| Founder(code, &lt, address)));
+        founders.extend(
+            silent
+                .iter()
+                .zip(&addresses)
+                .map(|((code, _), address)| Founder(code, &lt, address)),
+        );
         let mut lab = Lab::found(&founders, 0)?;
         wan.sh("ip route add 203.0.113.0/24 via 198.51.100.2")?;
         wan.nft("forward", "drop")?;
@@ -371,7 +498,9 @@ fn dials_to_silent_members_stay_within_budget() -> anyhow::Result<()> {
         // Isolation is reported only after the initial period that is exempt from the budget.
         wait_doctor(&lab, UA, 60, &["isolated"])?;
         wan.nft("forward", "counter drop")?;
-        let took = lab.wait_until(90, "dial traffic", || Ok(wan.counted_bytes("forward")? >= SAMPLE_BYTES))?;
+        let took = lab.wait_until(90, "dial traffic", || {
+            Ok(wan.counted_bytes("forward")? >= SAMPLE_BYTES)
+        })?;
         let rate = wan.counted_bytes("forward")? * 8_000 / took.as_millis().max(1) as u64;
         println!("dial traffic: {rate} bit/s");
         ensure!((500..4_000).contains(&rate), "{rate} bit/s");

@@ -15,8 +15,15 @@ const PL: usize = 2;
 /// Returns the types of the events about `record` in a replay of a node's stream up to the record `last`.
 fn replayed(lab: &Lab, node: usize, record: &str, last: &str) -> Result<Vec<String>> {
     let stream = lab.client(node).follow(Start::First)?;
-    stream.wait(SECONDS_MAX, "the last record", |events| events.iter().any(|event| event.subject == last))?;
-    Ok(stream.events().into_iter().filter(|event| event.subject == record).map(|event| event.kind).collect())
+    stream.wait(SECONDS_MAX, "the last record", |events| {
+        events.iter().any(|event| event.subject == last)
+    })?;
+    Ok(stream
+        .events()
+        .into_iter()
+        .filter(|event| event.subject == record)
+        .map(|event| event.kind)
+        .collect())
 }
 
 #[test]
@@ -24,7 +31,10 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let earlier = lab.client(LT).publish(&alert("Earlier", "green"))?.id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
-    for (origin, problem) in [("XX", "neither a member nor a node"), ("UA", "includes this node")] {
+    for (origin, problem) in [
+        ("XX", "neither a member nor a node"),
+        ("UA", "includes this node"),
+    ] {
         let output = lab.cli(UA).run(["quarantine", "add", origin])?;
         assert!(output.stderr.contains(problem), "{}", output.stderr);
     }
@@ -32,13 +42,25 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
     // PL relays everything from here on.
     lab.client(UA).cut(json!(["LT"]), 600, "relay")?;
     let withheld = lab.client(LT).publish(&alert("Withheld", "green"))?.id;
-    let sealed = lab.client(LT).publish(&alert("Withheld and sealed", "amber"))?.id;
-    let erased = lab.client(LT).publish(&alert("Withheld and erased", "green"))?.id;
+    let sealed = lab
+        .client(LT)
+        .publish(&alert("Withheld and sealed", "amber"))?
+        .id;
+    let erased = lab
+        .client(LT)
+        .publish(&alert("Withheld and erased", "green"))?
+        .id;
     vatra(&lab, LT, &format!("erase {erased} --reason flood"))?;
-    lab.client(LT).update(&earlier, &json!({"title": "Withheld edit"}))?;
-    lab.wait_until(SECONDS_MAX, "the relay", || lab.client(PL).has_alert(&withheld))?;
-    lab.client(PL).respond(&withheld, &json!({"note": "Seen"}))?;
-    lab.wait_until(SECONDS_MAX, "equal digests", || Ok(lab.client(UA).digest()? == lab.client(PL).digest()?))?;
+    lab.client(LT)
+        .update(&earlier, &json!({"title": "Withheld edit"}))?;
+    lab.wait_until(SECONDS_MAX, "the relay", || {
+        lab.client(PL).has_alert(&withheld)
+    })?;
+    lab.client(PL)
+        .respond(&withheld, &json!({"note": "Seen"}))?;
+    lab.wait_until(SECONDS_MAX, "equal digests", || {
+        Ok(lab.client(UA).digest()? == lab.client(PL).digest()?)
+    })?;
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
 
     let check_hidden = |lab: &Lab| -> Result<()> {
@@ -46,19 +68,52 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
         assert_eq!(replayed(lab, UA, &withheld, &last)?, [""; 0]);
         assert_eq!(replayed(lab, UA, &erased, &last)?, [""; 0]);
         assert_eq!(replayed(lab, UA, &earlier, &last)?, ["vatra.alert.created"]);
-        for path in ["", "/history", "/indicators", "/reach", "/comments", "/related", "/attachments"] {
-            lab.client(UA).get(&format!("/api/v1/alerts/{withheld}{path}"))?.expect_status(404)?;
+        for path in [
+            "",
+            "/history",
+            "/indicators",
+            "/reach",
+            "/comments",
+            "/related",
+            "/attachments",
+        ] {
+            lab.client(UA)
+                .get(&format!("/api/v1/alerts/{withheld}{path}"))?
+                .expect_status(404)?;
         }
-        for path in
-            ["/api/v1/alerts", "/api/v1/alerts?text=Withheld", "/api/v1/board", "/api/v1/duty", "/api/v1/attention"]
-        {
+        for path in [
+            "/api/v1/alerts",
+            "/api/v1/alerts?text=Withheld",
+            "/api/v1/board",
+            "/api/v1/duty",
+            "/api/v1/attention",
+        ] {
             let page = lab.client(UA).get(path)?.expect_status(200)?.to_string();
-            assert!(!page.contains(&withheld) && !page.contains(&sealed), "{path}: {page}");
+            assert!(
+                !page.contains(&withheld) && !page.contains(&sealed),
+                "{path}: {page}"
+            );
         }
-        let feed = lab.client(UA).get("/feeds/misp/manifest.json")?.expect_status(200)?.to_string();
-        assert!(feed.contains("Own") && !feed.contains("Withheld") && !feed.contains("Erased"), "{feed}");
-        assert_eq!(vatra(lab, UA, "quarantine list")?["items"][0]["withheld"], 2);
-        assert!(lab.client(UA).get("/api/v1/doctor")?.expect_status(200)?.to_string().contains("origin-quarantined"));
+        let feed = lab
+            .client(UA)
+            .get("/feeds/misp/manifest.json")?
+            .expect_status(200)?
+            .to_string();
+        assert!(
+            feed.contains("Own") && !feed.contains("Withheld") && !feed.contains("Erased"),
+            "{feed}"
+        );
+        assert_eq!(
+            vatra(lab, UA, "quarantine list")?["items"][0]["withheld"],
+            2
+        );
+        assert!(
+            lab.client(UA)
+                .get("/api/v1/doctor")?
+                .expect_status(200)?
+                .to_string()
+                .contains("origin-quarantined")
+        );
         Ok(())
     };
     check_hidden(&lab)?;
@@ -69,10 +124,15 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
 
     let stream = lab.client(UA).follow(Start::Now)?;
     let wait_for = |kind: &str, record: &str| {
-        stream
-            .wait(SECONDS_MAX, kind, |events| events.iter().any(|event| event.kind == kind && event.subject == record))
+        stream.wait(SECONDS_MAX, kind, |events| {
+            events
+                .iter()
+                .any(|event| event.kind == kind && event.subject == record)
+        })
     };
-    lab.client(LT).post(&format!("/api/v1/alerts/{earlier}/cancel"), &json!({}))?.expect_status(200)?;
+    lab.client(LT)
+        .post(&format!("/api/v1/alerts/{earlier}/cancel"), &json!({}))?
+        .expect_status(200)?;
     wait_for("vatra.alert.cancelled", &earlier)?;
     vatra(&lab, UA, "quarantine release LT")?;
     assert!(lab.client(UA).has_alert(&withheld)?);
@@ -80,7 +140,11 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
     wait_for("vatra.alert.created", &withheld)?;
     wait_for("vatra.alert.responded", &withheld)?;
     wait_for("vatra.alert.updated", &earlier)?;
-    let history = |node| lab.client(node).get(&format!("/api/v1/alerts/{withheld}/history"))?.expect_status(200);
+    let history = |node| {
+        lab.client(node)
+            .get(&format!("/api/v1/alerts/{withheld}/history"))?
+            .expect_status(200)
+    };
     assert_eq!(history(UA)?["items"].as_array().map(Vec::len), Some(2));
     Ok(())
 }
@@ -92,28 +156,54 @@ fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Res
     site.add_sink(site.client(0), "hook", &receiver, "green")?;
     let earlier = site.deliver(&receiver, "Earlier", "green")?;
     site.wait("the first alert", || site.client(0).has_alert(&earlier))?;
-    let name = site.client(2).status()?["name"].as_str().unwrap_or_default().to_owned();
+    let name = site.client(2).status()?["name"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned();
     site.run(0, &format!("quarantine add {name}"))?;
-    site.wait("the rule at the sibling", || site.reports(1, "origin-quarantined"))?;
+    site.wait("the rule at the sibling", || {
+        site.reports(1, "origin-quarantined")
+    })?;
     let withheld = site.client(2).publish(&alert("Withheld", "green"))?.id;
     site.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
 
     // A node with a new disk receives both alerts during the quarantine, and must tell them apart.
-    site.while_stopped(1, |site| Ok(std::fs::remove_dir_all(site.path(1, "store"))?))?;
+    site.while_stopped(1, |site| {
+        Ok(std::fs::remove_dir_all(site.path(1, "store"))?)
+    })?;
     site.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
-    assert_eq!((site.client(1).has_alert(&earlier)?, site.client(1).has_alert(&withheld)?), (true, false));
+    assert_eq!(
+        (
+            site.client(1).has_alert(&earlier)?,
+            site.client(1).has_alert(&withheld)?
+        ),
+        (true, false)
+    );
     let own = site.client(0).publish(&alert("Own", "green"))?.id;
     site.wait("a later alert", || Ok(has_seen(&receiver, "Own")))?;
     assert!(!has_seen(&receiver, "Withheld"));
 
     // The sink's portable cursor does not cover the withheld alert, so any other node would deliver it.
     site.wait("a cursor after the later alert", || {
-        let cursor = site.subscription(0, "hook")?["portable_cursor"].as_str().unwrap_or_default().to_owned();
+        let cursor = site.subscription(0, "hook")?["portable_cursor"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
         let resumed = site.client(2).follow(Start::After(cursor.clone()))?;
         let marker = site.client(2).publish(&alert("Marker", "green"))?.id;
-        resumed.wait(SECONDS_MAX, "the marker", |events| events.iter().any(|event| event.subject == marker))?;
-        let has = |record: &str| resumed.events().iter().any(|event| event.subject == record && event.is_new_alert());
-        assert!(has(&withheld), "the cursor {cursor} covers a withheld alert");
+        resumed.wait(SECONDS_MAX, "the marker", |events| {
+            events.iter().any(|event| event.subject == marker)
+        })?;
+        let has = |record: &str| {
+            resumed
+                .events()
+                .iter()
+                .any(|event| event.subject == record && event.is_new_alert())
+        };
+        assert!(
+            has(&withheld),
+            "the cursor {cursor} covers a withheld alert"
+        );
         Ok(!has(&own))
     })?;
 

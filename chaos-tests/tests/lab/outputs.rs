@@ -29,8 +29,13 @@ fn lab() -> anyhow::Result<Lab> {
 
 fn script_command(lab: &Lab, name: &str) -> Option<Command> {
     let mut command = Command::new(tools_dir()?.join("python"));
-    command.arg("-B").arg(scripts_dir().join("outputs").join(name)).args([lab.binary(), lab.node(0).dir()]);
-    command.args([&lab.client(0).url(), lab.client(0).token()]).current_dir(lab.dir());
+    command
+        .arg("-B")
+        .arg(scripts_dir().join("outputs").join(name))
+        .args([lab.binary(), lab.node(0).dir()]);
+    command
+        .args([&lab.client(0).url(), lab.client(0).token()])
+        .current_dir(lab.dir());
     Some(command)
 }
 
@@ -44,7 +49,11 @@ fn alert(title: &str, severity: &str) -> Value {
 }
 
 fn sink(lab: &Lab, arguments: &str) -> anyhow::Result<String> {
-    Ok(lab.cli(0).run(["sink"].into_iter().chain(arguments.split(' ')))?.expect_code(0)?.stdout)
+    Ok(lab
+        .cli(0)
+        .run(["sink"].into_iter().chain(arguments.split(' ')))?
+        .expect_code(0)?
+        .stdout)
 }
 
 #[test]
@@ -65,16 +74,27 @@ fn third_party_receivers_accept_sink_output() -> anyhow::Result<()> {
 #[test]
 fn taxii_paging_resumes_after_kill_and_restarts_on_other_node() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    lab.client(0).bulk(format!("{}\n", alert("One of many", "minor")).repeat(30).into())?;
+    lab.client(0).bulk(
+        format!("{}\n", alert("One of many", "minor"))
+            .repeat(30)
+            .into(),
+    )?;
     let path = "/api/ops/collections/alerts/manifest/?match[type]=report";
-    let path = format!("{path}&next={}", text(&lab.client(0).get(&format!("{path}&limit=10"))?.json(), "next"));
+    let path = format!(
+        "{path}&next={}",
+        text(
+            &lab.client(0).get(&format!("{path}&limit=10"))?.json(),
+            "next"
+        )
+    );
     let rest = lab.client(0).get(&path)?.expect_status(200)?;
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     assert_eq!(lab.client(0).get(&path)?.json(), rest);
     lab.wait_alert_count(30, SECONDS_MAX)?;
     assert_eq!(
-        [rest, lab.client(1).get(&path)?.json()].map(|page| page["objects"].as_array().map(Vec::len)),
+        [rest, lab.client(1).get(&path)?.json()]
+            .map(|page| page["objects"].as_array().map(Vec::len)),
         [Some(20), Some(30)]
     );
     Ok(())
@@ -84,18 +104,34 @@ fn taxii_paging_resumes_after_kill_and_restarts_on_other_node() -> anyhow::Resul
 fn rejected_record_is_dead_lettered_and_redelivered() -> anyhow::Result<()> {
     let (mut lab, receiver) = (lab()?, Receiver::start()?);
     receiver.subscribe(lab.client(0), "siem", &[])?;
-    receiver.respond_with(|body| if body.contains("Indigestible") { 422 } else { 200 });
+    receiver.respond_with(|body| {
+        if body.contains("Indigestible") {
+            422
+        } else {
+            200
+        }
+    });
     let rejected = lab.client(0).publish(&alert("Indigestible", "minor"))?.id;
-    let ids = [lab.client(0).publish(&alert("Plain", "minor"))?.id, rejected];
+    let ids = [
+        lab.client(0).publish(&alert("Plain", "minor"))?.id,
+        rejected,
+    ];
     lab.wait_until(SECONDS_MAX, "dead letter", || {
         Ok(receiver.has(&ids[..1]) && sink(&lab, "list")?.contains(&ids[1][..8]))
     })?;
     lab.node_mut(0).kill()?;
     lab.start(0)?;
-    assert!(lab.client(0).get("/api/v1/doctor")?.text.contains("dead-letters"));
+    assert!(
+        lab.client(0)
+            .get("/api/v1/doctor")?
+            .text
+            .contains("dead-letters")
+    );
     receiver.respond_with(|_| 200);
     sink(&lab, "redeliver siem")?;
-    lab.wait_until(SECONDS_MAX, "redelivery", || Ok(receiver.has(&ids) && !sink(&lab, "list")?.contains("dead")))?;
+    lab.wait_until(SECONDS_MAX, "redelivery", || {
+        Ok(receiver.has(&ids) && !sink(&lab, "list")?.contains("dead"))
+    })?;
     Ok(())
 }
 
@@ -104,18 +140,41 @@ fn http_410_pauses_sink_and_flash_overtakes_backlog() -> anyhow::Result<()> {
     let (lab, receiver) = (lab()?, Receiver::start()?);
     receiver.subscribe(lab.client(0), "siem", &["sector=energy"])?;
     receiver.respond_with(|_| 410);
-    lab.client(0).bulk(format!("{}\n", alert("Routine", "minor")).repeat(300).into())?;
-    lab.wait_until(SECONDS_MAX, "pause", || Ok(sink(&lab, "list")?.contains("410 Gone")))?;
+    lab.client(0).bulk(
+        format!("{}\n", alert("Routine", "minor"))
+            .repeat(300)
+            .into(),
+    )?;
+    lab.wait_until(SECONDS_MAX, "pause", || {
+        Ok(sink(&lab, "list")?.contains("410 Gone"))
+    })?;
     let flash = lab.client(0).publish(&alert("Flash", "extreme"))?.id;
-    lab.client(0).update(&flash, &json!({"sectors": ["energy", "water"]}))?;
+    lab.client(0)
+        .update(&flash, &json!({"sectors": ["energy", "water"]}))?;
     receiver.respond_with(|_| 200);
     sink(&lab, "resume siem")?;
-    let of_flash = || Vec::from_iter(receiver.events().into_iter().filter(|event| event["subject"] == flash));
+    let of_flash = || {
+        Vec::from_iter(
+            receiver
+                .events()
+                .into_iter()
+                .filter(|event| event["subject"] == flash),
+        )
+    };
     lab.wait_until(SECONDS_MAX, "backlog", || Ok(of_flash().len() == 2))?;
-    assert_eq!((&receiver.events()[0], text(&of_flash()[1], "type")), (&of_flash()[0], "vatra.alert.updated".into()));
+    assert_eq!(
+        (&receiver.events()[0], text(&of_flash()[1], "type")),
+        (&of_flash()[0], "vatra.alert.updated".into())
+    );
 
     let before = receiver.count();
-    sink(&lab, &format!("replay siem --since {}", text(&of_flash()[0], "recordedtime")))?;
+    sink(
+        &lab,
+        &format!(
+            "replay siem --since {}",
+            text(&of_flash()[0], "recordedtime")
+        ),
+    )?;
     lab.wait_until(SECONDS_MAX, "replay", || Ok(of_flash().len() == 4))?;
     assert!(before >= 302 && receiver.count() == before + 2);
     Ok(())
@@ -129,8 +188,14 @@ fn invalid_sink_is_rejected_with_field_name() -> anyhow::Result<()> {
         (json!({"url": "https://a:b@siem.example"}), "url"),
         (json!({"allow_private": false}), "url"),
         (json!({"url": "http://siem.example", "tlp": "amber"}), "url"),
-        (json!({"url": "http://siem.example", "headers": ["Authorization: Splunk 1"]}), "url"),
-        (json!({"tlp": "amber", "proxy": "http://proxy.example"}), "url"),
+        (
+            json!({"url": "http://siem.example", "headers": ["Authorization: Splunk 1"]}),
+            "url",
+        ),
+        (
+            json!({"tlp": "amber", "proxy": "http://proxy.example"}),
+            "url",
+        ),
         (
             json!({"kind": "syslog", "url": "tcp://siem.example", "tlp": "amber", "secrets": [], "allow_private": false}),
             "url",
@@ -148,18 +213,40 @@ fn invalid_sink_is_rejected_with_field_name() -> anyhow::Result<()> {
     ];
     for (change, field) in cases {
         let mut sink = receiver.sink();
-        change.as_object().into_iter().flatten().for_each(|(name, value)| sink[name] = value.clone());
+        change
+            .as_object()
+            .into_iter()
+            .flatten()
+            .for_each(|(name, value)| sink[name] = value.clone());
         let problem = lab
             .client(0)
-            .json(Method::PUT, "/api/v1/subscriptions/siem", &json!({"sink": sink}))?
+            .json(
+                Method::PUT,
+                "/api/v1/subscriptions/siem",
+                &json!({"sink": sink}),
+            )?
             .expect_status(422)?;
         assert_eq!(problem["field"], field, "{change}");
     }
-    assert!(receiver.subscribe(lab.client(0), "siem", &["colour=red"]).is_err());
-    let added =
-        lab.cli(0).run(["token", "add", "--name", "low", "--role", "admin", "--tlp", "clear", "--json"])?.json()?;
     assert!(
-        receiver.subscribe(&lab.client(0).with_token(&text(&added, "token")), "siem", &[]).is_err(),
+        receiver
+            .subscribe(lab.client(0), "siem", &["colour=red"])
+            .is_err()
+    );
+    let added = lab
+        .cli(0)
+        .run([
+            "token", "add", "--name", "low", "--role", "admin", "--tlp", "clear", "--json",
+        ])?
+        .json()?;
+    assert!(
+        receiver
+            .subscribe(
+                &lab.client(0).with_token(&text(&added, "token")),
+                "siem",
+                &[]
+            )
+            .is_err(),
         "the sink exceeds the token's clearance"
     );
     assert!(sink(&lab, "list")?.contains("no subscriptions"));
@@ -169,8 +256,13 @@ fn invalid_sink_is_rejected_with_field_name() -> anyhow::Result<()> {
 #[test]
 fn python_client_survives_node_kills() -> anyhow::Result<()> {
     let mut lab = lab()?;
-    let Some(mut command) = script_command(&lab, "example.py") else { return Ok(()) };
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let Some(mut command) = script_command(&lab, "example.py") else {
+        return Ok(());
+    };
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()?;
     for line in BufReader::new(child.stdout.take().context("stdout is not piped")?).lines() {
         match &*line? {
             "10" | "30" => {
@@ -181,26 +273,43 @@ fn python_client_survives_node_kills() -> anyhow::Result<()> {
             _ => {}
         }
     }
-    assert_eq!((child.wait()?.success(), lab.client(0).alert_count()?), (true, 62));
+    assert_eq!(
+        (child.wait()?.success(), lab.client(0).alert_count()?),
+        (true, 62)
+    );
     Ok(())
 }
 
 /// Returns a Rust client for the first node, whose first address refuses connections.
 fn rust_client(lab: &Lab) -> Result<Client, Error> {
-    Client::new(&["http://127.0.0.1:1", &lab.client(0).url()], lab.client(0).token())
+    Client::new(
+        &["http://127.0.0.1:1", &lab.client(0).url()],
+        lab.client(0).token(),
+    )
 }
 
 fn draft(title: &str, severity: Severity) -> AlertDraft {
-    AlertDraft::new(AlertKind::Outage, title.to_owned(), severity, vec![Sector::Energy], Tlp::Green)
+    AlertDraft::new(
+        AlertKind::Outage,
+        title.to_owned(),
+        severity,
+        vec![Sector::Energy],
+        Tlp::Green,
+    )
 }
 
 fn follow_named(client: &Client, name: &str) -> Events {
-    client.follow(StreamParameters { name: Some(SubscriptionName(name.to_owned())), ..StreamParameters::default() })
+    client.follow(StreamParameters {
+        name: Some(SubscriptionName(name.to_owned())),
+        ..StreamParameters::default()
+    })
 }
 
 /// Waits for the next event. The outer error is a timeout.
 fn next_event(events: &mut Events) -> anyhow::Result<Result<Event, Error>> {
-    Ok(wait(async { tokio::time::timeout(Duration::from_secs(SECONDS_MAX), events.next()).await })?)
+    Ok(wait(async {
+        tokio::time::timeout(Duration::from_secs(SECONDS_MAX), events.next()).await
+    })?)
 }
 
 fn is_severe(event: &Event) -> bool {
@@ -210,32 +319,58 @@ fn is_severe(event: &Event) -> bool {
 #[test]
 fn rust_client_fails_over_publishes_once_and_reports_problems() -> anyhow::Result<()> {
     let lab = lab()?;
-    assert_eq!(wait(rust_client(&lab)?.send(routes::ReadStatus {}))?.status.name, lab.node(0).name());
+    assert_eq!(
+        wait(rust_client(&lab)?.send(routes::ReadStatus {}))?
+            .status
+            .name,
+        lab.node(0).name()
+    );
 
     let client = rust_client(&lab)?;
     let first = wait(client.publish("key", draft("Grid", Severity::Severe)))?;
     let second = wait(client.publish("key", draft("Grid", Severity::Severe)))?;
-    assert_eq!((first.created, second.created, second.id), (true, false, first.id));
+    assert_eq!(
+        (first.created, second.created, second.id),
+        (true, false, first.id)
+    );
     assert_eq!(lab.client(0).alert_count()?, 1);
 
     let invalid = wait(client.publish("long", draft(&"x".repeat(1_000), Severity::Minor)));
-    let Err(Error::Rejected(problem)) = invalid else { panic!("expected a problem: {invalid:?}") };
-    assert_eq!((problem.status.as_u16(), problem.field.as_deref()), (422, Some("title")));
+    let Err(Error::Rejected(problem)) = invalid else {
+        panic!("expected a problem: {invalid:?}")
+    };
+    assert_eq!(
+        (problem.status.as_u16(), problem.field.as_deref()),
+        (422, Some("title"))
+    );
 
     // The node closes the connection while the client is still writing.
     let bytes = 1 << 30;
-    let oversized = wait(lab.client(0).typed()?.import_bundle(body_from(std::io::repeat(0).take(bytes)), bytes));
-    let Err(Error::Rejected(problem)) = oversized else { panic!("expected a problem: {oversized:?}") };
-    assert_eq!((problem.status.as_u16(), problem.field.as_deref()), (413, Some("limits.bundle_mib")));
+    let oversized = wait(
+        lab.client(0)
+            .typed()?
+            .import_bundle(body_from(std::io::repeat(0).take(bytes)), bytes),
+    );
+    let Err(Error::Rejected(problem)) = oversized else {
+        panic!("expected a problem: {oversized:?}")
+    };
+    assert_eq!(
+        (problem.status.as_u16(), problem.field.as_deref()),
+        (413, Some("limits.bundle_mib"))
+    );
     Ok(())
 }
 
 #[test]
 fn rust_client_resumes_after_last_received_or_acknowledged_event() -> anyhow::Result<()> {
     let mut lab = lab()?;
-    lab.cli(0).run(["subscription", "add", "siem", "--for", "admin"])?.expect_code(0)?;
+    lab.cli(0)
+        .run(["subscription", "add", "siem", "--for", "admin"])?
+        .expect_code(0)?;
     let client = rust_client(&lab)?;
-    let publish = |title| wait(client.publish(title, draft(title, Severity::Minor))).map(|receipt| Some(receipt.id));
+    let publish = |title| {
+        wait(client.publish(title, draft(title, Severity::Minor))).map(|receipt| Some(receipt.id))
+    };
     let (first, second) = (publish("first")?, publish("second")?);
 
     let mut named = follow_named(&client, "siem");
@@ -243,10 +378,22 @@ fn rust_client_resumes_after_last_received_or_acknowledged_event() -> anyhow::Re
     assert_eq!(event.subject, first);
     assert!(wait(named.acknowledge(&event))?);
     drop(named);
-    assert_eq!(next_event(&mut follow_named(&client, "siem"))??.subject, second);
+    assert_eq!(
+        next_event(&mut follow_named(&client, "siem"))??.subject,
+        second
+    );
 
-    let mut events = client.follow(StreamParameters { from: Some(StreamStart::Beginning), ..Default::default() });
-    assert_eq!([next_event(&mut events)??.subject, next_event(&mut events)??.subject], [first, second]);
+    let mut events = client.follow(StreamParameters {
+        from: Some(StreamStart::Beginning),
+        ..Default::default()
+    });
+    assert_eq!(
+        [
+            next_event(&mut events)??.subject,
+            next_event(&mut events)??.subject
+        ],
+        [first, second]
+    );
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     let third = publish("third")?;
@@ -257,12 +404,25 @@ fn rust_client_resumes_after_last_received_or_acknowledged_event() -> anyhow::Re
 #[test]
 fn rust_client_survives_node_kills_and_receives_replay() -> anyhow::Result<()> {
     let mut lab = lab()?;
-    lab.cli(0).run(["subscription", "add", "siem", "--for", "admin", "--filter", "severity=severe"])?.expect_code(0)?;
+    lab.cli(0)
+        .run([
+            "subscription",
+            "add",
+            "siem",
+            "--for",
+            "admin",
+            "--filter",
+            "severity=severe",
+        ])?
+        .expect_code(0)?;
     let client = rust_client(&lab)?;
     let mut events = follow_named(&client, "siem");
     let publishing = std::thread::spawn(move || {
         (0..120).try_for_each(|number| {
-            let (key, severity) = (number.to_string(), [Severity::Minor, Severity::Severe][number % 2]);
+            let (key, severity) = (
+                number.to_string(),
+                [Severity::Minor, Severity::Severe][number % 2],
+            );
             wait(client.publish(&key, draft(&key, severity))).map(drop)
         })
     });
@@ -278,13 +438,20 @@ fn rust_client_survives_node_kills_and_receives_replay() -> anyhow::Result<()> {
     }
     publishing.join().expect("the publisher panicked")?;
     assert_eq!(lab.client(0).alert_count()?, 120);
-    lab.cli(0).run(["subscription", "replay", "siem", "--from-start"])?.expect_code(0)?;
+    lab.cli(0)
+        .run(["subscription", "replay", "siem", "--from-start"])?
+        .expect_code(0)?;
     while !received.is_empty() {
         received.remove(&next_event(&mut events)??.subject);
     }
-    lab.cli(0).run(["subscription", "remove", "siem"])?.expect_code(0)?;
+    lab.cli(0)
+        .run(["subscription", "remove", "siem"])?
+        .expect_code(0)?;
     while let Ok(event) = next_event(&mut events)? {
-        assert!(is_severe(&event), "the subscription was recreated without its filter");
+        assert!(
+            is_severe(&event),
+            "the subscription was recreated without its filter"
+        );
     }
     Ok(())
 }

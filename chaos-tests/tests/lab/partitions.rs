@@ -21,23 +21,31 @@ pub(crate) fn publish(
     index: usize,
     numbers: std::ops::Range<u64>,
 ) -> anyhow::Result<Vec<String>> {
-    numbers.map(|number| Ok(lab.client(index).publish(&corpus.alert(number))?.id)).collect()
+    numbers
+        .map(|number| Ok(lab.client(index).publish(&corpus.alert(number))?.id))
+        .collect()
 }
 
 /// Fails if any node is missing one of the alerts.
 pub(crate) fn check_everywhere(lab: &Lab, ids: &[String]) -> anyhow::Result<()> {
     for index in 0..lab.len() {
         for id in ids {
-            ensure!(lab.client(index).has_alert(id)?, "{} is missing {id}", lab.node(index).name());
+            ensure!(
+                lab.client(index).has_alert(id)?,
+                "{} is missing {id}",
+                lab.node(index).name()
+            );
         }
     }
     Ok(())
 }
 
 fn wait_for_links(lab: &Lab, index: usize, count: usize) -> anyhow::Result<()> {
-    lab.wait_until(SECONDS_MAX, &format!("{count} links of {}", lab.node(index).name()), || {
-        Ok(lab.client(index).links_up()?.len() == count)
-    })?;
+    lab.wait_until(
+        SECONDS_MAX,
+        &format!("{count} links of {}", lab.node(index).name()),
+        || Ok(lab.client(index).links_up()?.len() == count),
+    )?;
     Ok(())
 }
 
@@ -50,9 +58,17 @@ fn stopped_node_catches_up() -> anyhow::Result<()> {
     let (status, _) = lab.node_mut(2).stop()?;
     assert_eq!(status.code(), Some(0), "exit code after a graceful stop");
     wait_for_links(&lab, 0, 1)?;
-    lab.wait_until(SECONDS_MAX, "a log message that names the stopped peer", || {
-        Ok(lab.node(0).log()?.lines().any(|line| line.contains("link down") && line.contains("PL/pl-1")))
-    })?;
+    lab.wait_until(
+        SECONDS_MAX,
+        "a log message that names the stopped peer",
+        || {
+            Ok(lab
+                .node(0)
+                .log()?
+                .lines()
+                .any(|line| line.contains("link down") && line.contains("PL/pl-1")))
+        },
+    )?;
     ids.extend(publish(&lab, &corpus, 0, 100..130)?);
     ids.extend(publish(&lab, &corpus, 1, 200..230)?);
     lab.start(2)?;
@@ -90,11 +106,16 @@ fn drill_partitions_and_heals_with_conflicts_preserved() -> anyhow::Result<()> {
     wait_for_links(&lab, 0, 0)?;
     wait_for_links(&lab, 1, 1)?;
     let status = lab.client(0).status()?.to_string();
-    assert!(status.contains("drill"), "the status does not show the drill: {status}");
+    assert!(
+        status.contains("drill"),
+        "the status does not show the drill: {status}"
+    );
     let mut ids = publish(&lab, &corpus, 0, 0..20)?;
     ids.extend(publish(&lab, &corpus, 1, 100..120)?);
-    lab.client(0).update(&joint, &json!({"title": "As UA sees it"}))?;
-    lab.client(1).update(&joint, &json!({"title": "As LT sees it"}))?;
+    lab.client(0)
+        .update(&joint, &json!({"title": "As UA sees it"}))?;
+    lab.client(1)
+        .update(&joint, &json!({"title": "As LT sees it"}))?;
     lab.wait_until(SECONDS_MAX, "equal digests at LT and PL", || {
         Ok(lab.client(1).digest()? == lab.client(2).digest()?)
     })?;
@@ -119,12 +140,19 @@ fn drill_ends_when_timer_expires() -> anyhow::Result<()> {
     let lab = three_members()?;
     lab.client(0).cut(json!(["LT"]), 4, "drill")?;
     lab.wait_until(SECONDS_MAX, "cut of the link to LT only", || {
-        let up: Vec<String> = lab.client(0).links_up()?.into_iter().map(|link| link.member).collect();
+        let up: Vec<String> = lab
+            .client(0)
+            .links_up()?
+            .into_iter()
+            .map(|link| link.member)
+            .collect();
         Ok(up == ["PL"])
     })?;
     // PL relays during the drill.
     let id = lab.client(0).publish(&Corpus::load()?.alert(1))?.id;
-    lab.wait_until(SECONDS_MAX, "alert relayed by PL", || lab.client(1).has_alert(&id))?;
+    lab.wait_until(SECONDS_MAX, "alert relayed by PL", || {
+        lab.client(1).has_alert(&id)
+    })?;
     wait_for_links(&lab, 0, 2)?;
     Ok(())
 }
@@ -135,8 +163,13 @@ fn paused_node_is_detected_and_reconnects() -> anyhow::Result<()> {
     let lab = three_members()?;
     lab.node(2).pause()?;
     // A paused process keeps its sockets open, so only a timeout can detect it.
-    let noticed = lab.wait_until(SECONDS_MAX, "detection of the pause", || Ok(lab.client(0).links_up()?.len() == 1))?;
-    assert!(noticed < Duration::from_secs(8), "the paused node was detected only after {noticed:?}");
+    let noticed = lab.wait_until(SECONDS_MAX, "detection of the pause", || {
+        Ok(lab.client(0).links_up()?.len() == 1)
+    })?;
+    assert!(
+        noticed < Duration::from_secs(8),
+        "the paused node was detected only after {noticed:?}"
+    );
     let ids = publish(&lab, &corpus, 0, 0..30)?;
     lab.node(2).resume()?;
     lab.wait_alert_count(30, SECONDS_MAX)?;

@@ -28,7 +28,12 @@ fn keep_running(
         for (index, count) in crashes.iter_mut().enumerate() {
             if lab.node_mut(index).reap()? {
                 *count += 1;
-                ensure!(*count <= CRASHES_MAX, "{} keeps crashing\n{}", lab.node(index).name(), lab.diagnostics());
+                ensure!(
+                    *count <= CRASHES_MAX,
+                    "{} keeps crashing\n{}",
+                    lab.node(index).name(),
+                    lab.diagnostics()
+                );
                 // The node may crash again before it is ready. The next iteration then restarts it.
                 let _crashed_again = lab.start(index);
             }
@@ -36,14 +41,20 @@ fn keep_running(
         if condition(lab).unwrap_or(false) {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "timed out waiting for the condition\n{}", lab.diagnostics());
+        ensure!(
+            Instant::now() < deadline,
+            "timed out waiting for the condition\n{}",
+            lab.diagnostics()
+        );
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 fn quarantined(lab: &Lab, index: usize) -> anyhow::Result<bool> {
     let metrics = lab.client(index).get("/metrics")?;
-    Ok(metrics.text.contains("vatra_changes_quarantined_total{reason=\"crashed\"} 1"))
+    Ok(metrics
+        .text
+        .contains("vatra_changes_quarantined_total{reason=\"crashed\"} 1"))
 }
 
 #[test]
@@ -60,17 +71,29 @@ fn poison_alert_is_quarantined_after_two_crashes() -> anyhow::Result<()> {
     poison["title"] = json!(POISON);
     lab.client(0).publish(&poison)?;
     let mut crashes = [0; 3];
-    keep_running(&mut lab, &mut crashes, |lab| Ok(quarantined(lab, 1)? && quarantined(lab, 2)?))?;
-    assert_eq!(crashes, [0, CRASHES_MAX, CRASHES_MAX], "crashes of each node");
+    keep_running(&mut lab, &mut crashes, |lab| {
+        Ok(quarantined(lab, 1)? && quarantined(lab, 2)?)
+    })?;
+    assert_eq!(
+        crashes,
+        [0, CRASHES_MAX, CRASHES_MAX],
+        "crashes of each node"
+    );
 
     // All other alerts replicate in every direction, and no node crashes again, even after a restart.
     let mut ids = vec![before.id];
     for index in 0..3 {
-        ids.push(lab.client(index).publish(&corpus.alert(10 + index as u64))?.id);
+        ids.push(
+            lab.client(index)
+                .publish(&corpus.alert(10 + index as u64))?
+                .id,
+        );
     }
     let all_there = |lab: &Lab, ids: &[String]| {
         ids.iter().try_fold(true, |there, id| {
-            (0..3).try_fold(there, |there, index| Ok::<_, anyhow::Error>(there && lab.client(index).has_alert(id)?))
+            (0..3).try_fold(there, |there, index| {
+                Ok::<_, anyhow::Error>(there && lab.client(index).has_alert(id)?)
+            })
         })
     };
     keep_running(&mut lab, &mut crashes, |lab| all_there(lab, &ids))?;
@@ -80,16 +103,27 @@ fn poison_alert_is_quarantined_after_two_crashes() -> anyhow::Result<()> {
     }
     ids.push(lab.client(1).publish(&corpus.alert(20))?.id);
     keep_running(&mut lab, &mut crashes, |lab| all_there(lab, &ids))?;
-    assert_eq!(crashes, [0, CRASHES_MAX, CRASHES_MAX], "crashes of each node at the end");
+    assert_eq!(
+        crashes,
+        [0, CRASHES_MAX, CRASHES_MAX],
+        "crashes of each node at the end"
+    );
 
     // All nodes store the entry itself, so that it still replicates and the next software version can retry it.
     let entries = |index: usize| {
         let status = lab.client(index).status()?;
-        status["frontier"]["hash"].as_str().map(str::to_owned).context("the status has no frontier")
+        status["frontier"]["hash"]
+            .as_str()
+            .map(str::to_owned)
+            .context("the status has no frontier")
     };
     let deadline = Instant::now() + Duration::from_secs(SECONDS_MAX);
     while entries(0)? != entries(1)? || entries(0)? != entries(2)? {
-        ensure!(Instant::now() < deadline, "logs differ\n{}", lab.diagnostics());
+        ensure!(
+            Instant::now() < deadline,
+            "logs differ\n{}",
+            lab.diagnostics()
+        );
         std::thread::sleep(Duration::from_millis(50));
     }
     Ok(())

@@ -41,14 +41,20 @@ fn path(lab: &Lab, name: &str) -> PathBuf {
 
 /// Runs a command line in which `@` stands for the directory of the federation.
 fn vatra(lab: &Lab, line: &str) -> anyhow::Result<CommandOutput> {
-    lab.vatra(line.split(' ').map(|word| word.replace('@', &path(lab, "").display().to_string())))
+    lab.vatra(
+        line.split(' ')
+            .map(|word| word.replace('@', &path(lab, "").display().to_string())),
+    )
 }
 
 fn succeed(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
     for line in lines {
         let output = vatra(lab, line)?.expect_code(0).context(line.to_string())?;
         let printed = output.stdout + &output.stderr;
-        ensure!(!printed.contains("failed to") && !printed.contains("/proc/"), "{line}: {printed}");
+        ensure!(
+            !printed.contains("failed to") && !printed.contains("/proc/"),
+            "{line}: {printed}"
+        );
     }
     Ok(())
 }
@@ -60,7 +66,11 @@ fn set_mode(path: &Path, mode: u32) -> anyhow::Result<()> {
 /// Returns the owner and the content of everything at or below `top`.
 fn tree(top: &Path) -> anyhow::Result<BTreeMap<PathBuf, (u32, Vec<u8>)>> {
     let found = fs::symlink_metadata(top)?;
-    let content = if found.is_file() { fs::read(top)? } else { Vec::new() };
+    let content = if found.is_file() {
+        fs::read(top)?
+    } else {
+        Vec::new()
+    };
     let mut all = BTreeMap::from([(top.to_owned(), (found.uid(), content))]);
     if found.is_dir() {
         for item in fs::read_dir(top)? {
@@ -71,12 +81,18 @@ fn tree(top: &Path) -> anyhow::Result<BTreeMap<PathBuf, (u32, Vec<u8>)>> {
 }
 
 fn give(top: &Path, user: u32) -> anyhow::Result<()> {
-    Ok(tree(top)?.keys().try_for_each(|path| lchown(path, Some(user), Some(user)))?)
+    Ok(tree(top)?
+        .keys()
+        .try_for_each(|path| lchown(path, Some(user), Some(user)))?)
 }
 
 fn ensure_owner(top: &Path, user: u32) -> anyhow::Result<()> {
     for (path, (owner, _)) in tree(top)? {
-        ensure!(owner == user, "{} belongs to uid {owner}, not {user}", path.display());
+        ensure!(
+            owner == user,
+            "{} belongs to uid {owner}, not {user}",
+            path.display()
+        );
     }
     Ok(())
 }
@@ -93,8 +109,14 @@ fn ensure_private_is_safe(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
     let before = tree(&path(lab, "private"))?;
     for line in lines {
         let output = vatra(lab, line)?;
-        ensure!(!(output.stdout + &output.stderr).contains(SECRET), "{line} printed a file of root");
-        ensure!(tree(&path(lab, "private"))? == before, "{line} changed a directory of root");
+        ensure!(
+            !(output.stdout + &output.stderr).contains(SECRET),
+            "{line} printed a file of root"
+        );
+        ensure!(
+            tree(&path(lab, "private"))? == before,
+            "{line} changed a directory of root"
+        );
     }
     Ok(())
 }
@@ -103,15 +125,17 @@ fn ensure_private_is_safe(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
 fn copy_store(lab: &Lab, to: &str) -> anyhow::Result<()> {
     let store = path(lab, to).join("store");
     fs::create_dir_all(&store)?;
-    ["FORMAT", "store.redb"]
-        .iter()
-        .try_for_each(|name| fs::copy(path(lab, "ua-1/store").join(name), store.join(name)).map(drop))?;
+    ["FORMAT", "store.redb"].iter().try_for_each(|name| {
+        fs::copy(path(lab, "ua-1/store").join(name), store.join(name)).map(drop)
+    })?;
     Ok(())
 }
 
 #[test]
 fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
-    let Some(lab) = lab_of_user()? else { return Ok(()) };
+    let Some(lab) = lab_of_user()? else {
+        return Ok(());
+    };
     succeed(&lab, &["node backup --dir @ua-1 --to @backup"])?;
     copy_store(&lab, "private/backup")?;
     let (dir, file) = (path(&lab, "ua-1"), path(&lab, "ua-1/node.toml"));
@@ -121,7 +145,13 @@ fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
         lchown(&dir, Some(owner), None)?;
         set_mode(&dir, 0o770)?;
         for store in ["private", "private/new", "private/backup/store"] {
-            fs::write(&file, original.replace("path = \"store\"", &format!("path = {:?}", path(&lab, store))))?;
+            fs::write(
+                &file,
+                original.replace(
+                    "path = \"store\"",
+                    &format!("path = {:?}", path(&lab, store)),
+                ),
+            )?;
             let lines = [
                 "node restore --dir @ua-1 --from @backup",
                 "node backup --dir @ua-1 --to @ua-1/stolen",
@@ -131,21 +161,39 @@ fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
                 "node run --dir @ua-1",
             ];
             ensure_private_is_safe(&lab, &lines)?;
-            ensure!(!dir.join("stolen").exists(), "the user obtained a store of root");
+            ensure!(
+                !dir.join("stolen").exists(),
+                "the user obtained a store of root"
+            );
         }
     }
     // Key rotation deletes the file that the configuration names.
     fs::copy(dir.join("node.key"), path(&lab, "private/node.key"))?;
-    fs::write(&file, original.replace("\"node.key\"", &format!("{:?}", path(&lab, "private/node.key"))))?;
-    ensure_private_is_safe(&lab, &["node rotate-key --force --dir @ua-1 --member @members/ua"])?;
+    fs::write(
+        &file,
+        original.replace(
+            "\"node.key\"",
+            &format!("{:?}", path(&lab, "private/node.key")),
+        ),
+    )?;
+    ensure_private_is_safe(
+        &lab,
+        &["node rotate-key --force --dir @ua-1 --member @members/ua"],
+    )?;
     let denied = vatra(&lab, "node check --dir @ua-1")?.expect_code(1)?;
-    ensure!(denied.stderr.contains(&format!("as uid {USER}")), "{}", denied.stderr);
+    ensure!(
+        denied.stderr.contains(&format!("as uid {USER}")),
+        "{}",
+        denied.stderr
+    );
     Ok(())
 }
 
 #[test]
 fn root_does_not_follow_links_of_node_user() -> anyhow::Result<()> {
-    let Some(mut lab) = lab_of_user()? else { return Ok(()) };
+    let Some(mut lab) = lab_of_user()? else {
+        return Ok(());
+    };
     let (private, secret) = (path(&lab, "private"), path(&lab, "private/secret"));
     // A copy that root has made of the node directory contains the user's links, but now they belong to root.
     copy_store(&lab, "copy")?;
@@ -169,8 +217,16 @@ fn root_does_not_follow_links_of_node_user() -> anyhow::Result<()> {
     lab.node_mut(0).stop()?;
     for (name, target, line) in [
         ("store/LOCK", &secret, "fsck --dir @ua-1"),
-        ("audit", &private, "token add --name a --role subscriber --dir @ua-1"),
-        ("sealing", &private, "node key add @members/ua/sealing.key --dir @ua-1"),
+        (
+            "audit",
+            &private,
+            "token add --name a --role subscriber --dir @ua-1",
+        ),
+        (
+            "sealing",
+            &private,
+            "node key add @members/ua/sealing.key --dir @ua-1",
+        ),
         ("tokens.toml", &secret, "token list --dir @ua-1"),
         ("node.toml", &secret, "status --dir @ua-1"),
     ] {
@@ -182,12 +238,21 @@ fn root_does_not_follow_links_of_node_user() -> anyhow::Result<()> {
 
 #[test]
 fn root_does_not_send_linked_file_as_token() -> anyhow::Result<()> {
-    let Some(mut lab) = lab_of_user()? else { return Ok(()) };
+    let Some(mut lab) = lab_of_user()? else {
+        return Ok(());
+    };
     lab.start(0)?;
     // The linked file is a valid token, so the command would succeed if it read and sent the file.
     fs::copy(path(&lab, "ua-1/admin.token"), path(&lab, "private/token"))?;
-    plant(&path(&lab, "private/token"), &path(&lab, "ua-1/admin.token"))?;
-    for line in ["status --dir @ua-1", "node reload --dir @ua-1", "bundle export @private/bundle --dir @ua-1"] {
+    plant(
+        &path(&lab, "private/token"),
+        &path(&lab, "ua-1/admin.token"),
+    )?;
+    for line in [
+        "status --dir @ua-1",
+        "node reload --dir @ua-1",
+        "bundle export @private/bundle --dir @ua-1",
+    ] {
         let error = vatra(&lab, line)?.expect_code(1)?.stderr;
         ensure!(error.contains("Permission denied"), "{line}: {error}");
     }
@@ -198,13 +263,21 @@ fn root_does_not_send_linked_file_as_token() -> anyhow::Result<()> {
 fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()> {
     // With mode 0700, the user cannot reach its own directory, as with a container volume seen from the host.
     for mode in [0o755, 0o700] {
-        let Some(mut lab) = lab_of_user()? else { return Ok(()) };
+        let Some(mut lab) = lab_of_user()? else {
+            return Ok(());
+        };
         set_mode(lab.dir(), mode)?;
         fs::create_dir(path(&lab, "state"))?;
         give(&path(&lab, "state"), USER)?;
         set_mode(&path(&lab, "ua-1/store/FORMAT"), 0o4755)?;
-        fs::write(path(&lab, "private/alert.json"), Corpus::load()?.alert(5).to_string())?;
-        fs::write(path(&lab, "private/peer"), vatra(&lab, "node show --dir @lt-1")?.stdout)?;
+        fs::write(
+            path(&lab, "private/alert.json"),
+            Corpus::load()?.alert(5).to_string(),
+        )?;
+        fs::write(
+            path(&lab, "private/peer"),
+            vatra(&lab, "node show --dir @lt-1")?.stdout,
+        )?;
         let addresses = "--mesh 127.0.0.1:9 --api 127.0.0.1:9";
         succeed(
             &lab,
@@ -212,9 +285,15 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
                 "node backup --dir @ua-1 --to @private/stopped",
                 "node restore --dir @ua-1 --from @private/stopped",
                 "fsck --dir @ua-1",
-                &format!("node clone --from @ua-1 --to @state/two --member @members/ua --node two {addresses}"),
-                &format!("node clone --from @ua-1 --to @private/three --member @members/ua --node three {addresses}"),
-                &format!("node init --dir @state/four --member @members/ua --site ua --node four {addresses}"),
+                &format!(
+                    "node clone --from @ua-1 --to @state/two --member @members/ua --node two {addresses}"
+                ),
+                &format!(
+                    "node clone --from @ua-1 --to @private/three --member @members/ua --node three {addresses}"
+                ),
+                &format!(
+                    "node init --dir @state/four --member @members/ua --site ua --node four {addresses}"
+                ),
                 "join request --code EE --name E --address a.example:1 --member @private/ee --out @private/ee.join \
                  --dir @state/five",
                 "node rotate-key --force --dir @ua-1 --member @members/ua",
@@ -240,10 +319,18 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
             ],
         )?;
         let audit = vatra(&lab, "audit list --text siem --json --dir @ua-1")?.stdout;
-        ensure!(audit.contains("uid 0\""), "the audit log must name the operator: {audit}");
+        ensure!(
+            audit.contains("uid 0\""),
+            "the audit log must name the operator: {audit}"
+        );
         ensure!(vatra(&lab, "node show --dir @state/five --json")?.json()?["node"] == "five");
         lab.node_mut(0).stop()?;
-        for (name, owner) in [("ua-1", USER), ("state", USER), ("private", 0), ("members", 0)] {
+        for (name, owner) in [
+            ("ua-1", USER),
+            ("state", USER),
+            ("private", 0),
+            ("members", 0),
+        ] {
             ensure_owner(&path(&lab, name), owner)?;
         }
         ensure!(fs::metadata(path(&lab, "private/stopped"))?.mode() & 0o7777 == 0o600);
@@ -253,9 +340,13 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
 
 #[test]
 fn root_rejects_own_node_that_others_can_write() -> anyhow::Result<()> {
-    let Some(lab) = lab_of_user()? else { return Ok(()) };
+    let Some(lab) = lab_of_user()? else {
+        return Ok(());
+    };
     set_mode(&path(&lab, "lt-1"), 0o777)?;
-    let error = vatra(&lab, "node check --dir @lt-1")?.expect_code(1)?.stderr;
+    let error = vatra(&lab, "node check --dir @lt-1")?
+        .expect_code(1)?
+        .stderr;
     ensure!(error.contains("chmod go-w"), "{error}");
     Ok(())
 }
@@ -263,19 +354,29 @@ fn root_rejects_own_node_that_others_can_write() -> anyhow::Result<()> {
 /// Returns the words after `name` in a file of procfs.
 fn proc_fields(file: &Path, name: &str) -> anyhow::Result<Vec<String>> {
     let text = fs::read_to_string(file)?;
-    let line = text.lines().find_map(|line| line.strip_prefix(name)).with_context(|| format!("no {name} in {text}"))?;
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .with_context(|| format!("no {name} in {text}"))?;
     Ok(line.split_whitespace().map(str::to_owned).collect())
 }
 
 #[test]
 fn node_started_by_root_runs_as_its_user() -> anyhow::Result<()> {
-    let Some(mut lab) = lab_of_user()? else { return Ok(()) };
+    let Some(mut lab) = lab_of_user()? else {
+        return Ok(());
+    };
     // The node inherits this supplementary group from the thread that starts it.
     rustix::thread::set_thread_groups(&[rustix::process::Gid::ROOT])?;
     lab.start(0)?;
-    let process = PathBuf::from(format!("/proc/{}", lab.node(0).pid().context("node is not running")?));
+    let process = PathBuf::from(format!(
+        "/proc/{}",
+        lab.node(0).pid().context("node is not running")?
+    ));
     let user = vec![USER.to_string(); 4];
-    let statuses = fs::read_dir(process.join("task"))?.flatten().map(|thread| thread.path().join("status"));
+    let statuses = fs::read_dir(process.join("task"))?
+        .flatten()
+        .map(|thread| thread.path().join("status"));
     for status in statuses {
         // A thread may have ended since the directory was listed.
         let fields = ["Uid:", "Gid:", "Groups:", "CapPrm:"].map(|name| proc_fields(&status, name));
@@ -283,12 +384,24 @@ fn node_started_by_root_runs_as_its_user() -> anyhow::Result<()> {
             ensure!(!status.exists(), "failed to read {}", status.display());
             continue;
         };
-        ensure!(uids == user && gids == user && groups.is_empty(), "{uids:?} {gids:?} {groups:?}");
+        ensure!(
+            uids == user && gids == user && groups.is_empty(),
+            "{uids:?} {gids:?} {groups:?}"
+        );
         ensure!(capabilities == ["0000000000000000"], "{capabilities:?}");
     }
     // The procfs files of a process that is not dumpable belong to root.
-    ensure!(fs::metadata(process.join("environ"))?.uid() == 0, "the node is dumpable");
-    ensure!(lab.client(0).get("/metrics")?.text.contains("process_open_fds"), "process metrics are missing");
+    ensure!(
+        fs::metadata(process.join("environ"))?.uid() == 0,
+        "the node is dumpable"
+    );
+    ensure!(
+        lab.client(0)
+            .get("/metrics")?
+            .text
+            .contains("process_open_fds"),
+        "process metrics are missing"
+    );
     Ok(())
 }
 
@@ -296,7 +409,10 @@ fn node_started_by_root_runs_as_its_user() -> anyhow::Result<()> {
 fn node_disables_core_dumps() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let pid = lab.node(0).pid().context("node is not running")?;
-    let limits = proc_fields(Path::new(&format!("/proc/{pid}/limits")), "Max core file size")?;
+    let limits = proc_fields(
+        Path::new(&format!("/proc/{pid}/limits")),
+        "Max core file size",
+    )?;
     ensure!(limits[..2] == ["0", "0"], "{limits:?}");
     Ok(())
 }

@@ -16,7 +16,11 @@ fn alert(severity: &str) -> Value {
 }
 
 fn has_finding(lab: &Lab, node: usize, code: &str) -> Result<bool> {
-    Ok(lab.cli(node).run(["doctor", "--json"])?.stdout.contains(&format!("\"{code}\"")))
+    Ok(lab
+        .cli(node)
+        .run(["doctor", "--json"])?
+        .stdout
+        .contains(&format!("\"{code}\"")))
 }
 
 #[test]
@@ -44,13 +48,17 @@ fn full_quota_is_reported_at_both_ends_and_survives_repair() -> Result<()> {
     assert!(has_finding(&lab, UA, "quota-reached")? && has_finding(&lab, LT, "quota-reached")?);
     lab.wait_until(30, "metric", || {
         let text = lab.client(LT).get("/metrics")?.text;
-        let used = text.lines().find_map(|line| line.strip_prefix("vatra_quota_used_bytes{member=\"UA\"} "));
+        let used = text
+            .lines()
+            .find_map(|line| line.strip_prefix("vatra_quota_used_bytes{member=\"UA\"} "));
         Ok(used.is_some_and(|used| used.parse::<u64>().is_ok_and(|used| used > 1 << 20)))
     })?;
     lab.node_mut(UA).stop()?;
     vatra(&lab, UA, "fsck --repair")?;
     lab.start(UA)?;
-    lab.client(UA).post("/api/v1/alerts", &alert("minor"))?.expect_status(507)?;
+    lab.client(UA)
+        .post("/api/v1/alerts", &alert("minor"))?
+        .expect_status(507)?;
     lab.amend_charter("quota", &["1GiB", "--per-node", "8MiB"])?;
     lab.client(UA).publish(&alert("minor"))?;
     assert!(!has_finding(&lab, UA, "quota-reached")?);
@@ -61,11 +69,16 @@ fn full_quota_is_reported_at_both_ends_and_survives_repair() -> Result<()> {
 fn key_announcements_count_before_they_are_signed() -> Result<()> {
     let members = ["UA", "LT", "CA", "DE", "DK", "EE", "FR", "GB", "IT"];
     let mut lab = Lab::new(&LabConfig::of(&members))?;
-    [UA, LT].into_iter().try_for_each(|node| lab.start(node).map(drop))?;
+    [UA, LT]
+        .into_iter()
+        .try_for_each(|node| lab.start(node).map(drop))?;
     lab.amend_charter("quota", &["2MiB"])?;
     // 128 audiences need 2 MiB of announcements, but only 40 KiB for their alerts.
     let line = |subset: usize| {
-        let others = members.iter().enumerate().filter(|(index, _)| *index < 2 || subset >> (index - 2) & 1 == 1);
+        let others = members
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| *index < 2 || subset >> (index - 2) & 1 == 1);
         let audience = Vec::from_iter(others.map(|(_, code)| code));
         let alert = json!({
             "kind": "outage", "title": "Grid", "severity": "minor", "sectors": ["energy"], "tlp": "amber", "audience": audience,
@@ -80,6 +93,12 @@ fn key_announcements_count_before_they_are_signed() -> Result<()> {
     )?;
     lab.client(UA).publish(&alert("extreme"))?;
     let accepted = lab.client(UA).alert_count()?;
-    assert!((2..128).contains(&accepted), "{accepted} alerts were accepted");
-    lab.wait_until(30, "all accepted alerts", || Ok(lab.client(LT).alert_count()? == accepted)).map(drop)
+    assert!(
+        (2..128).contains(&accepted),
+        "{accepted} alerts were accepted"
+    );
+    lab.wait_until(30, "all accepted alerts", || {
+        Ok(lab.client(LT).alert_count()? == accepted)
+    })
+    .map(drop)
 }

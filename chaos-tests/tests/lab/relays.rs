@@ -27,7 +27,9 @@ fn two_members() -> anyhow::Result<(Lab, Wan)> {
 
 /// Waits until a node has no connections, and returns the elapsed time.
 fn wait_disconnected(lab: &Lab, index: usize) -> anyhow::Result<Duration> {
-    lab.wait_until(SECONDS_MAX, "loss of the link", || Ok(lab.client(index).links_up()?.is_empty()))
+    lab.wait_until(SECONDS_MAX, "loss of the link", || {
+        Ok(lab.client(index).links_up()?.is_empty())
+    })
 }
 
 /// Cuts the given `directions`, publishes at both ends, heals, and expects convergence without loss.
@@ -38,21 +40,35 @@ fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
     lab.wait_alert_count(10, SECONDS_MAX)?;
 
     let begin = Instant::now();
-    directions.iter().for_each(|direction| relay.set_cut(*direction, true));
+    directions
+        .iter()
+        .for_each(|direction| relay.set_cut(*direction, true));
     for index in [0, 1] {
         wait_disconnected(&lab, index)?;
         let noticed = begin.elapsed();
-        println!("{} detected the cut after {noticed:?}", lab.node(index).name());
-        ensure!(noticed < DETECTION_MAX, "{} detected the cut only after {noticed:?}", lab.node(index).name());
+        println!(
+            "{} detected the cut after {noticed:?}",
+            lab.node(index).name()
+        );
+        ensure!(
+            noticed < DETECTION_MAX,
+            "{} detected the cut only after {noticed:?}",
+            lab.node(index).name()
+        );
     }
     ids.extend(publish(&lab, &corpus, 0, 100..120)?);
     ids.extend(publish(&lab, &corpus, 1, 200..220)?);
     for (index, other) in [(0, "LT"), (1, "UA")] {
         let output = lab.cli(index).run(["status"])?.expect_code(0)?.stdout;
-        ensure!(output.starts_with("UNHEALTHY"), "the status does not start by reporting the cut: {output}");
+        ensure!(
+            output.starts_with("UNHEALTHY"),
+            "the status does not start by reporting the cut: {output}"
+        );
         // Issues are line-wrapped, so normalise the whitespace.
         let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
-        let issue = words.split_once(&format!("- {other} is unreachable")).map(|(_, issue)| issue);
+        let issue = words
+            .split_once(&format!("- {other} is unreachable"))
+            .map(|(_, issue)| issue);
         let issue = issue.and_then(|issue| issue.split(" - ").next());
         ensure!(
             issue.is_some_and(|issue| issue.contains("(since 20")),
@@ -60,14 +76,20 @@ fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
         );
     }
     let dropped = relay.counts()["dropped_by_cut"];
-    ensure!(dropped > 0, "invalid test setup: the cut dropped no packets");
+    ensure!(
+        dropped > 0,
+        "invalid test setup: the cut dropped no packets"
+    );
 
     let begin = Instant::now();
     relay.cut_all(false);
     lab.wait_linked(Topology::Full)?;
     let relinked = begin.elapsed();
     println!("reconnected {relinked:?} after healing");
-    ensure!(relinked < RECONNECT_MAX, "reconnected only {relinked:?} after healing");
+    ensure!(
+        relinked < RECONNECT_MAX,
+        "reconnected only {relinked:?} after healing"
+    );
     lab.wait_alert_count(50, SECONDS_MAX)?;
     check_everywhere(&lab, &ids)
 }
@@ -90,7 +112,8 @@ fn reverse_cut_is_detected_at_both_ends() -> anyhow::Result<()> {
 #[test]
 fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    let mut lab = Lab::new(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Ring))?;
+    let mut lab =
+        Lab::new(&LabConfig::of(&["AA", "BB", "CC", "DD"]).with_topology(Topology::Ring))?;
     let relay = lab.emulate_link(1, 2)?;
     lab.start_all()?;
     lab.wait_linked(Topology::Ring)?;
@@ -106,7 +129,12 @@ fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
     lab.wait_alert_count(90, SECONDS_MAX)?;
     check_everywhere(&lab, &ids)?;
     lab.wait_until(SECONDS_MAX, "loss of the link between BB and CC", || {
-        let up: Vec<String> = lab.client(1).links_up()?.into_iter().map(|link| link.member).collect();
+        let up: Vec<String> = lab
+            .client(1)
+            .links_up()?
+            .into_iter()
+            .map(|link| link.member)
+            .collect();
         Ok(up == ["AA"])
     })?;
     ids.extend(publish(&lab, &corpus, 2, 900..905)?);
@@ -116,7 +144,10 @@ fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
     let status = lab.client(1).status()?;
     let reachability = |code: &str| {
         let members = status["members"].as_array().map_or(&[][..], Vec::as_slice);
-        members.iter().find(|member| member["member"] == code).map(|member| member["reachability"].clone())
+        members
+            .iter()
+            .find(|member| member["member"] == code)
+            .map(|member| member["reachability"].clone())
     };
     assert_eq!(reachability("CC"), Some("relayed".into()), "{status}");
     assert_eq!(reachability("DD"), Some("relayed".into()), "{status}");

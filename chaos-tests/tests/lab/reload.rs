@@ -15,29 +15,59 @@ fn alert() -> Value {
 #[test]
 fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
-    let add =
-        |lab: &Lab, name: &str| lab.cli(0).run(["token", "add", "--name", name, "--role", "subscriber", "--json"]);
+    let add = |lab: &Lab, name: &str| {
+        lab.cli(0).run([
+            "token",
+            "add",
+            "--name",
+            name,
+            "--role",
+            "subscriber",
+            "--json",
+        ])
+    };
     let token = text(&add(&lab, "desk")?.expect_code(0)?.json()?, "token");
     let desk = lab.client(0).with_token(&token);
-    assert_eq!((desk.get("/api/v1/alerts")?.status, desk.post("/api/v1/alerts", &alert())?.status), (200, 403));
+    assert_eq!(
+        (
+            desk.get("/api/v1/alerts")?.status,
+            desk.post("/api/v1/alerts", &alert())?.status
+        ),
+        (200, 403)
+    );
 
     let file = lab.node(0).dir().join("tokens.toml");
     assert_eq!(fs::metadata(&file)?.permissions().mode() & 0o777, 0o600);
-    assert!(!fs::read_to_string(&file)?.contains(&token), "only the token's hash may be stored");
+    assert!(
+        !fs::read_to_string(&file)?.contains(&token),
+        "only the token's hash may be stored"
+    );
     for existing in ["desk", "admin"] {
         let rejected = add(&lab, existing)?.expect_code(1)?;
         assert!(
-            rejected.stderr.contains(&format!("--name \"{existing}\": a token with this name already exists")),
+            rejected.stderr.contains(&format!(
+                "--name \"{existing}\": a token with this name already exists"
+            )),
             "{rejected:?}"
         );
     }
-    let unknown = lab.cli(0).run(["token", "add", "--name", "x", "--role", "root"])?.expect_code(2)?;
-    assert!(unknown.stderr.contains("--role") && unknown.stderr.contains("contributor"), "{unknown:?}");
+    let unknown = lab
+        .cli(0)
+        .run(["token", "add", "--name", "x", "--role", "root"])?
+        .expect_code(2)?;
+    assert!(
+        unknown.stderr.contains("--role") && unknown.stderr.contains("contributor"),
+        "{unknown:?}"
+    );
 
     let (stream, own) = (desk.follow(Start::Now)?, lab.client(0).follow(Start::Now)?);
-    lab.cli(0).run(["token", "remove", "desk"])?.expect_code(0)?;
+    lab.cli(0)
+        .run(["token", "remove", "desk"])?
+        .expect_code(0)?;
     assert_eq!(desk.get("/api/v1/alerts")?.status, 401);
-    lab.wait_until(SECONDS_MAX, "end of the stream", || Ok(stream.ended().is_some()))?;
+    lab.wait_until(SECONDS_MAX, "end of the stream", || {
+        Ok(stream.ended().is_some())
+    })?;
     assert_eq!(own.ended(), None, "the streams of other tokens stay open");
     assert!(lab.node_mut(0).exit_status()?.is_none(), "the node exited");
 
@@ -45,9 +75,23 @@ fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
     lab.node_mut(0).stop()?;
     let token = text(&add(&lab, "night desk")?.expect_code(0)?.json()?, "token");
     lab.start(0)?;
-    assert_eq!(lab.client(0).with_token(&token).get("/api/v1/alerts")?.status, 200);
-    let listed = lab.cli(0).run(["token", "list", "--json"])?.expect_code(0)?.json()?;
-    assert_eq!((&listed[0]["file"], &listed[1]["name"]), (&json!("node.toml"), &json!("night desk")), "{listed}");
+    assert_eq!(
+        lab.client(0)
+            .with_token(&token)
+            .get("/api/v1/alerts")?
+            .status,
+        200
+    );
+    let listed = lab
+        .cli(0)
+        .run(["token", "list", "--json"])?
+        .expect_code(0)?
+        .json()?;
+    assert_eq!(
+        (&listed[0]["file"], &listed[1]["name"]),
+        (&json!("node.toml"), &json!("night desk")),
+        "{listed}"
+    );
     Ok(())
 }
 
@@ -59,10 +103,20 @@ fn peer_address_and_limits_reload_without_restart() -> anyhow::Result<()> {
     lab.node(0).replace_peer_address(lt, nowhere)?;
     lab.node(1).replace_peer_address(ua, nowhere)?;
     lab.start_all()?;
-    lab.cli(0).run(["peer", "set", "lt-1", "--address", &lt.to_string()])?.expect_code(0)?;
+    lab.cli(0)
+        .run(["peer", "set", "lt-1", "--address", &lt.to_string()])?
+        .expect_code(0)?;
     lab.wait_linked(Topology::Full)?;
-    let listed = lab.cli(0).run(["peer", "list", "--json"])?.expect_code(0)?.json()?;
-    assert_eq!((&listed[0]["address"], &listed[0]["linked"]), (&json!(lt.to_string()), &json!(true)), "{listed}");
+    let listed = lab
+        .cli(0)
+        .run(["peer", "list", "--json"])?
+        .expect_code(0)?
+        .json()?;
+    assert_eq!(
+        (&listed[0]["address"], &listed[0]["linked"]),
+        (&json!(lt.to_string()), &json!(true)),
+        "{listed}"
+    );
 
     // Reloadable settings take effect. The others are reported until the node restarts.
     let file = lab.node(0).dir().join("node.toml");
@@ -71,27 +125,49 @@ fn peer_address_and_limits_reload_without_restart() -> anyhow::Result<()> {
     fs::write(&file, format!("{changed}\n[limits]\nsubscribers = 1\n"))?;
     let reloaded = lab.cli(0).run(["node", "reload"])?.expect_code(3)?;
     assert!(
-        reloaded.stdout.contains("limits.subscribers") && reloaded.stderr.contains("mesh.listen requires a restart"),
+        reloaded.stdout.contains("limits.subscribers")
+            && reloaded.stderr.contains("mesh.listen requires a restart"),
         "{reloaded:?}"
     );
     let _only = lab.client(0).follow(Start::Now)?;
     assert_eq!(lab.client(0).get("/api/v1/stream")?.status, 503);
     let findings = lab.client(0).get("/api/v1/doctor")?.expect_status(200)?["findings"].to_string();
-    assert!(findings.contains("configuration changes have not been applied yet: mesh.listen"), "{findings}");
+    assert!(
+        findings.contains("configuration changes have not been applied yet: mesh.listen"),
+        "{findings}"
+    );
 
     // An error anywhere in the file leaves the whole configuration unchanged.
-    fs::write(&file, good.replacen("role = \"admin\"", "role = \"root\"", 1))?;
+    fs::write(
+        &file,
+        good.replacen("role = \"admin\"", "role = \"root\"", 1),
+    )?;
     let rejected = lab.cli(0).run(["node", "reload"])?.expect_code(1)?;
     assert!(
-        rejected.stderr.contains("node.toml:") && rejected.stderr.contains("api.token.role = \"root\""),
+        rejected.stderr.contains("node.toml:")
+            && rejected.stderr.contains("api.token.role = \"root\""),
         "{rejected:?}"
     );
-    assert_eq!(lab.client(0).get("/api/v1/stream")?.status, 503, "the previous limit is still in force");
+    assert_eq!(
+        lab.client(0).get("/api/v1/stream")?.status,
+        503,
+        "the previous limit is still in force"
+    );
 
     fs::write(&file, good)?;
     lab.node(0).reload()?;
-    lab.wait_until(SECONDS_MAX, "original limit after SIGHUP", || Ok(lab.client(0).follow(Start::Now).is_ok()))?;
-    lab.cli(0).run(["peer", "remove", "LT/lt-1"])?.expect_code(0)?;
-    assert_eq!(lab.cli(0).run(["peer", "list", "--json"])?.expect_code(0)?.json()?, json!([]));
+    lab.wait_until(SECONDS_MAX, "original limit after SIGHUP", || {
+        Ok(lab.client(0).follow(Start::Now).is_ok())
+    })?;
+    lab.cli(0)
+        .run(["peer", "remove", "LT/lt-1"])?
+        .expect_code(0)?;
+    assert_eq!(
+        lab.cli(0)
+            .run(["peer", "list", "--json"])?
+            .expect_code(0)?
+            .json()?,
+        json!([])
+    );
     Ok(())
 }

@@ -38,7 +38,11 @@ fn publish_until(
 
 fn check(lab: &Lab, index: usize, ids: &[String]) -> anyhow::Result<()> {
     for id in ids {
-        ensure!(lab.client(index).has_alert(id)?, "{} lost {id}, which was acknowledged", lab.node(index).name());
+        ensure!(
+            lab.client(index).has_alert(id)?,
+            "{} lost {id}, which was acknowledged",
+            lab.node(index).name()
+        );
     }
     Ok(())
 }
@@ -50,7 +54,10 @@ fn ten_thousand_alerts_survive_restart() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     for first in (0..ALERTS).step_by(2_500) {
         let results = lab.client(0).bulk(corpus.lines(first..first + 2_500))?;
-        ensure!(results.iter().all(|result| result["id"].is_string()), "a line was rejected");
+        ensure!(
+            results.iter().all(|result| result["id"].is_string()),
+            "a line was rejected"
+        );
     }
     lab.wait_alert_count(ALERTS, SECONDS_MAX)?;
     let digest = lab.client(0).digest()?;
@@ -73,25 +80,38 @@ fn repeated_kills_lose_no_acknowledged_write() -> anyhow::Result<()> {
         let client = lab.client(0).clone();
         let (corpus, never, has_begun) = (&corpus, AtomicBool::new(false), AtomicBool::new(false));
         let fresh = std::thread::scope(|scope| {
-            let publisher = scope.spawn(|| publish_until(&client, corpus, round * 100_000, &never, &has_begun));
+            let publisher =
+                scope.spawn(|| publish_until(&client, corpus, round * 100_000, &never, &has_begun));
             // Kill at a different time in each round, but only after the first acknowledgement.
             let deadline = Instant::now() + Duration::from_secs(SECONDS_MAX);
-            while !has_begun.load(Ordering::Relaxed) && !publisher.is_finished() && Instant::now() < deadline {
+            while !has_begun.load(Ordering::Relaxed)
+                && !publisher.is_finished()
+                && Instant::now() < deadline
+            {
                 std::thread::sleep(Duration::from_millis(5));
             }
             std::thread::sleep(Duration::from_millis(130 * round));
             let killed = lab.node_mut(0).kill();
             never.store(true, Ordering::Relaxed);
-            let fresh = publisher.join().map_err(|_| anyhow!("the publisher panicked"))?;
+            let fresh = publisher
+                .join()
+                .map_err(|_| anyhow!("the publisher panicked"))?;
             killed.map(|()| fresh)
         })?;
-        ensure!(!fresh.is_empty(), "invalid test setup: nothing was acknowledged before kill {round}");
+        ensure!(
+            !fresh.is_empty(),
+            "invalid test setup: nothing was acknowledged before kill {round}"
+        );
         lab.start(0)?;
         check(&lab, 0, &fresh)?;
         acknowledged.extend(fresh);
     }
     let stored = lab.client(0).alert_count()?;
-    ensure!(stored >= acknowledged.len() as u64, "{stored} alerts stored, {} acknowledged", acknowledged.len());
+    ensure!(
+        stored >= acknowledged.len() as u64,
+        "{stored} alerts stored, {} acknowledged",
+        acknowledged.len()
+    );
     lab.wait_alert_count(stored, SECONDS_MAX)?;
     (1..lab.len()).try_for_each(|index| check(&lab, index, &acknowledged))
 }
@@ -105,14 +125,19 @@ fn busy_node_shuts_down_in_time() -> anyhow::Result<()> {
     let follower = lab.client(0).follow(chaos_tests::lab::Start::Now)?;
     let stop = AtomicBool::new(false);
     let (acknowledged, status, elapsed) = std::thread::scope(|scope| {
-        let publisher = scope.spawn(|| publish_until(&client, &corpus, 0, &stop, &AtomicBool::new(false)));
+        let publisher =
+            scope.spawn(|| publish_until(&client, &corpus, 0, &stop, &AtomicBool::new(false)));
         let deadline = Instant::now() + Duration::from_secs(SECONDS_MAX);
-        while client.alert_count().is_ok_and(|count| count < BUSY_ALERTS) && Instant::now() < deadline {
+        while client.alert_count().is_ok_and(|count| count < BUSY_ALERTS)
+            && Instant::now() < deadline
+        {
             std::thread::yield_now();
         }
         let stopped = lab.node_mut(0).stop();
         stop.store(true, Ordering::Relaxed);
-        let acknowledged = publisher.join().map_err(|_| anyhow!("the publisher panicked"))?;
+        let acknowledged = publisher
+            .join()
+            .map_err(|_| anyhow!("the publisher panicked"))?;
         stopped.map(|(status, elapsed)| (acknowledged, status, elapsed))
     })?;
     assert_eq!(status.code(), Some(0), "exit after SIGTERM, {elapsed:?}");
@@ -130,7 +155,11 @@ fn federation_converges_after_cold_start() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     let mut ids = Vec::new();
     for number in 0..60 {
-        ids.push(lab.client(number % 3).publish(&corpus.alert(number as u64))?.id);
+        ids.push(
+            lab.client(number % 3)
+                .publish(&corpus.alert(number as u64))?
+                .id,
+        );
     }
     // Kill all nodes at once, before replication has finished.
     (0..3).try_for_each(|index| lab.node_mut(index).kill())?;

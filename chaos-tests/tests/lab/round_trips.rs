@@ -15,7 +15,12 @@ fn import(lab: &Lab, node: usize, document: &impl ToString) -> Result<Value> {
     let file = lab.dir().join("document");
     fs::write(&file, document.to_string())?;
     let summary = vatra(lab, node, &format!("alert import {}", file.display()))?;
-    Ok(json!([summary["new"], summary["updated"], summary["withdrawn"], summary["skipped"]]))
+    Ok(json!([
+        summary["new"],
+        summary["updated"],
+        summary["withdrawn"],
+        summary["skipped"]
+    ]))
 }
 
 fn get(lab: &Lab, node: usize, path: &str) -> Result<Value> {
@@ -24,8 +29,13 @@ fn get(lab: &Lab, node: usize, path: &str) -> Result<Value> {
 
 fn misp_events(lab: &Lab, node: usize) -> Result<Vec<Value>> {
     let manifest = get(lab, node, "/feeds/misp/manifest.json")?;
-    let uuids = manifest.as_object().context("the manifest is not an object")?.keys();
-    uuids.map(|uuid| get(lab, node, &format!("/feeds/misp/{uuid}.json"))).collect()
+    let uuids = manifest
+        .as_object()
+        .context("the manifest is not an object")?
+        .keys();
+    uuids
+        .map(|uuid| get(lab, node, &format!("/feeds/misp/{uuid}.json")))
+        .collect()
 }
 
 fn stix_objects(lab: &Lab) -> Result<Value> {
@@ -38,7 +48,10 @@ fn newest(lab: &Lab) -> Result<Value> {
 
 #[test]
 fn own_alerts_are_skipped_even_if_unreadable_or_erased() -> Result<()> {
-    let (lab, other) = (Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?, Lab::running(&LabConfig::of(&["EE"]))?);
+    let (lab, other) = (
+        Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?,
+        Lab::running(&LabConfig::of(&["EE"]))?,
+    );
     let mut draft = alert("Public");
     draft["indicators"] = json!([{"value": "203.0.113.5"}]);
     let id = lab.client(0).publish(&draft)?.id;
@@ -47,24 +60,50 @@ fn own_alerts_are_skipped_even_if_unreadable_or_erased() -> Result<()> {
     lab.client(0).publish(&draft)?;
     let both = [json!(misp_events(&lab, 0)?), stix_objects(&lab)?];
     vatra(&lab, 0, &format!("erase {id} --reason personal"))?;
-    for (node, document) in [0, 2].into_iter().flat_map(|node| both.iter().map(move |document| (node, document))) {
-        assert_eq!(import(&lab, node, document)?, json!([0, 0, 0, 2]), "{document}");
+    for (node, document) in [0, 2]
+        .into_iter()
+        .flat_map(|node| both.iter().map(move |document| (node, document)))
+    {
+        assert_eq!(
+            import(&lab, node, document)?,
+            json!([0, 0, 0, 2]),
+            "{document}"
+        );
     }
 
     for document in &public {
-        assert_eq!(import(&other, 0, document)?, json!([1, 0, 0, 0]), "{document}");
+        assert_eq!(
+            import(&other, 0, document)?,
+            json!([1, 0, 0, 0]),
+            "{document}"
+        );
     }
     for document in [json!(misp_events(&other, 0)?), stix_objects(&other)?] {
-        assert_eq!(import(&lab, 1, &document)?[0], 0, "an alert came back through another federation: {document}");
+        assert_eq!(
+            import(&lab, 1, &document)?[0],
+            0,
+            "an alert came back through another federation: {document}"
+        );
     }
     Ok(())
 }
 
 /// Merges an exported event into the original, as a MISP server does when it pulls the feed.
 fn pull(original: &mut Value, exported: &Value) -> Result<()> {
-    for (list, key) in [("Tag", "name"), ("EventReport", "uuid"), ("Attribute", "value")] {
-        let held = original[list].as_array_mut().context("the event lacks a list")?;
-        for part in exported[list].as_array().into_iter().flatten().filter(|part| part["deleted"] != true) {
+    for (list, key) in [
+        ("Tag", "name"),
+        ("EventReport", "uuid"),
+        ("Attribute", "value"),
+    ] {
+        let held = original[list]
+            .as_array_mut()
+            .context("the event lacks a list")?;
+        for part in exported[list]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|part| part["deleted"] != true)
+        {
             match held.iter_mut().find(|old| old[key] == part[key]) {
                 Some(old) if list == "EventReport" => *old = part.clone(),
                 Some(_) => {}
@@ -88,23 +127,42 @@ fn imported_event_follows_its_source_without_a_loop() -> Result<()> {
     });
     assert_eq!(import(&lab, 0, &event)?, json!([1, 0, 0, 0]));
     let (first, mut metadata) = (newest(&lab)?, event.clone());
-    (metadata["Attribute"], metadata["EventReport"], metadata["info"]) = (Value::Null, Value::Null, json!("Renamed"));
+    (
+        metadata["Attribute"],
+        metadata["EventReport"],
+        metadata["info"],
+    ) = (Value::Null, Value::Null, json!("Renamed"));
     assert_eq!(import(&lab, 0, &metadata)?, json!([0, 1, 0, 0]));
     let renamed = newest(&lab)?;
-    assert_eq!((&renamed["indicators"], &renamed["body"]), (&first["indicators"], &first["body"]));
+    assert_eq!(
+        (&renamed["indicators"], &renamed["body"]),
+        (&first["indicators"], &first["body"])
+    );
 
-    assert_eq!(import(&lab, 0, &json!(misp_events(&lab, 0)?))?, json!([0, 0, 0, 1]), "the feed itself is a copy");
+    assert_eq!(
+        import(&lab, 0, &json!(misp_events(&lab, 0)?))?,
+        json!([0, 0, 0, 1]),
+        "the feed itself is a copy"
+    );
     for round in 0..3 {
         pull(&mut event, &misp_events(&lab, 0)?[0]["Event"])?;
         let outcome = import(&lab, 0, &event)?;
-        assert!(outcome == json!([0, 0, 0, 0]) || (round == 0 && outcome == json!([0, 1, 0, 0])), "{round}: {outcome}");
+        assert!(
+            outcome == json!([0, 0, 0, 0]) || (round == 0 && outcome == json!([0, 1, 0, 0])),
+            "{round}: {outcome}"
+        );
         assert_eq!(import(&lab, 1, &event)?, json!([0, 0, 0, 1]));
     }
     (event["Attribute"][0], event["timestamp"]) = (attribute("c.example"), json!(1_763_700_000));
     assert_eq!(import(&lab, 0, &event)?, json!([0, 1, 0, 0]));
     let last = newest(&lab)?;
     let listed = last["indicators"].to_string();
-    assert!(last["indicators_total"] == 2 && listed.contains("c.example") && !listed.contains("a.example"), "{last}");
+    assert!(
+        last["indicators_total"] == 2
+            && listed.contains("c.example")
+            && !listed.contains("a.example"),
+        "{last}"
+    );
     assert_eq!(last["body"], first["body"]);
     Ok(())
 }
@@ -128,19 +186,46 @@ fn chain_of_cap_messages_is_one_alert_across_restarts() -> Result<()> {
     lab.node_mut(0).stop()?;
     lab.start(0)?;
     for number in 3..=5 {
-        assert_eq!(import(&lab, 0, &cap(number, "Update"))?, json!([0, 1, 0, 0]));
+        assert_eq!(
+            import(&lab, 0, &cap(number, "Update"))?,
+            json!([0, 1, 0, 0])
+        );
     }
-    assert_eq!(import(&lab, 0, &cap(3, "Update"))?, json!([0, 0, 0, 0]), "an old message changes nothing");
+    assert_eq!(
+        import(&lab, 0, &cap(3, "Update"))?,
+        json!([0, 0, 0, 0]),
+        "an old message changes nothing"
+    );
     let id = text(&newest(&lab)?, "id");
     let areas = json!([{"description": "District 5", "polygons": ["1,1 2,2 3,1 1,1"]}]);
     lab.wait_until(30, "the areas at LT", || {
         Ok(lab.client(1).has_alert(&id)? && lab.client(1).alert(&id)?["areas"] == areas)
     })?;
-    let shown = lab.cli(1).run(["alert", "show", &id])?.expect_code(0)?.stdout;
-    assert!(shown.contains("District 5 (polygon with 3 corners)"), "{shown}");
+    let shown = lab
+        .cli(1)
+        .run(["alert", "show", &id])?
+        .expect_code(0)?
+        .stdout;
+    assert!(
+        shown.contains("District 5 (polygon with 3 corners)"),
+        "{shown}"
+    );
 
-    assert_eq!(import(&lab, 0, &cap(6, "Cancel").replace("<sender>desk", "<sender>other"))?, json!([0, 0, 0, 0]));
+    assert_eq!(
+        import(
+            &lab,
+            0,
+            &cap(6, "Cancel").replace("<sender>desk", "<sender>other")
+        )?,
+        json!([0, 0, 0, 0])
+    );
     assert_eq!(import(&lab, 0, &cap(6, "Cancel"))?, json!([0, 0, 1, 0]));
-    assert_eq!((&lab.client(0).alert(&id)?["status"], lab.client(0).alert_count()?), (&json!("cancelled"), 1));
+    assert_eq!(
+        (
+            &lab.client(0).alert(&id)?["status"],
+            lab.client(0).alert_count()?
+        ),
+        (&json!("cancelled"), 1)
+    );
     Ok(())
 }

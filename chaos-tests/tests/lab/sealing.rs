@@ -17,16 +17,27 @@ pub(crate) fn amber(audience: Value) -> Value {
 }
 
 pub(crate) fn keys_of(lab: &Lab, member: &str) -> String {
-    lab.dir().join("lab/members").join(member).display().to_string()
+    lab.dir()
+        .join("lab/members")
+        .join(member)
+        .display()
+        .to_string()
 }
 
 /// Waits until all nodes store the same entries, whether or not they can decrypt them.
 pub(crate) fn wait_relayed(lab: &Lab) -> anyhow::Result<()> {
     let is_same = || {
-        let frontiers = lab.nodes().iter().map(|node| Ok(node.client().status()?["frontier"].clone()));
-        Ok(frontiers.collect::<anyhow::Result<Vec<_>>>()?.windows(2).all(|pair| pair[0] == pair[1]))
+        let frontiers = lab
+            .nodes()
+            .iter()
+            .map(|node| Ok(node.client().status()?["frontier"].clone()));
+        Ok(frontiers
+            .collect::<anyhow::Result<Vec<_>>>()?
+            .windows(2)
+            .all(|pair| pair[0] == pair[1]))
     };
-    lab.wait_until(SECONDS_MAX, "equal frontiers", is_same).map(drop)
+    lab.wait_until(SECONDS_MAX, "equal frontiers", is_same)
+        .map(drop)
 }
 
 /// Adds a group of UA and LT to the charter, in an epoch that all members sign.
@@ -47,8 +58,7 @@ fn wait_visible(lab: &Lab, node: usize, id: &str) -> anyhow::Result<Value> {
 fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
     let lab = line_lab()?;
     add_group(&lab, "UA-LT")?;
-    let words =
-        "alert publish --kind threat --severity severe --sector energy --tlp red --title t --to @UA-LT --dry-run";
+    let words = "alert publish --kind threat --severity severe --sector energy --tlp red --title t --to @UA-LT --dry-run";
     assert_eq!(
         lab.cli(UA).run(words.split(' '))?.stdout,
         "readable by 2 of 3 members: LT, UA; the others relay it encrypted\n"
@@ -59,23 +69,40 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
         .map(|number| json!({"iid": format!("i{number}"), "type": "domain", "value": format!("d{number}.example")}))
         .collect();
     let first = lab.client(UA).publish(&draft)?.id;
-    assert_eq!(wait_visible(&lab, LT, &first)?["audience"], json!(["LT", "UA"]));
+    assert_eq!(
+        wait_visible(&lab, LT, &first)?["audience"],
+        json!(["LT", "UA"])
+    );
     assert!(!lab.client(PL).has_alert(&first)?);
     assert!(
-        lab.client(UA).get("/api/v1/board")?.json()["items"][0]["members"].get("PL").is_none(),
+        lab.client(UA).get("/api/v1/board")?.json()["items"][0]["members"]
+            .get("PL")
+            .is_none(),
         "PL is outside the audience and must not be listed"
     );
 
     let readdress = |id: &str, words: &str| {
-        lab.cli(UA).run(["alert", "readdress", "--json", id].into_iter().chain(words.split(' ')))
+        lab.cli(UA).run(
+            ["alert", "readdress", "--json", id]
+                .into_iter()
+                .chain(words.split(' ')),
+        )
     };
     let wide = text(&readdress(&first, "--to @all")?.json()?, "id");
     assert_eq!(wait_visible(&lab, PL, &wide)?["supersedes"], json!([first]));
     let response = readdress(&wide, "--to LT --reason mole")?.json()?;
     let narrow = text(&response, "id");
     assert_eq!(response["already_delivered_to"], json!(["PL"]));
-    assert_eq!(readdress(&wide, "--to LT")?.json()?["id"], narrow, "a repeated request returns the same alert");
-    assert!(wait_visible(&lab, LT, &narrow)?.to_string().contains("mole"));
+    assert_eq!(
+        readdress(&wide, "--to LT")?.json()?["id"],
+        narrow,
+        "a repeated request returns the same alert"
+    );
+    assert!(
+        wait_visible(&lab, LT, &narrow)?
+            .to_string()
+            .contains("mole")
+    );
     wait_relayed(&lab)?;
     let dropped = lab.client(PL).alert(&wide)?;
     assert!(
@@ -84,19 +111,36 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
             && !lab.client(PL).has_alert(&narrow)?
     );
 
-    assert!(readdress(&narrow, "--to @federation")?.code != Some(0), "an AMBER alert cannot be unsealed");
-    let public = text(&readdress(&narrow, "--to @federation --tlp green")?.json()?, "id");
-    assert!(!wait_visible(&lab, PL, &public)?.to_string().contains("mole"));
+    assert!(
+        readdress(&narrow, "--to @federation")?.code != Some(0),
+        "an AMBER alert cannot be unsealed"
+    );
+    let public = text(
+        &readdress(&narrow, "--to @federation --tlp green")?.json()?,
+        "id",
+    );
+    assert!(
+        !wait_visible(&lab, PL, &public)?
+            .to_string()
+            .contains("mole")
+    );
     wait_relayed(&lab)?;
     assert_eq!(
-        lab.client(PL).get(&format!("/api/v1/alerts/{public}/indicators?limit=1000"))?.json()["items"]
+        lab.client(PL)
+            .get(&format!("/api/v1/alerts/{public}/indicators?limit=1000"))?
+            .json()["items"]
             .as_array()
             .map(Vec::len),
         Some(700)
     );
     let digests = |node| Ok::<_, anyhow::Error>(lab.cli(node).run(["digest"])?.stdout);
-    lab.wait_until(SECONDS_MAX, "equal digests", || Ok(digests(UA)? == digests(LT)?))?;
-    assert_eq!((digests(UA)?.lines().count(), digests(PL)?.lines().count()), (3, 2));
+    lab.wait_until(SECONDS_MAX, "equal digests", || {
+        Ok(digests(UA)? == digests(LT)?)
+    })?;
+    assert_eq!(
+        (digests(UA)?.lines().count(), digests(PL)?.lines().count()),
+        (3, 2)
+    );
     Ok(())
 }
 
@@ -104,12 +148,21 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
 fn invalid_or_unauthorised_audience_is_rejected() -> anyhow::Result<()> {
     let lab = line_lab()?;
     let token = |words: &str| -> anyhow::Result<_> {
-        let added =
-            lab.cli(UA).run("token add --json --role contributor".split(' ').chain(words.split(' ')))?.json()?;
+        let added = lab
+            .cli(UA)
+            .run(
+                "token add --json --role contributor"
+                    .split(' ')
+                    .chain(words.split(' ')),
+            )?
+            .json()?;
         Ok(lab.client(UA).with_token(&text(&added, "token")))
     };
-    let (admin, green, bound) =
-        (lab.client(UA), token("--name green")?, token("--name bound --tlp red --may-address LT")?);
+    let (admin, green, bound) = (
+        lab.client(UA),
+        token("--name green")?,
+        token("--name bound --tlp red --may-address LT")?,
+    );
     let with = |field: &str, value: Value, audience: Value| {
         let mut draft = amber(audience);
         draft[field] = value;
@@ -118,34 +171,70 @@ fn invalid_or_unauthorised_audience_is_rejected() -> anyhow::Result<()> {
     let open = with("tlp", json!("green"), Value::Null);
     for (client, draft, status, field) in [
         (admin, amber(Value::Null), 422, "audience"),
-        (admin, with("tlp", json!("clear"), json!([])), 422, "audience"),
+        (
+            admin,
+            with("tlp", json!("clear"), json!([])),
+            422,
+            "audience",
+        ),
         (admin, amber(json!(["@federation"])), 422, "audience"),
         (admin, amber(json!(["LT", "XX"])), 422, "audience"),
         (admin, amber(json!(["@nobody"])), 422, "audience"),
-        (admin, with("writers", json!(["UA", "PL"]), json!(["LT"])), 422, "writers"),
+        (
+            admin,
+            with("writers", json!(["UA", "PL"]), json!(["LT"])),
+            422,
+            "writers",
+        ),
         (&green, amber(json!(["LT"])), 403, "tlp"),
         (&bound, amber(json!(["@all"])), 403, "audience"),
         (&bound, open.clone(), 403, "audience"),
     ] {
         for path in ["/api/v1/alerts", "/api/v1/alerts?preview=true"] {
-            assert_eq!(client.post(path, &draft)?.expect_status(status)?["field"], field, "{draft}");
+            assert_eq!(
+                client.post(path, &draft)?.expect_status(status)?["field"],
+                field,
+                "{draft}"
+            );
         }
     }
     assert_eq!(admin.alert_count()?, 0);
-    let (sealed, open) = (bound.publish(&amber(json!(["LT"])))?.id, admin.publish(&open)?.id);
-    for (id, patch) in [(&sealed, json!({"audience": ["PL"]})), (&open, json!({"tlp": "amber"}))] {
-        let problem = admin.json(Method::PATCH, &format!("/api/v1/alerts/{id}"), &patch)?.expect_status(409)?;
+    let (sealed, open) = (
+        bound.publish(&amber(json!(["LT"])))?.id,
+        admin.publish(&open)?.id,
+    );
+    for (id, patch) in [
+        (&sealed, json!({"audience": ["PL"]})),
+        (&open, json!({"tlp": "amber"})),
+    ] {
+        let problem = admin
+            .json(Method::PATCH, &format!("/api/v1/alerts/{id}"), &patch)?
+            .expect_status(409)?;
         assert!(text(&problem, "remedy").contains("readdress"), "{problem}");
     }
-    assert_eq!((green.has_alert(&sealed)?, green.alert_count()?), (false, 1));
-    admin.json(Method::PATCH, &format!("/api/v1/alerts/{sealed}"), &json!({"tlp": "green"}))?.expect_status(403)?;
-    green.get(&format!("/api/v1/alerts/{sealed}/history"))?.expect_status(404)?;
+    assert_eq!(
+        (green.has_alert(&sealed)?, green.alert_count()?),
+        (false, 1)
+    );
+    admin
+        .json(
+            Method::PATCH,
+            &format!("/api/v1/alerts/{sealed}"),
+            &json!({"tlp": "green"}),
+        )?
+        .expect_status(403)?;
+    green
+        .get(&format!("/api/v1/alerts/{sealed}/history"))?
+        .expect_status(404)?;
     Ok(())
 }
 
 #[test]
 fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
-    let mut lab = Lab::running(&LabConfig { nodes_per_site: 2, ..LabConfig::of(&["UA", "LT"]) })?;
+    let mut lab = Lab::running(&LabConfig {
+        nodes_per_site: 2,
+        ..LabConfig::of(&["UA", "LT"])
+    })?;
     let (ua, lt, stolen) = (0, 2, 3);
     let old = lab.client(ua).publish(&amber(json!(["LT"])))?.id;
     wait_visible(&lab, stolen, &old)?;
@@ -154,28 +243,66 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
     let before = fs::read_to_string(&config)?;
     fs::write(&config, format!("{before}\n[sealing]\nhold = [\"LT\"]\n"))?;
     lab.cli(ua).run(["node", "reload"])?.expect_code(0)?;
-    lab.client(ua).post("/api/v1/alerts", &amber(json!(["LT"])))?.expect_status(422)?;
-    assert_eq!(lab.client(ua).update(&old, &json!({"title": "Held back"}))?["without_key"], json!(["LT"]));
+    lab.client(ua)
+        .post("/api/v1/alerts", &amber(json!(["LT"])))?
+        .expect_status(422)?;
+    assert_eq!(
+        lab.client(ua)
+            .update(&old, &json!({"title": "Held back"}))?["without_key"],
+        json!(["LT"])
+    );
     wait_relayed(&lab)?;
     assert_eq!(lab.client(stolen).alert(&old)?["title"], "Wiper");
-    assert_eq!(lab.client(ua).get("/api/v1/duty")?.json()["not_reached"][0]["missing"], json!(["LT"]));
+    assert_eq!(
+        lab.client(ua).get("/api/v1/duty")?.json()["not_reached"][0]["missing"],
+        json!(["LT"])
+    );
 
-    let rekeyed =
-        lab.cli(lt).run(["member", "rekey", "--json", "--member", &keys_of(&lab, "lt")])?.expect_code(0)?.json()?;
+    let rekeyed = lab
+        .cli(lt)
+        .run([
+            "member",
+            "rekey",
+            "--json",
+            "--member",
+            &keys_of(&lab, "lt"),
+        ])?
+        .expect_code(0)?
+        .json()?;
     lab.wait_until(SECONDS_MAX, "new key at UA", || {
-        Ok(lab.client(ua).get("/api/v1/charter")?.text.contains(&text(&rekeyed, "sealing")))
+        Ok(lab
+            .client(ua)
+            .get("/api/v1/charter")?
+            .text
+            .contains(&text(&rekeyed, "sealing")))
     })?;
     fs::write(&config, before)?;
     lab.cli(ua).run(["node", "reload"])?.expect_code(0)?;
-    let new = text(&lab.cli(ua).run(["alert", "readdress", "--json", &old, "--to", "LT"])?.json()?, "id");
+    let new = text(
+        &lab.cli(ua)
+            .run(["alert", "readdress", "--json", &old, "--to", "LT"])?
+            .json()?,
+        "id",
+    );
     assert_eq!(wait_visible(&lab, lt, &new)?["title"], "Held back");
     wait_relayed(&lab)?;
     assert!(!lab.client(stolen).has_alert(&new)?);
-    assert_eq!(lab.client(stolen).post("/api/v1/alerts", &amber(json!(["UA"])))?.status, 503);
-    assert!(lab.client(stolen).status()?["issues"].to_string().contains("sealing-key"));
+    assert_eq!(
+        lab.client(stolen)
+            .post("/api/v1/alerts", &amber(json!(["UA"])))?
+            .status,
+        503
+    );
+    assert!(
+        lab.client(stolen).status()?["issues"]
+            .to_string()
+            .contains("sealing-key")
+    );
 
     // An honest node that only lacked the new key can read the alert once the key is added.
-    lab.cli(stolen).run(["node", "key", "add", &text(&rekeyed, "file")])?.expect_code(0)?;
+    lab.cli(stolen)
+        .run(["node", "key", "add", &text(&rekeyed, "file")])?
+        .expect_code(0)?;
     wait_visible(&lab, stolen, &new)?;
 
     // Move the keys to the service manager's credentials, and rebuild the store without them.
@@ -188,7 +315,8 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
     assert!(!lab.client(stolen).has_alert(&old)?);
     lab.node_mut(stolen).stop()?;
     lab.cli(stolen).run(["fsck", "--repair"])?.expect_code(0)?;
-    lab.node_mut(stolen).set_environment("CREDENTIALS_DIRECTORY", &credentials.display().to_string());
+    lab.node_mut(stolen)
+        .set_environment("CREDENTIALS_DIRECTORY", &credentials.display().to_string());
     lab.start(stolen)?;
     wait_visible(&lab, stolen, &new).map(drop)
 }
@@ -197,21 +325,45 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
 fn amber_import_travels_in_sealed_bundle() -> anyhow::Result<()> {
     let lab = line_lab()?;
     lab.client(UA).cut(json!("all"), 600, "by hand")?;
-    let [event, bundle] = ["event.json", "ua.bundle"].map(|name| lab.dir().join(name).display().to_string());
+    let [event, bundle] =
+        ["event.json", "ua.bundle"].map(|name| lab.dir().join(name).display().to_string());
     let attribute = |value, tlp| json!({"type": "domain", "category": "Network activity", "to_ids": true, "value": value, "Tag": [{"name": tlp}]});
     let misp = json!({"Event": {
         "uuid": "5f0c2a3e-1111-4222-8333-444455556666", "info": "Wiper", "threat_level_id": "1", "Tag": [{"name": "tlp:amber"}],
         "Attribute": [attribute("amber.example", "tlp:amber"), attribute("red.example", "tlp:red")],
     }});
     fs::write(&event, misp.to_string())?;
-    assert!(lab.cli(UA).run(["alert", "import", &event])?.stderr.contains("--to"));
-    lab.cli(UA).run(["alert", "import", &event, "--to", "LT", "--sector", "energy"])?.expect_code(0)?;
-    lab.cli(UA).run(["bundle", "export", &bundle, "--sealed", "--to", "LT"])?.expect_code(0)?;
-    assert!(lab.cli(PL).run(["bundle", "import", &bundle])?.stderr.contains("failed to decrypt the bundle"));
-    lab.cli(LT).run(["bundle", "import", &bundle])?.expect_code(0)?;
-    lab.wait_until(SECONDS_MAX, "alert", || Ok(lab.client(LT).alert_count()? == 1))?;
+    assert!(
+        lab.cli(UA)
+            .run(["alert", "import", &event])?
+            .stderr
+            .contains("--to")
+    );
+    lab.cli(UA)
+        .run([
+            "alert", "import", &event, "--to", "LT", "--sector", "energy",
+        ])?
+        .expect_code(0)?;
+    lab.cli(UA)
+        .run(["bundle", "export", &bundle, "--sealed", "--to", "LT"])?
+        .expect_code(0)?;
+    assert!(
+        lab.cli(PL)
+            .run(["bundle", "import", &bundle])?
+            .stderr
+            .contains("failed to decrypt the bundle")
+    );
+    lab.cli(LT)
+        .run(["bundle", "import", &bundle])?
+        .expect_code(0)?;
+    lab.wait_until(SECONDS_MAX, "alert", || {
+        Ok(lab.client(LT).alert_count()? == 1)
+    })?;
     let listed = lab.client(LT).get("/api/v1/alerts?tlp=amber")?.text;
-    assert!(listed.contains("amber.example") && !listed.contains("red.example"), "{listed}");
+    assert!(
+        listed.contains("amber.example") && !listed.contains("red.example"),
+        "{listed}"
+    );
     Ok(())
 }
 
@@ -230,9 +382,17 @@ fn encrypted_root_key_requires_passphrase() -> anyhow::Result<()> {
             .status
             .success())
     };
-    assert!(run("passphrase", "VATRA_NEW_PASSPHRASE_FILE", "a fire on every hill\n")?);
+    assert!(run(
+        "passphrase",
+        "VATRA_NEW_PASSPHRASE_FILE",
+        "a fire on every hill\n"
+    )?);
     assert!(!run("rekey", "NOTHING", "")?);
     assert!(!run("rekey", "VATRA_PASSPHRASE_FILE", "a fire on no hill")?);
-    assert!(run("rekey", "VATRA_PASSPHRASE_FILE", "a fire on every hill")?);
+    assert!(run(
+        "rekey",
+        "VATRA_PASSPHRASE_FILE",
+        "a fire on every hill"
+    )?);
     Ok(())
 }

@@ -18,7 +18,11 @@ const UA: usize = 0;
 const LT: usize = 1;
 
 pub(crate) fn with(mut alert: Value, fields: Value) -> Value {
-    fields.as_object().into_iter().flatten().for_each(|(name, value)| alert[name] = value.clone());
+    fields
+        .as_object()
+        .into_iter()
+        .flatten()
+        .for_each(|(name, value)| alert[name] = value.clone());
     alert
 }
 
@@ -26,22 +30,37 @@ pub(crate) fn with(mut alert: Value, fields: Value) -> Value {
 fn titles(lab: &Lab, client: &Client, query: ListParameters) -> Result<Vec<String>> {
     let mut titles = Vec::new();
     lab.wait_until(SECONDS_MAX, "the index", || {
-        let page = wait(client.typed()?.send(ListAlerts { query: query.clone() }))?;
-        titles = page.items.iter().map(|item| item.alert.title.clone()).collect();
+        let page = wait(client.typed()?.send(ListAlerts {
+            query: query.clone(),
+        }))?;
+        titles = page
+            .items
+            .iter()
+            .map(|item| item.alert.title.clone())
+            .collect();
         Ok(!page.index_behind)
     })?;
     Ok(titles)
 }
 
 fn search(lab: &Lab, client: &Client, text: &str) -> Result<Vec<String>> {
-    titles(lab, client, ListParameters { filters: Filters::default().with("text", text), ..Default::default() })
+    titles(
+        lab,
+        client,
+        ListParameters {
+            filters: Filters::default().with("text", text),
+            ..Default::default()
+        },
+    )
 }
 
 pub(crate) fn look_up(lab: &Lab, client: &Client, filters: &str, values: &[&str]) -> Result<Value> {
     let mut result = Value::Null;
     lab.wait_until(SECONDS_MAX, "the index", || {
         let path = format!("/api/v1/indicators/lookup{filters}");
-        result = client.post(&path, &json!({"values": values}))?.expect_status(200)?;
+        result = client
+            .post(&path, &json!({"values": values}))?
+            .expect_status(200)?;
         Ok(result["index_behind"] == false)
     })?;
     Ok(result)
@@ -61,30 +80,69 @@ fn has_terms<const N: usize>(dir: &Path, texts: [&str; N]) -> Result<[bool; N]> 
 fn alerts_are_found_by_text_and_indicators_once_acknowledged() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let (ua, hash) = (lab.client(UA), "9f".repeat(32));
-    let mut indicators = vec![json!({"iid": "a", "type": "ip", "value": "203.0.113.7"}), json!({"value": hash})];
-    indicators.extend((0..2_000).map(|number| json!({"type": "domain", "value": format!("host{number}.example")})));
+    let mut indicators = vec![
+        json!({"iid": "a", "type": "ip", "value": "203.0.113.7"}),
+        json!({"value": hash}),
+    ];
+    indicators.extend(
+        (0..2_000)
+            .map(|number| json!({"type": "domain", "value": format!("host{number}.example")})),
+    );
     let fields = json!({"vulnerabilities": ["CVE-2024-21762"], "indicators": indicators});
-    let id = ua.publish(&with(alert("Wiper on grid hosts", "green"), fields))?.id;
+    let id = ua
+        .publish(&with(alert("Wiper on grid hosts", "green"), fields))?
+        .id;
     let ended = ua.publish(&alert("Фішинг на об’єкті", "green"))?.id;
-    ua.post(&format!("/api/v1/alerts/{ended}/resolve"), &json!({}))?.expect_status(200)?;
+    ua.post(&format!("/api/v1/alerts/{ended}/resolve"), &json!({}))?
+        .expect_status(200)?;
     assert_eq!(search(&lab, ua, "об'єкт*")?, ["Фішинг на об’єкті"]);
 
-    lab.wait_until(SECONDS_MAX, "a serial number", || Ok(ua.alert(&id)?["serial"].is_string()))?;
+    lab.wait_until(SECONDS_MAX, "a serial number", || {
+        Ok(ua.alert(&id)?["serial"].is_string())
+    })?;
     let serial = text(&ua.alert(&id)?, "serial");
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
     for client in [ua, lab.client(LT)] {
-        for text in ["203.0.113[.]7", &hash, "CVE-2024-21762", &serial, "wiper grid", "a.host1999.example"] {
-            assert_eq!(search(&lab, client, text)?, ["Wiper on grid hosts"], "{text}");
+        for text in [
+            "203.0.113[.]7",
+            &hash,
+            "CVE-2024-21762",
+            &serial,
+            "wiper grid",
+            "a.host1999.example",
+        ] {
+            assert_eq!(
+                search(&lab, client, text)?,
+                ["Wiper on grid hosts"],
+                "{text}"
+            );
         }
-        for (value, count) in [("host1999.example", 1), ("203.0.113.0/24", 1), ("host2000.example", 0), ("wiper", 0)] {
-            let query = ListParameters { indicator: Some(value.into()), ..Default::default() };
+        for (value, count) in [
+            ("host1999.example", 1),
+            ("203.0.113.0/24", 1),
+            ("host2000.example", 0),
+            ("wiper", 0),
+        ] {
+            let query = ListParameters {
+                indicator: Some(value.into()),
+                ..Default::default()
+            };
             assert_eq!(titles(&lab, client, query)?.len(), count, "{value}");
         }
     }
-    assert_eq!(ua.get("/api/v1/duty")?.expect_status(200)?["new"][0]["code"], ua.alert(&id)?["code"]);
-    ua.update(&id, &json!({"title": "Loader on grid hosts", "indicators": {"remove": ["a"]}}))?;
+    assert_eq!(
+        ua.get("/api/v1/duty")?.expect_status(200)?["new"][0]["code"],
+        ua.alert(&id)?["code"]
+    );
+    ua.update(
+        &id,
+        &json!({"title": "Loader on grid hosts", "indicators": {"remove": ["a"]}}),
+    )?;
     assert_eq!(search(&lab, ua, "loader")?, ["Loader on grid hosts"]);
-    assert_eq!([search(&lab, ua, "wiper")?, search(&lab, ua, "203.0.113.7")?].concat(), [""; 0]);
+    assert_eq!(
+        [search(&lab, ua, "wiper")?, search(&lab, ua, "203.0.113.7")?].concat(),
+        [""; 0]
+    );
     Ok(())
 }
 
@@ -96,70 +154,164 @@ fn lookup_names_reporters_and_only_positive_sightings() -> Result<()> {
         {"iid": "net", "value": "203.0.113.0/24"}, {"iid": "c2", "value": "bad.example"},
         {"iid": "victim", "value": "victim.example", "to_ids": false},
     ]);
-    let id = ua.publish(&with(alert("Campaign", "green"), json!({"indicators": indicators})))?.id;
-    let own = lt.publish(&with(alert("Scan", "green"), json!({"indicators": [{"value": "203.0.113.9"}]})))?.id;
-    lt.post(&format!("/api/v1/alerts/{own}/cancel"), &json!({}))?.expect_status(200)?;
+    let id = ua
+        .publish(&with(
+            alert("Campaign", "green"),
+            json!({"indicators": indicators}),
+        ))?
+        .id;
+    let own = lt
+        .publish(&with(
+            alert("Scan", "green"),
+            json!({"indicators": [{"value": "203.0.113.9"}]}),
+        ))?
+        .id;
+    lt.post(&format!("/api/v1/alerts/{own}/cancel"), &json!({}))?
+        .expect_status(200)?;
     lab.wait_alert_count(2, SECONDS_MAX)?;
     let sightings = json!([{"id": "1", "of": "net", "count": 3}, {"id": "2", "of": "c2", "kind": "false-positive"}]);
     lt.respond(&id, &json!({"sightings": sightings}))?;
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
 
-    let values = ["203.0.113[.]9", "hxxps://www.bad[.]example/x", "victim.example", "good.example", "203.0.113.999"];
+    let values = [
+        "203.0.113[.]9",
+        "hxxps://www.bad[.]example/x",
+        "victim.example",
+        "good.example",
+        "203.0.113.999",
+    ];
     let result = look_up(&lab, ua, "", &values)?;
-    let [address, url, victim] = &result["items"].as_array().expect("items")[..] else { panic!("{result}") };
-    assert_eq!((&address["reported_by"], &address["sighted_by"]), (&json!(["LT", "UA"]), &json!(["LT"])));
+    let [address, url, victim] = &result["items"].as_array().expect("items")[..] else {
+        panic!("{result}")
+    };
+    assert_eq!(
+        (&address["reported_by"], &address["sighted_by"]),
+        (&json!(["LT", "UA"]), &json!(["LT"]))
+    );
     let alerts = &address["alerts"];
-    assert_eq!((&alerts[0]["status"], &alerts[1]["covered_by"]), (&json!("cancelled"), &json!("203.0.113.0/24")));
-    assert_eq!((&url["sighted_by"], &url["alerts"][0]["sightings"][0]["kind"]), (&json!([]), &json!("false-positive")));
-    assert_eq!((&victim["alerts"][0]["context_only"], &result["unrecognised"]), (&json!(true), &json!([values[4]])));
-    assert_eq!(look_up(&lab, ua, "?status=active", &values)?["items"][0]["reported_by"], json!(["UA"]));
+    assert_eq!(
+        (&alerts[0]["status"], &alerts[1]["covered_by"]),
+        (&json!("cancelled"), &json!("203.0.113.0/24"))
+    );
+    assert_eq!(
+        (
+            &url["sighted_by"],
+            &url["alerts"][0]["sightings"][0]["kind"]
+        ),
+        (&json!([]), &json!("false-positive"))
+    );
+    assert_eq!(
+        (
+            &victim["alerts"][0]["context_only"],
+            &result["unrecognised"]
+        ),
+        (&json!(true), &json!([values[4]]))
+    );
+    assert_eq!(
+        look_up(&lab, ua, "?status=active", &values)?["items"][0]["reported_by"],
+        json!(["UA"])
+    );
 
-    let too_many = ua.post("/api/v1/indicators/lookup", &json!({"values": vec!["a.example"; 10_001]}))?;
+    let too_many = ua.post(
+        "/api/v1/indicators/lookup",
+        &json!({"values": vec!["a.example"; 10_001]}),
+    )?;
     assert_eq!(too_many.expect_status(422)?["field"], "values");
-    let pasted = ua.post("/api/v1/indicators/extract", &json!({"text": values.join("\n")}))?.expect_status(200)?;
-    assert_eq!((&pasted["indicators"][0]["value"], &pasted["rejected"][0]["line"]), (&json!("203.0.113.9"), &json!(5)));
+    let pasted = ua
+        .post(
+            "/api/v1/indicators/extract",
+            &json!({"text": values.join("\n")}),
+        )?
+        .expect_status(200)?;
+    assert_eq!(
+        (
+            &pasted["indicators"][0]["value"],
+            &pasted["rejected"][0]["line"]
+        ),
+        (&json!("203.0.113.9"), &json!(5))
+    );
     Ok(())
 }
 
 #[test]
 fn index_obeys_clearance_sealing_quarantine_and_erasure() -> Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    let listing = |title, tlp, value| with(alert(title, tlp), json!({"indicators": [{"value": value}]}));
+    let listing =
+        |title, tlp, value| with(alert(title, tlp), json!({"indicators": [{"value": value}]}));
     // With this many other alerts in its segment, only a forced merge removes the terms of an erased one.
     let others = String::from_iter((0..20).map(|_| format!("{}\n", alert("Stays", "green"))));
     let erased = listing("Dispatcher", "green", "erased.example");
-    let erased = text(&lab.client(UA).bulk(format!("{erased}\n{others}").into_bytes())?[0], "id");
-    lab.client(UA).publish(&listing("Sealed", "amber", "sealed.example"))?;
-    let token = text(&vatra(&lab, UA, "token add --name low --role subscriber")?, "token");
+    let erased = text(
+        &lab.client(UA)
+            .bulk(format!("{erased}\n{others}").into_bytes())?[0],
+        "id",
+    );
+    lab.client(UA)
+        .publish(&listing("Sealed", "amber", "sealed.example"))?;
+    let token = text(
+        &vatra(&lab, UA, "token add --name low --role subscriber")?,
+        "token",
+    );
     let low = lab.client(UA).with_token(&token);
     assert_eq!(search(&lab, lab.client(UA), "sealed")?, ["Sealed"]);
     assert_eq!(search(&lab, &low, "sealed")?, [""; 0]);
-    assert_eq!(look_up(&lab, lab.client(UA), "", &["sealed.example"])?["tlp"], "amber");
-    assert_eq!(look_up(&lab, &low, "", &["sealed.example"])?["items"], json!([]));
+    assert_eq!(
+        look_up(&lab, lab.client(UA), "", &["sealed.example"])?["tlp"],
+        "amber"
+    );
+    assert_eq!(
+        look_up(&lab, &low, "", &["sealed.example"])?["items"],
+        json!([])
+    );
     lab.wait_until(SECONDS_MAX, "the audit line", || {
         Ok(vatra(&lab, UA, "audit list --text lookUpIndicators")?[0].is_object())
     })?;
 
     vatra(&lab, UA, "quarantine add LT")?;
-    lab.client(LT).publish(&listing("Withheld", "green", "withheld.example"))?;
+    lab.client(LT)
+        .publish(&listing("Withheld", "green", "withheld.example"))?;
     lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
-    assert_eq!(look_up(&lab, lab.client(UA), "", &["withheld.example"])?["items"], json!([]));
+    assert_eq!(
+        look_up(&lab, lab.client(UA), "", &["withheld.example"])?["items"],
+        json!([])
+    );
     vatra(&lab, UA, "quarantine release LT")?;
-    lab.wait_until(SECONDS_MAX, "the release", || Ok(search(&lab, &low, "withheld.example")? == ["Withheld"]))?;
+    lab.wait_until(SECONDS_MAX, "the release", || {
+        Ok(search(&lab, &low, "withheld.example")? == ["Withheld"])
+    })?;
 
     let texts = ["dispatcher", "erased.example", "sealed.example", "stays"];
     assert_eq!(search(&lab, lab.client(LT), "dispatcher")?, ["Dispatcher"]);
     lab.node_mut(LT).stop()?;
-    assert_eq!(has_terms(&index_dir(&lab, LT), texts)?, [true, true, false, true]);
+    assert_eq!(
+        has_terms(&index_dir(&lab, LT), texts)?,
+        [true, true, false, true]
+    );
     lab.start(LT)?;
-    assert_eq!(search(&lab, lab.client(LT), "sealed")?, ["Sealed"], "the index in memory is rebuilt");
+    assert_eq!(
+        search(&lab, lab.client(LT), "sealed")?,
+        ["Sealed"],
+        "the index in memory is rebuilt"
+    );
     let keys = lab.dir().join("lab/members/ua");
-    vatra(&lab, UA, &format!("erase {erased} --reason personal --now --member {}", keys.display()))?;
+    vatra(
+        &lab,
+        UA,
+        &format!(
+            "erase {erased} --reason personal --now --member {}",
+            keys.display()
+        ),
+    )?;
     for node in [UA, LT] {
-        lab.wait_until(60, "compaction", || Ok(lab.node(node).log()?.contains("compacted store")))?;
+        lab.wait_until(60, "compaction", || {
+            Ok(lab.node(node).log()?.contains("compacted store"))
+        })?;
         assert_eq!(search(&lab, lab.client(node), "dispatcher")?, [""; 0]);
         lab.node_mut(node).stop()?;
-        assert_eq!(has_terms(&index_dir(&lab, node), texts)?, [false, false, false, true]);
+        assert_eq!(
+            has_terms(&index_dir(&lab, node), texts)?,
+            [false, false, false, true]
+        );
     }
     Ok(())
 }
@@ -183,7 +335,14 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
         Ok(())
     };
     let remove = |lab: &Lab| Ok(fs::remove_dir_all(index_dir(lab, UA))?);
-    let restore = |lab: &Lab| vatra(lab, UA, &format!("node restore --from {}", backup.display())).map(drop);
+    let restore = |lab: &Lab| {
+        vatra(
+            lab,
+            UA,
+            &format!("node restore --from {}", backup.display()),
+        )
+        .map(drop)
+    };
     for damage in [&corrupt as &dyn Fn(&Lab) -> Result<()>, &remove, &restore] {
         assert_eq!(search(&lab, lab.client(UA), "lost")?, ["Lost"]);
         lab.node_mut(UA).stop()?;
@@ -194,7 +353,13 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
     lab.client(UA).publish(&alert("Replacement", "green"))?;
     assert_eq!(search(&lab, lab.client(UA), "lost")?, [""; 0]);
 
-    assert!(!lab.client(UA).get("/api/v1/doctor")?.text.contains("store.index"), "the index is not an unused store");
+    assert!(
+        !lab.client(UA)
+            .get("/api/v1/doctor")?
+            .text
+            .contains("store.index"),
+        "the index is not an unused store"
+    );
 
     // A file in place of the directory makes the index unusable.
     lab.node_mut(UA).stop()?;
@@ -202,11 +367,23 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
     fs::write(&dir, "")?;
     lab.start(UA)?;
     lab.client(UA).publish(&alert("Still accepted", "green"))?;
-    assert_eq!(lab.client(UA).get("/api/v1/alerts?text=wiper")?.expect_status(200)?["index_behind"], true);
+    assert_eq!(
+        lab.client(UA)
+            .get("/api/v1/alerts?text=wiper")?
+            .expect_status(200)?["index_behind"],
+        true
+    );
     lab.wait_until(SECONDS_MAX, "the finding", || {
-        Ok(lab.client(UA).get("/api/v1/doctor")?.text.contains("search-index"))
+        Ok(lab
+            .client(UA)
+            .get("/api/v1/doctor")?
+            .text
+            .contains("search-index"))
     })?;
     fs::remove_file(&dir)?;
-    assert_eq!(search(&lab, lab.client(UA), "accepted")?, ["Still accepted"]);
+    assert_eq!(
+        search(&lab, lab.client(UA), "accepted")?,
+        ["Still accepted"]
+    );
     Ok(())
 }

@@ -39,7 +39,10 @@ impl Search {
         for (number, marker) in self.markers.iter().enumerate() {
             // In base64, a marker can start at any of the three byte offsets of a group.
             let base64 = (0..3).map(|skip| BASE64_STANDARD_NO_PAD.encode(&marker[skip..skip + 12]));
-            if base64.chain([marker.clone(), hex::encode(marker)]).any(|form| text.contains(&form)) {
+            if base64
+                .chain([marker.clone(), hex::encode(marker)])
+                .any(|form| text.contains(&form))
+            {
                 self.found.entry(location).or_default().insert(number);
             }
         }
@@ -51,7 +54,10 @@ impl Search {
         }
         // Skip zeroed blocks, which make up most of a small store.
         let bytes = fs::read(path)?;
-        self.scan("files", &Vec::from_iter(bytes.chunks(512).filter(|block| *block != [0; 512])).concat());
+        self.scan(
+            "files",
+            &Vec::from_iter(bytes.chunks(512).filter(|block| *block != [0; 512])).concat(),
+        );
         Ok(())
     }
 
@@ -61,25 +67,47 @@ impl Search {
         let store = Store::open(path, OpenOptions::default())?;
         let (snapshot, mut packer) = (store.reader().snapshot()?, Packer::new());
         for (log, _) in snapshot.log_rows()?.rows {
-            for row in snapshot.entries(log, Seq(0), Seq(u64::MAX), PageLimits::rows(1_000))?.rows {
-                self.scan("entries", &unpack_entry(&mut packer, &row.bytes)?.encode_changes());
+            for row in snapshot
+                .entries(log, Seq(0), Seq(u64::MAX), PageLimits::rows(1_000))?
+                .rows
+            {
+                self.scan(
+                    "entries",
+                    &unpack_entry(&mut packer, &row.bytes)?.encode_changes(),
+                );
             }
         }
         for row in snapshot.stream_after(Position(0), 1_000)?.rows {
-            let record = snapshot.document(row.record)?.and_then(|row| DocumentRow::decode(&row).ok()?.record.ok());
+            let record = snapshot
+                .document(row.record)?
+                .and_then(|row| DocumentRow::decode(&row).ok()?.record.ok());
             self.scan(
                 "documents",
-                &record.and_then(|record| record.view()).map(|view| view.canonical_bytes()).unwrap_or_default(),
+                &record
+                    .and_then(|record| record.view())
+                    .map(|view| view.canonical_bytes())
+                    .unwrap_or_default(),
             );
         }
         Ok(())
     }
 
     fn scan_bundle(&mut self, path: &Path) -> anyhow::Result<()> {
-        let mut reader = BundleReader::open(fs::File::open(path)?, None, ReadLimits { inflated_bytes_max: 1 << 24 })?;
+        let mut reader = BundleReader::open(
+            fs::File::open(path)?,
+            None,
+            ReadLimits {
+                inflated_bytes_max: 1 << 24,
+            },
+        )?;
         while let Some(part) = reader.next_item()? {
-            let BundleItem::Entries(chunk) = part else { continue };
-            chunk.entries.iter().for_each(|entry| self.scan("bundles", &entry.entry().encode_changes()));
+            let BundleItem::Entries(chunk) = part else {
+                continue;
+            };
+            chunk
+                .entries
+                .iter()
+                .for_each(|entry| self.scan("bundles", &entry.entry().encode_changes()));
         }
         Ok(())
     }
@@ -95,39 +123,87 @@ fn write(lab: &Lab, m: &[String], tlp: &str, audience: &Value) -> anyhow::Result
         "references": [{"url": format!("https://example.org/{}", m[6])}],
     });
     let id = ua.publish(&alert)?.id;
-    ua.update(&id, &json!({"translations": {"uk": {"title": m[7], "body": m[8]}}}))?;
-    let contact =
-        json!({"tlp": tlp, "audience": audience, "name": m[9], "agency": m[10], "team": m[11], "external_id": m[12]});
-    let contact = text(&ua.post("/api/v1/contacts", &contact)?.expect_status(201)?, "id");
-    ua.json(Method::PATCH, &format!("/api/v1/contacts/{contact}"), &json!({"note": m[13]}))?.expect_status(200)?;
+    ua.update(
+        &id,
+        &json!({"translations": {"uk": {"title": m[7], "body": m[8]}}}),
+    )?;
+    let contact = json!({"tlp": tlp, "audience": audience, "name": m[9], "agency": m[10], "team": m[11], "external_id": m[12]});
+    let contact = text(
+        &ua.post("/api/v1/contacts", &contact)?.expect_status(201)?,
+        "id",
+    );
+    ua.json(
+        Method::PATCH,
+        &format!("/api/v1/contacts/{contact}"),
+        &json!({"note": m[13]}),
+    )?
+    .expect_status(200)?;
     lab.wait_until(20, "alert at LT", || lab.client(LT).has_alert(&id))?;
     let response = json!({"note": m[14], "contact": m[15], "assistance_text": m[16], "acknowledged": {"by": m[17]}, "impact": {"text": m[18]}});
     lab.client(LT).respond(&id, &response)?;
-    ua.post(&format!("/api/v1/alerts/{id}/resolve"), &json!({"reason": m[19]}))?.expect_status(200)?;
-    lab.wait_until(20, "response at UA", || Ok(ua.alert(&id)?.to_string().contains(&m[14])))?;
+    ua.post(
+        &format!("/api/v1/alerts/{id}/resolve"),
+        &json!({"reason": m[19]}),
+    )?
+    .expect_status(200)?;
+    lab.wait_until(20, "response at UA", || {
+        Ok(ua.alert(&id)?.to_string().contains(&m[14]))
+    })?;
     wait_relayed(lab)?;
     Ok(id)
 }
 
 fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, BTreeSet<usize>>> {
-    let markers = (0..20).map(|_| format!("m{:016x}", rand::random::<u64>())).collect();
-    let mut search = Search { markers, found: BTreeMap::new() };
-    let mut lab =
-        Lab::new(&LabConfig { nodes_per_site: 2, ..LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line) })?;
-    BORDERS.iter().try_for_each(|border| fs::remove_dir_all(lab.node(*border).dir().join("sealing")))?;
+    let markers = (0..20)
+        .map(|_| format!("m{:016x}", rand::random::<u64>()))
+        .collect();
+    let mut search = Search {
+        markers,
+        found: BTreeMap::new(),
+    };
+    let mut lab = Lab::new(&LabConfig {
+        nodes_per_site: 2,
+        ..LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line)
+    })?;
+    BORDERS
+        .iter()
+        .try_for_each(|border| fs::remove_dir_all(lab.node(*border).dir().join("sealing")))?;
     (0..lab.len()).for_each(|node| lab.node_mut(node).set_environment("VATRA_LOG", "trace"));
     lab.start_all()?;
     lab.wait_linked(Topology::Line)?;
     let id = write(&lab, &search.markers, tlp, audience)?;
     for node in 0..lab.len() {
         let admin = lab.client(node).clone();
-        for path in ["/metrics", "/api/v1/status", "/api/v1/doctor", "/api/v1/logs", "/api/v1/mesh"] {
+        for path in [
+            "/metrics",
+            "/api/v1/status",
+            "/api/v1/doctor",
+            "/api/v1/logs",
+            "/api/v1/mesh",
+        ] {
             search.scan("health", admin.get(path)?.text.as_bytes());
         }
-        let green = lab.cli(node).run(["token", "add", "--json", "--name", "green", "--role", "operator"])?.json()?;
-        let unauthorised = if [UA, LT].contains(&node) { admin.with_token(&text(&green, "token")) } else { admin };
-        let of_alert = ["", "/history", "/indicators", "/reach", "/comments", "/related", "/attachments"]
-            .map(|part| format!("alerts/{id}{part}"));
+        let green = lab
+            .cli(node)
+            .run([
+                "token", "add", "--json", "--name", "green", "--role", "operator",
+            ])?
+            .json()?;
+        let unauthorised = if [UA, LT].contains(&node) {
+            admin.with_token(&text(&green, "token"))
+        } else {
+            admin
+        };
+        let of_alert = [
+            "",
+            "/history",
+            "/indicators",
+            "/reach",
+            "/comments",
+            "/related",
+            "/attachments",
+        ]
+        .map(|part| format!("alerts/{id}{part}"));
         for path in of_alert.iter().map(String::as_str).chain([
             "alerts",
             "contacts",
@@ -137,21 +213,42 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
             "roster/UA",
             "audiences",
         ]) {
-            search.scan("answers", unauthorised.get(&format!("/api/v1/{path}"))?.text.as_bytes());
+            search.scan(
+                "answers",
+                unauthorised
+                    .get(&format!("/api/v1/{path}"))?
+                    .text
+                    .as_bytes(),
+            );
         }
-        search.scan("answers", unauthorised.get("/api/v1/alerts?text=m*")?.text.as_bytes());
-        let found = look_up(&lab, &unauthorised, "", &[&format!("{}.example", search.markers[5])])?;
+        search.scan(
+            "answers",
+            unauthorised.get("/api/v1/alerts?text=m*")?.text.as_bytes(),
+        );
+        let found = look_up(
+            &lab,
+            &unauthorised,
+            "",
+            &[&format!("{}.example", search.markers[5])],
+        )?;
         search.scan("lookups", found.to_string().as_bytes());
         let stale = [("content-type", "application/json"), ("if-match", "\"0\"")];
         search.scan(
             "errors",
             unauthorised
-                .send_with(Method::PATCH, &format!("/api/v1/alerts/{id}"), &stale, br#"{"lang":"en"}"#.into())?
+                .send_with(
+                    Method::PATCH,
+                    &format!("/api/v1/alerts/{id}"),
+                    &stale,
+                    br#"{"lang":"en"}"#.into(),
+                )?
                 .text
                 .as_bytes(),
         );
         let bundle = lab.dir().join(format!("{node}.bundle"));
-        lab.cli(node).run(["bundle", "export", &bundle.display().to_string()])?.expect_code(0)?;
+        lab.cli(node)
+            .run(["bundle", "export", &bundle.display().to_string()])?
+            .expect_code(0)?;
         search.scan_bundle(&bundle)?;
     }
     for node in 0..lab.len() {
@@ -159,7 +256,14 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
         lab.cli(node).run(["fsck"])?.expect_code(0)?;
         search.scan_store(&lab.node(node).dir().join("store"))?;
     }
-    lab.cli(LT).run(["node", "backup", "--to", &lab.dir().join("backup").display().to_string()])?.expect_code(0)?;
+    lab.cli(LT)
+        .run([
+            "node",
+            "backup",
+            "--to",
+            &lab.dir().join("backup").display().to_string(),
+        ])?
+        .expect_code(0)?;
     // This covers stores, journals, logs, bundles and the backup.
     search.scan_files(lab.dir())?;
     Ok(search.found)
@@ -175,8 +279,17 @@ fn sealed_records_leak_no_marker() -> anyhow::Result<()> {
 fn leak_search_finds_unsealed_markers() -> anyhow::Result<()> {
     let found = search("green", &Value::Null)?;
     for location in ["entries", "documents", "bundles", "answers"] {
-        assert_eq!(found.get(location).map(BTreeSet::len), Some(20), "{location}: {found:?}");
+        assert_eq!(
+            found.get(location).map(BTreeSet::len),
+            Some(20),
+            "{location}: {found:?}"
+        );
     }
-    assert!(["files", "errors", "lookups"].iter().all(|location| found.contains_key(location)), "{found:?}");
+    assert!(
+        ["files", "errors", "lookups"]
+            .iter()
+            .all(|location| found.contains_key(location)),
+        "{found:?}"
+    );
     Ok(())
 }

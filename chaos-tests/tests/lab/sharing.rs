@@ -13,7 +13,11 @@ use crate::exercises::lab_with_exercise;
 /// Writes a MISP event with the given additional fields, and returns the path of the file.
 fn write_event(lab: &Lab, fields: Value) -> Result<String> {
     let mut event = json!({"uuid": "5bad1dfe-05bc-4c68-a9f3-50e00a016219", "info": "Botnet", "Tag": ["tlp:green"]});
-    fields.as_object().into_iter().flatten().for_each(|(name, value)| event[name] = value.clone());
+    fields
+        .as_object()
+        .into_iter()
+        .flatten()
+        .for_each(|(name, value)| event[name] = value.clone());
     let path = lab.dir().join("event.json");
     fs::write(&path, json!({"Event": event}).to_string())?;
     Ok(path.display().to_string())
@@ -24,9 +28,15 @@ fn misp_import_skips_and_counts_local_tags() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let tags = json!([{"name": "tlp:green"}, {"name": "shared"}, {"name": "customer:acme", "local": true}]);
     let file = write_event(&lab, json!({"Tag": tags}))?;
-    assert_eq!(vatra(&lab, 0, &format!("alert import {file}"))?["left_out"], json!({"local tag": 1}));
+    assert_eq!(
+        vatra(&lab, 0, &format!("alert import {file}"))?["left_out"],
+        json!({"local tag": 1})
+    );
     let alerts = lab.client(0).get("/api/v1/alerts")?;
-    assert_eq!(alerts.json()["items"][0]["classification"], json!(["shared"]));
+    assert_eq!(
+        alerts.json()["items"][0]["classification"],
+        json!(["shared"])
+    );
     assert!(!alerts.text.contains("acme"), "{}", alerts.text);
     Ok(())
 }
@@ -42,10 +52,17 @@ fn intelmq_record_labels_are_honoured() -> Result<()> {
     };
     let records = [record("192.0.2.1", "WHITE"), record("192.0.2.2", "AMBER")];
     let file = write_event(&lab, json!({"Tag": null, "Object": records}))?;
-    let summary = vatra(&lab, 0, &format!("alert import {file} --unlabelled-tlp green"))?;
+    let summary = vatra(
+        &lab,
+        0,
+        &format!("alert import {file} --unlabelled-tlp green"),
+    )?;
     assert_eq!(summary["left_out"], json!({"restricted attribute": 2}));
     let alerts = lab.client(0).get("/api/v1/alerts")?.text;
-    assert!(alerts.contains("192.0.2.1") && !alerts.contains("192.0.2.2"), "{alerts}");
+    assert!(
+        alerts.contains("192.0.2.1") && !alerts.contains("192.0.2.2"),
+        "{alerts}"
+    );
     Ok(())
 }
 
@@ -54,10 +71,15 @@ fn unpublished_event_is_skipped_unless_included() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let file = write_event(&lab, json!({"published": false}))?;
     let output = lab.cli(0).run(["alert", "import", &file])?.expect_code(0)?;
-    assert!(output.stdout.contains("1 skipped as unpublished") && output.stderr.contains("--include-unpublished"));
+    assert!(
+        output.stdout.contains("1 skipped as unpublished")
+            && output.stderr.contains("--include-unpublished")
+    );
 
     assert_eq!(lab.client(0).alert_count()?, 0);
-    lab.cli(0).run(["alert", "import", &file, "--include-unpublished"])?.expect_code(0)?;
+    lab.cli(0)
+        .run(["alert", "import", &file, "--include-unpublished"])?
+        .expect_code(0)?;
     assert_eq!(lab.client(0).alert_count()?, 1);
     Ok(())
 }
@@ -70,13 +92,25 @@ fn read(client: &Client, path: &str) -> Result<(u16, String)> {
 /// Returns the objects of every readable collection in every API root that discovery lists.
 fn crawl(client: &Client) -> Result<String> {
     let list = |path: &str, field: &str| -> Result<Vec<Value>> {
-        Ok(serde_json::from_value(serde_json::from_str::<Value>(&read(client, path)?.1)?[field].take())?)
+        Ok(serde_json::from_value(
+            serde_json::from_str::<Value>(&read(client, path)?.1)?[field].take(),
+        )?)
     };
     let mut objects = String::new();
     for root in list("/taxii2/", "api_roots")? {
-        let path = format!("{}collections/", root.as_str().context("an API root is a string")?);
-        for collection in list(&path, "collections")?.iter().filter(|collection| collection["can_read"] == true) {
-            objects += &read(client, &format!("{path}{}/objects/", text(collection, "id")))?.1;
+        let path = format!(
+            "{}collections/",
+            root.as_str().context("an API root is a string")?
+        );
+        for collection in list(&path, "collections")?
+            .iter()
+            .filter(|collection| collection["can_read"] == true)
+        {
+            objects += &read(
+                client,
+                &format!("{path}{}/objects/", text(collection, "id")),
+            )?
+            .1;
         }
     }
     Ok(objects)
@@ -91,38 +125,87 @@ fn taxii_and_feeds_serve_each_token_one_realm() -> Result<()> {
     let id = admin.publish(&draft)?.id;
     admin.publish(&alert("Genuine"))?;
     let add = |options: &str| {
-        let added = vatra(&lab, 0, &format!("token add --role subscriber --name {options}"))?;
+        let added = vatra(
+            &lab,
+            0,
+            &format!("token add --role subscriber --name {options}"),
+        )?;
         anyhow::Ok(admin.with_token(&text(&added, "token")))
     };
     let (ordinary, training) = (add("ordinary")?, add("training --exercises")?);
 
     let listed = vatra(&lab, 0, "token list")?;
-    let flagged = listed.as_array().into_iter().flatten().filter(|token| token["exercises"] == true);
-    assert_eq!(Vec::from_iter(flagged.map(|token| text(token, "name"))), ["training"]);
+    let flagged = listed
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|token| token["exercises"] == true);
+    assert_eq!(
+        Vec::from_iter(flagged.map(|token| text(token, "name"))),
+        ["training"]
+    );
     for (client, is_exercise) in [(admin, false), (&ordinary, false), (&training, true)] {
         assert_eq!(client.get("/api/v1/me")?.json()["exercises"], is_exercise);
         let objects = crawl(client)?;
-        assert_eq!((objects.contains("Simulated"), objects.contains("Genuine")), (is_exercise, !is_exercise));
+        assert_eq!(
+            (objects.contains("Simulated"), objects.contains("Genuine")),
+            (is_exercise, !is_exercise)
+        );
 
-        let realms = [("/api/ops/", "/feeds/"), ("/api/exercise/", "/feeds/exercise/")];
-        let [own, (root, feeds)] = if is_exercise { [realms[1], realms[0]] } else { realms };
-        let taxii =
-            ["", "collections/", "collections/alerts/", "collections/alerts/objects/", "collections/alerts/manifest/"];
-        let files =
-            ["cap.atom", "misp/manifest.json", "misp/hashes.csv", "csaf/index.txt", "csaf/changes.csv", "roster.vcf"];
+        let realms = [
+            ("/api/ops/", "/feeds/"),
+            ("/api/exercise/", "/feeds/exercise/"),
+        ];
+        let [own, (root, feeds)] = if is_exercise {
+            [realms[1], realms[0]]
+        } else {
+            realms
+        };
+        let taxii = [
+            "",
+            "collections/",
+            "collections/alerts/",
+            "collections/alerts/objects/",
+            "collections/alerts/manifest/",
+        ];
+        let files = [
+            "cap.atom",
+            "misp/manifest.json",
+            "misp/hashes.csv",
+            "csaf/index.txt",
+            "csaf/changes.csv",
+            "roster.vcf",
+        ];
         let paths = |(root, feeds): (&str, &str)| {
-            taxii.map(|path| format!("{root}{path}")).into_iter().chain(files.map(|file| format!("{feeds}{file}")))
+            taxii
+                .map(|path| format!("{root}{path}"))
+                .into_iter()
+                .chain(files.map(|file| format!("{feeds}{file}")))
         };
         for path in paths(own) {
             assert_eq!(read(client, &path)?.0, 200, "{path}");
         }
-        for path in paths((root, feeds)).chain([format!("{root}status/{id}/"), format!("{feeds}cap/{id}.xml")]) {
+        for path in paths((root, feeds)).chain([
+            format!("{root}status/{id}/"),
+            format!("{feeds}cap/{id}.xml"),
+        ]) {
             let (status, body) = read(client, &path)?;
-            assert!(status == 403 && body.contains("--exercises"), "{path}: {status} {body}");
+            assert!(
+                status == 403 && body.contains("--exercises"),
+                "{path}: {status} {body}"
+            );
         }
-        let media = [("accept", "*/*"), ("content-type", "application/taxii+json")];
+        let media = [
+            ("accept", "*/*"),
+            ("content-type", "application/taxii+json"),
+        ];
         let inbox = format!("{root}collections/inbox/objects/");
-        assert_eq!(client.send_with(Method::POST, &inbox, &media, b"{}".to_vec())?.status, 403);
+        assert_eq!(
+            client
+                .send_with(Method::POST, &inbox, &media, b"{}".to_vec())?
+                .status,
+            403
+        );
     }
     assert_eq!(read(&ordinary, &format!("/feeds/cap/{id}.xml"))?.0, 404);
     Ok(())

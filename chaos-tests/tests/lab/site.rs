@@ -14,13 +14,23 @@ const SECONDS_MAX: u64 = 30;
 
 /// Starts a site of three voters. Returns the lab and their indices, leader first.
 fn site() -> anyhow::Result<(Lab, [usize; 3])> {
-    let lab = Lab::running(&LabConfig { nodes_per_site: 3, ..LabConfig::of(&["UA"]) })?;
+    let lab = Lab::running(&LabConfig {
+        nodes_per_site: 3,
+        ..LabConfig::of(&["UA"])
+    })?;
     let mut leader = None;
     lab.wait_until(SECONDS_MAX, "three voters with a leader", || {
         let status = lab.client(0).status()?;
-        let members = status["site_group"]["members"].as_array().context("the status has no members")?;
+        let members = status["site_group"]["members"]
+            .as_array()
+            .context("the status has no members")?;
         leader = members.iter().position(|member| member["leads"] == true);
-        Ok(leader.is_some() && members.iter().filter(|member| member["votes"] == true).count() == 3)
+        Ok(leader.is_some()
+            && members
+                .iter()
+                .filter(|member| member["votes"] == true)
+                .count()
+                == 3)
     })?;
     Ok((lab, [0, 1, 2].map(|step| (leader.unwrap_or(0) + step) % 3)))
 }
@@ -33,31 +43,58 @@ fn claims_and_serials_survive_leader_loss_and_alerts_need_no_quorum() -> anyhow:
     ids.extend(lab.publish(&corpus, second, 3..6)?);
     lab.wait_alert_count(6, SECONDS_MAX)?;
     let path = format!("/api/v1/alerts/{}/claim", ids[0]);
-    let first = lab.client(leader).post(&path, &json!({"by": "Olena"}))?.expect_status(200)?;
+    let first = lab
+        .client(leader)
+        .post(&path, &json!({"by": "Olena"}))?
+        .expect_status(200)?;
 
     lab.node_mut(leader).kill()?;
     lab.wait_until(SECONDS_MAX, "new leader", || {
-        Ok(lab.client(second).post(&path, &json!({"by": "Taras"}))?.status == 409)
+        Ok(lab
+            .client(second)
+            .post(&path, &json!({"by": "Taras"}))?
+            .status
+            == 409)
     })?;
-    let taken =
-        lab.client(second).post(&path, &json!({"by": "Taras", "takes_over": first["token"]}))?.expect_status(200)?;
+    let taken = lab
+        .client(second)
+        .post(&path, &json!({"by": "Taras", "takes_over": first["token"]}))?
+        .expect_status(200)?;
     assert!(taken["token"].as_u64() > first["token"].as_u64());
-    let late =
-        lab.client(third).send_with(Method::DELETE, &format!("{path}?token={}", first["token"]), &[], Vec::new())?;
-    assert_eq!(late.status, 404, "a superseded claim token cannot release the claim");
+    let late = lab.client(third).send_with(
+        Method::DELETE,
+        &format!("{path}?token={}", first["token"]),
+        &[],
+        Vec::new(),
+    )?;
+    assert_eq!(
+        late.status, 404,
+        "a superseded claim token cannot release the claim"
+    );
     lab.wait_until(SECONDS_MAX, "claim holder on the duty desk", || {
-        Ok(lab.cli(third).run(["duty", "handover"])?.stdout.contains("Taras"))
+        Ok(lab
+            .cli(third)
+            .run(["duty", "handover"])?
+            .stdout
+            .contains("Taras"))
     })?;
 
     lab.node_mut(second).kill()?;
     // Publish more alerts than the node has reserved serial numbers for.
     ids.extend(lab.publish(&corpus, third, 6..80)?);
-    assert_eq!(lab.client(third).post(&path, &json!({"by": "Iryna"}))?.status, 503);
+    assert_eq!(
+        lab.client(third)
+            .post(&path, &json!({"by": "Iryna"}))?
+            .status,
+        503
+    );
     assert!(lab.client(third).alert(&ids[79])?["serial"].is_null());
 
     lab.start_all()?;
     lab.wait_until(SECONDS_MAX, "unique serial for each alert", || {
-        let serials = ids.iter().map(|id| Ok(text(&lab.client(leader).alert(id)?, "serial")));
+        let serials = ids
+            .iter()
+            .map(|id| Ok(text(&lab.client(leader).alert(id)?, "serial")));
         let serials: BTreeSet<String> = serials.collect::<anyhow::Result<_>>()?;
         Ok(serials.len() == ids.len() && serials.iter().all(|serial| serial.starts_with("UA-20")))
     })?;
@@ -71,13 +108,16 @@ fn sink_fails_over_and_continues_without_quorum() -> anyhow::Result<()> {
     receiver.subscribe(lab.client(second), "siem", &[])?;
     let deliver = |lab: &Lab, numbers| {
         let ids = lab.publish(&corpus, third, numbers)?;
-        lab.wait_until(SECONDS_MAX, "delivery", || Ok(receiver.has(&ids))).map(|_| ids)
+        lab.wait_until(SECONDS_MAX, "delivery", || Ok(receiver.has(&ids)))
+            .map(|_| ids)
     };
     let first = deliver(&lab, 0..5)?;
-    let subscription =
-        |node: usize| anyhow::Ok(lab.client(node).get("/api/v1/subscriptions")?.json()["items"][0].take());
+    let subscription = |node: usize| {
+        anyhow::Ok(lab.client(node).get("/api/v1/subscriptions")?.json()["items"][0].take())
+    };
     lab.wait_until(SECONDS_MAX, "committed cursor", || {
-        Ok(subscription(leader)?["behind"] == 0 && subscription(third)?["at"] == subscription(leader)?["at"])
+        Ok(subscription(leader)?["behind"] == 0
+            && subscription(third)?["at"] == subscription(leader)?["at"])
     })?;
     lab.node_mut(leader).kill()?;
     deliver(&lab, 5..10)?;
@@ -85,7 +125,9 @@ fn sink_fails_over_and_continues_without_quorum() -> anyhow::Result<()> {
     lab.node_mut(third).kill()?;
     lab.start(third)?;
     deliver(&lab, 10..15)?;
-    let is_first = |event: &&Value| event["type"] == "vatra.alert.created" && first.contains(&text(event, "subject"));
+    let is_first = |event: &&Value| {
+        event["type"] == "vatra.alert.created" && first.contains(&text(event, "subject"))
+    };
     assert_eq!(
         receiver.events().iter().filter(is_first).count(),
         5,
@@ -99,8 +141,15 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
     let corpus = Corpus::load()?;
     let (mut lab, [leader, second, _]) = site()?;
     let tail = |lab: &Lab, node: usize, count: u64| -> anyhow::Result<BTreeSet<String>> {
-        let output =
-            lab.cli(node).run(["tail", "--json", "--name", "siem", "--from-start", "--count", &count.to_string()])?;
+        let output = lab.cli(node).run([
+            "tail",
+            "--json",
+            "--name",
+            "siem",
+            "--from-start",
+            "--count",
+            &count.to_string(),
+        ])?;
         output
             .expect_code(0)?
             .stdout
@@ -110,10 +159,16 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
     };
     // An alert whose serial is assigned late produces two events.
     let publish = |lab: &Lab, node: usize, numbers| -> anyhow::Result<(BTreeSet<String>, u64)> {
-        let position = || lab.client(node).status()?["position"].as_u64().context("the status has no position");
+        let position = || {
+            lab.client(node).status()?["position"]
+                .as_u64()
+                .context("the status has no position")
+        };
         let (before, ids) = (position()?, lab.publish(&corpus, node, numbers)?);
         for id in &ids {
-            lab.wait_until(SECONDS_MAX, "serial", || Ok(lab.client(node).alert(id)?["serial"].is_string()))?;
+            lab.wait_until(SECONDS_MAX, "serial", || {
+                Ok(lab.client(node).alert(id)?["serial"].is_string())
+            })?;
         }
         lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
         Ok((ids.into_iter().collect(), position()? - before))
@@ -123,9 +178,22 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
     let (pending, events) = publish(&lab, second, 4..7)?;
 
     lab.node_mut(leader).kill()?;
-    let added = lab.cli(second).run(["token", "add", "--name", "other", "--role", "subscriber", "--json"])?.json()?;
+    let added = lab
+        .cli(second)
+        .run([
+            "token",
+            "add",
+            "--name",
+            "other",
+            "--role",
+            "subscriber",
+            "--json",
+        ])?
+        .json()?;
     let other = lab.client(second).with_token(&text(&added, "token"));
-    lab.wait_until(SECONDS_MAX, "rejection", || Ok(other.get("/api/v1/stream?name=siem")?.status == 403))?;
+    lab.wait_until(SECONDS_MAX, "rejection", || {
+        Ok(other.get("/api/v1/stream?name=siem")?.status == 403)
+    })?;
     assert_eq!(tail(&lab, second, events)?, pending);
     Ok(())
 }

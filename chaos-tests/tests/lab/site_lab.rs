@@ -32,16 +32,28 @@ pub(crate) fn has_seen(receiver: &Receiver, marker: &str) -> bool {
 }
 
 /// Adds or replaces a sink that sends whole records up to the label `tlp` to `receiver`.
-pub(crate) fn put_sink(client: &Client, name: &str, receiver: &Receiver, tlp: &str) -> anyhow::Result<HttpResponse> {
+pub(crate) fn put_sink(
+    client: &Client,
+    name: &str,
+    receiver: &Receiver,
+    tlp: &str,
+) -> anyhow::Result<HttpResponse> {
     let mut sink = receiver.sink();
     (sink["tlp"], sink["whole"]) = (json!(tlp), json!(true));
-    client.json(Method::PUT, &format!("/api/v1/subscriptions/{name}"), &json!({"sink": sink, "replace": true}))
+    client.json(
+        Method::PUT,
+        &format!("/api/v1/subscriptions/{name}"),
+        &json!({"sink": sink, "replace": true}),
+    )
 }
 
 impl SiteLab {
     /// Starts a site of `size` nodes and one node of LT, and waits for the site's group.
     pub(crate) fn start(size: usize) -> anyhow::Result<SiteLab> {
-        let mut lab = Lab::new(&LabConfig { nodes_per_site: size, ..LabConfig::of(&["UA", "LT"]) })?;
+        let mut lab = Lab::new(&LabConfig {
+            nodes_per_site: size,
+            ..LabConfig::of(&["UA", "LT"])
+        })?;
         for index in 0..=size {
             lab.start(index)?;
         }
@@ -54,12 +66,19 @@ impl SiteLab {
     pub(crate) fn wait_for_group(&self) -> anyhow::Result<usize> {
         let mut leader = None;
         self.wait("the site's group", || {
-            let groups = (0..self.size).map(|index| Ok(self.client(index).status()?["site_group"].take()));
+            let groups =
+                (0..self.size).map(|index| Ok(self.client(index).status()?["site_group"].take()));
             let groups: Vec<Value> = groups.collect::<anyhow::Result<_>>()?;
-            let members = groups[0]["members"].as_array().context("the status has no members")?;
-            let voters = members.iter().filter(|member| member["votes"] == true).count();
+            let members = groups[0]["members"]
+                .as_array()
+                .context("the status has no members")?;
+            let voters = members
+                .iter()
+                .filter(|member| member["votes"] == true)
+                .count();
             leader = members.iter().position(|member| member["leads"] == true);
-            let is_complete = members.len() == self.size && voters == self.size - (self.size + 1) % 2;
+            let is_complete =
+                members.len() == self.size && voters == self.size - (self.size + 1) % 2;
             Ok(leader.is_some() && is_complete && groups.iter().all(|group| *group == groups[0]))
         })?;
         leader.context("the group has no leader")
@@ -70,7 +89,9 @@ impl SiteLab {
         description: &str,
         condition: impl FnMut() -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
-        self.lab.wait_until(SECONDS_MAX, description, condition).map(drop)
+        self.lab
+            .wait_until(SECONDS_MAX, description, condition)
+            .map(drop)
     }
 
     pub(crate) fn client(&self, index: usize) -> &Client {
@@ -80,12 +101,26 @@ impl SiteLab {
     /// Runs a command on a node and returns its output. `KEYS` stands for UA's key directory.
     pub(crate) fn run(&self, index: usize, command: &str) -> anyhow::Result<String> {
         let command = command.replace("KEYS", &crate::sealing::keys_of(&self.lab, "ua"));
-        Ok(self.lab.cli(index).run(command.split(' '))?.expect_code(0)?.stdout)
+        Ok(self
+            .lab
+            .cli(index)
+            .run(command.split(' '))?
+            .expect_code(0)?
+            .stdout)
     }
 
     /// Creates a token on a node and returns a client that uses it.
-    pub(crate) fn token(&self, index: usize, name: &str, role: &str, tlp: &str) -> anyhow::Result<Client> {
-        let token = self.run(index, &format!("token add --name {name} --role {role} --tlp {tlp}"))?;
+    pub(crate) fn token(
+        &self,
+        index: usize,
+        name: &str,
+        role: &str,
+        tlp: &str,
+    ) -> anyhow::Result<Client> {
+        let token = self.run(
+            index,
+            &format!("token add --name {name} --role {role} --tlp {tlp}"),
+        )?;
         Ok(self.client(index).with_token(token.trim()))
     }
 
@@ -107,16 +142,25 @@ impl SiteLab {
     /// Restarts a node without its sealing key.
     pub(crate) fn make_relay_only(&mut self, index: usize) -> anyhow::Result<()> {
         let config = self.path(index, "node.toml");
-        fs::write(&config, fs::read_to_string(&config)? + "\n[sealing]\nrelay_only = true\n")?;
-        self.while_stopped(index, |site| Ok(fs::remove_dir_all(site.path(index, "sealing"))?))?;
+        fs::write(
+            &config,
+            fs::read_to_string(&config)? + "\n[sealing]\nrelay_only = true\n",
+        )?;
+        self.while_stopped(index, |site| {
+            Ok(fs::remove_dir_all(site.path(index, "sealing"))?)
+        })?;
         self.wait_for_group().map(drop)
     }
 
     /// Deletes everything from a stopped node's directory except its configuration and keys.
     pub(crate) fn replace_disk(&self, index: usize) -> anyhow::Result<()> {
         fs::remove_dir_all(self.path(index, "store"))?;
-        let files = ["fence", "erasures", "site-state", "accepted-sinks"].map(|name| self.path(index, name));
-        Ok(files.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?)
+        let files = ["fence", "erasures", "site-state", "accepted-sinks"]
+            .map(|name| self.path(index, name));
+        Ok(files
+            .iter()
+            .filter(|path| path.exists())
+            .try_for_each(fs::remove_file)?)
     }
 
     /// Backs up a running node to the new file `name`, and returns the command that restores the backup.
@@ -127,26 +171,60 @@ impl SiteLab {
     }
 
     /// Adds or replaces a sink, retrying while the site has no quorum.
-    pub(crate) fn add_sink(&self, client: &Client, name: &str, receiver: &Receiver, tlp: &str) -> anyhow::Result<()> {
-        self.wait("the sink to be added", || put_sink(client, name, receiver, tlp)?.expect_status(200).map(|_| true))
+    pub(crate) fn add_sink(
+        &self,
+        client: &Client,
+        name: &str,
+        receiver: &Receiver,
+        tlp: &str,
+    ) -> anyhow::Result<()> {
+        self.wait("the sink to be added", || {
+            put_sink(client, name, receiver, tlp)?
+                .expect_status(200)
+                .map(|_| true)
+        })
     }
 
     /// Returns the subscription `name` as a node lists it, or `null`.
     pub(crate) fn subscription(&self, index: usize, name: &str) -> anyhow::Result<Value> {
-        let items = self.client(index).get("/api/v1/subscriptions")?.expect_status(200)?["items"].take();
-        Ok(items.as_array().into_iter().flatten().find(|item| item["name"] == name).cloned().unwrap_or_default())
+        let items = self
+            .client(index)
+            .get("/api/v1/subscriptions")?
+            .expect_status(200)?["items"]
+            .take();
+        Ok(items
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|item| item["name"] == name)
+            .cloned()
+            .unwrap_or_default())
     }
 
     /// Returns whether `vatra doctor` reports `code` on a node.
     pub(crate) fn reports(&self, index: usize, code: &str) -> anyhow::Result<bool> {
-        let doctor = self.client(index).get("/api/v1/doctor")?.expect_status(200)?;
-        Ok(doctor["findings"].as_array().into_iter().flatten().any(|finding| text(finding, "code") == code))
+        let doctor = self
+            .client(index)
+            .get("/api/v1/doctor")?
+            .expect_status(200)?;
+        Ok(doctor["findings"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|finding| text(finding, "code") == code))
     }
 
     /// Publishes an alert at LT and waits until `receiver` has it.
-    pub(crate) fn deliver(&self, receiver: &Receiver, title: &str, tlp: &str) -> anyhow::Result<String> {
+    pub(crate) fn deliver(
+        &self,
+        receiver: &Receiver,
+        title: &str,
+        tlp: &str,
+    ) -> anyhow::Result<String> {
         let id = self.client(self.size).publish(&alert(title, tlp))?.id;
-        self.wait(&format!("delivery of {title}"), || Ok(has_seen(receiver, title)))?;
+        self.wait(&format!("delivery of {title}"), || {
+            Ok(has_seen(receiver, title))
+        })?;
         Ok(id)
     }
 }

@@ -14,7 +14,11 @@ use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
 
 /// Changes one sink and removes another, restores one node from an earlier backup, and checks that both changes persist.
 fn check_restore(size: usize, is_leader: bool, is_new_disk: bool) -> anyhow::Result<()> {
-    let (mut site, old, new) = (SiteLab::start(size)?, Receiver::start()?, Receiver::start()?);
+    let (mut site, old, new) = (
+        SiteLab::start(size)?,
+        Receiver::start()?,
+        Receiver::start()?,
+    );
     let restored = (site.wait_for_group()? + usize::from(!is_leader)) % size;
     for name in ["moved", "removed"] {
         site.add_sink(site.client(restored), name, &old, "red")?;
@@ -23,10 +27,13 @@ fn check_restore(size: usize, is_leader: bool, is_new_disk: bool) -> anyhow::Res
     site.add_sink(site.client(restored), "moved", &new, "red")?;
     site.run(restored, "sink remove removed")?;
     for index in 0..size {
-        site.wait("the removal", || Ok(site.subscription(index, "removed")?.is_null()))?;
+        site.wait("the removal", || {
+            Ok(site.subscription(index, "removed")?.is_null())
+        })?;
     }
     site.while_stopped(restored, |site| {
-        site.client(size).publish(&alert("During the restore", "red"))?;
+        site.client(size)
+            .publish(&alert("During the restore", "red"))?;
         if is_new_disk {
             site.replace_disk(restored)?;
         }
@@ -34,9 +41,13 @@ fn check_restore(size: usize, is_leader: bool, is_new_disk: bool) -> anyhow::Res
     })?;
     site.wait_for_group()?;
     site.deliver(&new, "After the restore", "red")?;
-    site.wait("the earlier alert", || Ok(has_seen(&new, "During the restore")))?;
+    site.wait("the earlier alert", || {
+        Ok(has_seen(&new, "During the restore"))
+    })?;
     for index in 0..size {
-        site.wait("the removal after the restore", || Ok(site.subscription(index, "removed")?.is_null()))?;
+        site.wait("the removal after the restore", || {
+            Ok(site.subscription(index, "removed")?.is_null())
+        })?;
         assert!(!site.reports(index, "site-state-lost")?);
     }
     assert_eq!(old.count(), 0);
@@ -63,17 +74,27 @@ fn sinks_survive_loss_of_store_and_loss_of_disk_is_reported() -> anyhow::Result<
     let (mut site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
     site.add_sink(site.client(0), "siem", &receiver, "red")?;
     let restore = site.back_up(0, "backup")?;
-    site.while_stopped(0, |site| Ok(std::fs::remove_dir_all(site.path(0, "store"))?))?;
+    site.while_stopped(0, |site| {
+        Ok(std::fs::remove_dir_all(site.path(0, "store"))?)
+    })?;
     site.deliver(&receiver, "After the loss of the store", "red")?;
     assert!(!site.reports(0, "site-state-lost")?);
 
     site.while_stopped(0, |site| site.replace_disk(0))?;
-    site.wait("the report of the loss", || site.reports(0, "site-state-lost"))?;
+    site.wait("the report of the loss", || {
+        site.reports(0, "site-state-lost")
+    })?;
     assert_eq!(site.client(0).status()?["healthy"], false);
 
     // The sink in the backup may have been removed since, and no other node can tell.
-    site.while_stopped(0, |site| site.replace_disk(0).and_then(|()| site.run(0, &restore).map(drop)))?;
-    let id = site.client(1).publish(&alert("After the loss of the disk", "red"))?.id;
+    site.while_stopped(0, |site| {
+        site.replace_disk(0)
+            .and_then(|()| site.run(0, &restore).map(drop))
+    })?;
+    let id = site
+        .client(1)
+        .publish(&alert("After the loss of the disk", "red"))?
+        .id;
     site.wait("the alert", || site.client(0).has_alert(&id))?;
     site.wait_for_group()?;
     assert!(site.reports(0, "sink-needs-approval")? && !has_seen(&receiver, &id));
@@ -84,11 +105,18 @@ fn sinks_survive_loss_of_store_and_loss_of_disk_is_reported() -> anyhow::Result<
 #[test]
 fn serials_continue_after_highest_replicated_one() -> anyhow::Result<()> {
     let mut site = SiteLab::start(1)?;
-    let publish = |site: &SiteLab, tlp| anyhow::Ok(site.client(0).publish(&alert("Numbered", tlp))?.id);
+    let publish =
+        |site: &SiteLab, tlp| anyhow::Ok(site.client(0).publish(&alert("Numbered", tlp))?.id);
     let serial_of = |site: &SiteLab, id: &String| {
-        site.wait("a serial number", || Ok(site.client(1).alert(id)?["serial"].is_string()))?;
+        site.wait("a serial number", || {
+            Ok(site.client(1).alert(id)?["serial"].is_string())
+        })?;
         let serial = text(&site.client(1).alert(id)?, "serial");
-        serial.rsplit('-').next().and_then(|number| number.parse::<u64>().ok()).context("invalid serial number")
+        serial
+            .rsplit('-')
+            .next()
+            .and_then(|number| number.parse::<u64>().ok())
+            .context("invalid serial number")
     };
     // The highest numbers belong to sealed alerts, and span more than the gap that a recovery leaves.
     let mut old = vec![publish(&site, "green")?];
@@ -98,33 +126,53 @@ fn serials_continue_after_highest_replicated_one() -> anyhow::Result<()> {
             .iter()
             .map(|line| text(line, "id")),
     );
-    let old: BTreeSet<u64> = old.iter().map(|id| serial_of(&site, id)).collect::<anyhow::Result<_>>()?;
+    let old: BTreeSet<u64> = old
+        .iter()
+        .map(|id| serial_of(&site, id))
+        .collect::<anyhow::Result<_>>()?;
     let highest = old.last().copied().unwrap_or(0);
 
     site.lab.node_mut(1).stop()?;
     site.while_stopped(0, |site| site.replace_disk(0))?;
     site.wait_for_group()?;
     let isolated = publish(&site, "green")?;
-    assert!(site.client(0).alert(&isolated)?["serial"].is_null(), "an isolated node cannot know the next number");
+    assert!(
+        site.client(0).alert(&isolated)?["serial"].is_null(),
+        "an isolated node cannot know the next number"
+    );
     site.lab.start(1)?;
     let serial = serial_of(&site, &isolated)?;
-    assert!((highest + 1..=highest + 101).contains(&serial), "{serial} after {highest}");
+    assert!(
+        (highest + 1..=highest + 101).contains(&serial),
+        "{serial} after {highest}"
+    );
     Ok(())
 }
 
 #[test]
 fn rollback_of_whole_disk_pauses_sinks_and_repeats_no_serial() -> anyhow::Result<()> {
     let (mut site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
-    let (dir, snapshot) = (site.lab.node(0).dir().to_owned(), site.lab.dir().join("snapshot"));
+    let (dir, snapshot) = (
+        site.lab.node(0).dir().to_owned(),
+        site.lab.dir().join("snapshot"),
+    );
     let serial = |site: &SiteLab| {
         site.wait("a link", || Ok(!site.client(0).links_up()?.is_empty()))?;
         let id = site.client(0).publish(&alert("Numbered", "green"))?.id;
-        site.wait("a serial number", || Ok(site.client(1).alert(&id)?["serial"].is_string()))?;
+        site.wait("a serial number", || {
+            Ok(site.client(1).alert(&id)?["serial"].is_string())
+        })?;
         anyhow::Ok(text(&site.client(1).alert(&id)?, "serial"))
     };
     site.add_sink(site.client(0), "siem", &receiver, "red")?;
     let mut serials = BTreeSet::from([serial(&site)?]);
-    site.while_stopped(0, |_| Ok(Command::new("cp").arg("-a").args([&dir, &snapshot]).status().map(drop)?))?;
+    site.while_stopped(0, |_| {
+        Ok(Command::new("cp")
+            .arg("-a")
+            .args([&dir, &snapshot])
+            .status()
+            .map(drop)?)
+    })?;
     site.wait_for_group()?;
     site.run(0, "sink remove siem")?;
     serials.extend([serial(&site)?, serial(&site)?]);
@@ -135,7 +183,10 @@ fn rollback_of_whole_disk_pauses_sinks_and_repeats_no_serial() -> anyhow::Result
     })?;
     site.wait("catch-up", || Ok(site.client(0).alert_count()? == 4))?;
     site.wait("the pause", || site.reports(0, "sink-needs-approval"))?;
-    assert!(serials.insert(serial(&site)?), "a serial number was issued twice");
+    assert!(
+        serials.insert(serial(&site)?),
+        "a serial number was issued twice"
+    );
     assert!(!has_seen(&receiver, "After the removal"));
     Ok(())
 }
@@ -143,13 +194,20 @@ fn rollback_of_whole_disk_pauses_sinks_and_repeats_no_serial() -> anyhow::Result
 #[test]
 fn isolated_node_with_wrong_clock_cannot_take_over_claim() -> anyhow::Result<()> {
     let mut site = SiteLab::start(1)?;
-    let path = format!("/api/v1/alerts/{}/claim", site.client(0).publish(&alert("Claimed", "green"))?.id);
-    site.client(0).post(&path, &json!({"by": "Olena"}))?.expect_status(200)?;
+    let path = format!(
+        "/api/v1/alerts/{}/claim",
+        site.client(0).publish(&alert("Claimed", "green"))?.id
+    );
+    site.client(0)
+        .post(&path, &json!({"by": "Olena"}))?
+        .expect_status(200)?;
     site.lab.node_mut(1).stop()?;
     if set_clock(site.lab.node_mut(0), "+13h") {
         site.while_stopped(0, |_| Ok(()))?;
         site.wait_for_group()?;
-        site.client(0).post(&path, &json!({"by": "Taras"}))?.expect_status(409)?;
+        site.client(0)
+            .post(&path, &json!({"by": "Taras"}))?
+            .expect_status(409)?;
     }
     Ok(())
 }
@@ -166,8 +224,10 @@ fn wrong_clock_cannot_take_over_claim() -> anyhow::Result<()> {
         site.lab.start(1)?;
         site.wait_for_group()?;
         site.wait("the alert", || site.client(1).has_alert(&id))?;
-        let claim =
-            |index: usize, by| site.client(index).post(&format!("/api/v1/alerts/{id}/claim"), &json!({"by": by}));
+        let claim = |index: usize, by| {
+            site.client(index)
+                .post(&format!("/api/v1/alerts/{id}/claim"), &json!({"by": by}))
+        };
         claim(first, "Olena")?.expect_status(200)?;
         claim(1 - first, "Taras")?.expect_status(409).map(drop)
     };
@@ -179,16 +239,22 @@ fn wrong_clock_cannot_take_over_claim() -> anyhow::Result<()> {
 fn new_subscription_starts_now_after_large_alert() -> anyhow::Result<()> {
     let (site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
     let mut large = alert("Large", "green");
-    let indicator =
-        |number| json!({"iid": format!("i{number}"), "type": "domain", "value": format!("{number}.example")});
+    let indicator = |number| json!({"iid": format!("i{number}"), "type": "domain", "value": format!("{number}.example")});
     large["indicators"] = (0..1_100).map(indicator).collect::<Value>();
     site.client(0).publish(&alert("Old", "green"))?;
     site.client(0).publish(&large)?;
     site.add_sink(site.client(0), "sink", &receiver, "green")?;
     let stream = site.client(0).follow(Start::Query("name=client"))?;
     let id = site.deliver(&receiver, "New", "green")?;
-    stream.wait(SECONDS_MAX, "the new alert", |events| events.iter().any(|event| event.subject == id))?;
-    assert!(stream.events().iter().all(|event| event.kind == "vatra.checkpoint" || event.subject == id));
+    stream.wait(SECONDS_MAX, "the new alert", |events| {
+        events.iter().any(|event| event.subject == id)
+    })?;
+    assert!(
+        stream
+            .events()
+            .iter()
+            .all(|event| event.kind == "vatra.checkpoint" || event.subject == id)
+    );
     assert!(receiver.events().iter().all(|event| event["subject"] == id));
     Ok(())
 }
@@ -197,27 +263,45 @@ fn new_subscription_starts_now_after_large_alert() -> anyhow::Result<()> {
 fn rejected_cancellation_and_erasure_are_retried_until_accepted() -> anyhow::Result<()> {
     let (mut site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
     site.add_sink(site.client(0), "siem", &receiver, "green")?;
-    let [cancelled, erased] = [site.deliver(&receiver, "First", "green")?, site.deliver(&receiver, "Second", "green")?];
-    receiver.respond_with(
-        |body| if body.contains("alert.cancelled") || body.contains("alert.retracted") { 500 } else { 200 },
-    );
-    site.client(1).post(&format!("/api/v1/alerts/{cancelled}/cancel"), &json!({}))?.expect_status(200)?;
+    let [cancelled, erased] = [
+        site.deliver(&receiver, "First", "green")?,
+        site.deliver(&receiver, "Second", "green")?,
+    ];
+    receiver.respond_with(|body| {
+        if body.contains("alert.cancelled") || body.contains("alert.retracted") {
+            500
+        } else {
+            200
+        }
+    });
+    site.client(1)
+        .post(&format!("/api/v1/alerts/{cancelled}/cancel"), &json!({}))?
+        .expect_status(200)?;
     site.run(1, &format!("erase {erased} --reason mistake"))?;
     let dead_letters = |site: &SiteLab| {
-        anyhow::Ok(site.subscription(0, "siem")?["sink"]["dead_letters"].as_object().map_or(0, serde_json::Map::len))
+        anyhow::Ok(
+            site.subscription(0, "siem")?["sink"]["dead_letters"]
+                .as_object()
+                .map_or(0, serde_json::Map::len),
+        )
     };
     site.wait("two dead letters", || Ok(dead_letters(&site)? == 2))?;
-    site.client(0).respond(&cancelled, &json!({"note": "A later event"}))?;
+    site.client(0)
+        .respond(&cancelled, &json!({"note": "A later event"}))?;
     site.deliver(&receiver, "Not blocked", "green")?;
     site.run(0, "sink discard siem")?;
     site.while_stopped(0, |_| Ok(()))?;
     assert_eq!(dead_letters(&site)?, 2);
 
     receiver.respond_with(|_| 200);
-    let has = |id: &str, kind| receiver.events().iter().any(|event| event["subject"] == id && event["type"] == kind);
-    site.wait(
-        "both notices",
-        || Ok(has(&cancelled, "vatra.alert.cancelled") && has(&erased, "vatra.alert.retracted")),
-    )?;
+    let has = |id: &str, kind| {
+        receiver
+            .events()
+            .iter()
+            .any(|event| event["subject"] == id && event["type"] == kind)
+    };
+    site.wait("both notices", || {
+        Ok(has(&cancelled, "vatra.alert.cancelled") && has(&erased, "vatra.alert.retracted"))
+    })?;
     site.wait("no dead letters", || Ok(dead_letters(&site)? == 0))
 }

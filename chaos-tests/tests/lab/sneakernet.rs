@@ -22,8 +22,13 @@ fn lab() -> anyhow::Result<Lab> {
     keep_peers(lab.node(PL).dir(), 1)?;
     keep_peers(lab.node(UA).dir(), 0)?;
     lab.start_all()?;
-    lab.wait_until(SECONDS_MAX, "link between LT and PL", || Ok(lab.client(PL).links_up()?.len() == 1))?;
-    ensure!(lab.client(UA).status()?["links"] == Value::Array(vec![]), "UA has a peer");
+    lab.wait_until(SECONDS_MAX, "link between LT and PL", || {
+        Ok(lab.client(PL).links_up()?.len() == 1)
+    })?;
+    ensure!(
+        lab.client(UA).status()?["links"] == Value::Array(vec![]),
+        "UA has a peer"
+    );
     Ok(lab)
 }
 
@@ -32,12 +37,22 @@ fn keep_peers(dir: &Path, count: usize) -> anyhow::Result<()> {
     let path = dir.join("node.toml");
     let text = fs::read_to_string(&path)?;
     let cut = text.match_indices("[[peer]]").nth(count).map(|(at, _)| at);
-    fs::write(&path, &text[..cut.context("the configuration has no peer to remove")?])?;
+    fs::write(
+        &path,
+        &text[..cut.context("the configuration has no peer to remove")?],
+    )?;
     Ok(())
 }
 
-fn publish(lab: &Lab, index: usize, corpus: &Corpus, numbers: std::ops::Range<u64>) -> anyhow::Result<()> {
-    numbers.into_iter().try_for_each(|number| lab.client(index).publish(&corpus.alert(number)).map(drop))
+fn publish(
+    lab: &Lab,
+    index: usize,
+    corpus: &Corpus,
+    numbers: std::ops::Range<u64>,
+) -> anyhow::Result<()> {
+    numbers
+        .into_iter()
+        .try_for_each(|number| lab.client(index).publish(&corpus.alert(number)).map(drop))
 }
 
 fn path_arg(path: &Path) -> String {
@@ -45,28 +60,51 @@ fn path_arg(path: &Path) -> String {
 }
 
 fn bundle(lab: &Lab, index: usize, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
-    lab.cli(index).run(["bundle", "--json"].into_iter().chain(arguments.iter().copied()))
+    lab.cli(index).run(
+        ["bundle", "--json"]
+            .into_iter()
+            .chain(arguments.iter().copied()),
+    )
 }
 
 /// Exports a bundle from a node, and returns its path and the export summary.
 fn export(lab: &Lab, index: usize, name: &str, more: &[&str]) -> anyhow::Result<(PathBuf, Value)> {
     let path = lab.dir().join(name);
     let file = path_arg(&path);
-    let arguments: Vec<&str> = ["export", &file].into_iter().chain(more.iter().copied()).collect();
-    Ok((path.clone(), bundle(lab, index, &arguments)?.expect_code(0)?.json()?))
+    let arguments: Vec<&str> = ["export", &file]
+        .into_iter()
+        .chain(more.iter().copied())
+        .collect();
+    Ok((
+        path.clone(),
+        bundle(lab, index, &arguments)?.expect_code(0)?.json()?,
+    ))
 }
 
 fn import(lab: &Lab, index: usize, path: &Path) -> anyhow::Result<Value> {
-    bundle(lab, index, &["import", &path_arg(path), "--force"])?.expect_code(0)?.json()
+    bundle(lab, index, &["import", &path_arg(path), "--force"])?
+        .expect_code(0)?
+        .json()
 }
 
 /// Writes the frontier file of a node by redirecting standard output, as a shell would.
 fn frontier(lab: &Lab, index: usize) -> anyhow::Result<PathBuf> {
-    let path = lab.dir().join(format!("{}.frontier", lab.node(index).name()));
+    let path = lab
+        .dir()
+        .join(format!("{}.frontier", lab.node(index).name()));
     let mut command = Command::new(lab.binary());
-    command.args(["bundle", "frontier", "--dir", &path_arg(lab.node(index).dir())]);
+    command.args([
+        "bundle",
+        "frontier",
+        "--dir",
+        &path_arg(lab.node(index).dir()),
+    ]);
     ensure!(
-        command.stdin(Stdio::null()).stdout(File::create(&path)?).status()?.success(),
+        command
+            .stdin(Stdio::null())
+            .stdout(File::create(&path)?)
+            .status()?
+            .success(),
         "failed to write the frontier file"
     );
     Ok(path)
@@ -76,7 +114,12 @@ fn frontier(lab: &Lab, index: usize) -> anyhow::Result<PathBuf> {
 fn state(lab: &Lab, index: usize) -> anyhow::Result<(Value, Value, Value, Value)> {
     let status = lab.client(index).status()?;
     let of = |name: &str| status[name].clone();
-    Ok((of("digest"), of("position"), of("frontier"), of("charter_epoch")))
+    Ok((
+        of("digest"),
+        of("position"),
+        of("frontier"),
+        of("charter_epoch"),
+    ))
 }
 
 #[test]
@@ -91,35 +134,77 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
     // UA sends a bundle to LT, which replicates it to PL over their link.
     let (there, exported) = export(&lab, UA, "ua.bundle", &[])?;
     let imported = import(&lab, LT, &there)?;
-    assert_eq!((&imported["new"], &imported["refused"]), (&exported["entries"], &0.into()), "{imported}");
-    assert_eq!(lab.client(LT).alert_count()?, 70, "the import returned before the alerts were visible");
-    lab.wait_until(SECONDS_MAX, "UA's alerts at PL", || Ok(lab.client(PL).alert_count()? == 70))?;
+    assert_eq!(
+        (&imported["new"], &imported["refused"]),
+        (&exported["entries"], &0.into()),
+        "{imported}"
+    );
+    assert_eq!(
+        lab.client(LT).alert_count()?,
+        70,
+        "the import returned before the alerts were visible"
+    );
+    lab.wait_until(SECONDS_MAX, "UA's alerts at PL", || {
+        Ok(lab.client(PL).alert_count()? == 70)
+    })?;
     let metrics = lab.client(LT).get("/metrics")?.text;
-    assert_eq!(metric_sum(&metrics, "vatra_bundles_imported_total"), Some(1));
+    assert_eq!(
+        metric_sum(&metrics, "vatra_bundles_imported_total"),
+        Some(1)
+    );
 
     // The receipt records which member imported which bundle.
     let receipt = lab.dir().join("ua.bundle.receipt");
     let charter = path_arg(&lab.node(UA).dir().join("charter.vatra"));
-    let inspected = lab.vatra(["bundle", "inspect", "--json", &path_arg(&receipt), "--charter", &charter])?;
+    let inspected = lab.vatra([
+        "bundle",
+        "inspect",
+        "--json",
+        &path_arg(&receipt),
+        "--charter",
+        &charter,
+    ])?;
     let inspected = inspected.expect_code(0)?.json()?;
-    assert_eq!((&inspected["kind"], &inspected["giver"]["member"]), (&"receipt".into(), &"LT".into()));
-    assert_eq!((&inspected["intake"]["bundle"], &inspected["intake"]["new"]), (&exported["bundle"], &imported["new"]));
+    assert_eq!(
+        (&inspected["kind"], &inspected["giver"]["member"]),
+        (&"receipt".into(), &"LT".into())
+    );
+    assert_eq!(
+        (&inspected["intake"]["bundle"], &inspected["intake"]["new"]),
+        (&exported["bundle"], &imported["new"])
+    );
 
     // In the other direction, LT omits the entries covered by UA's frontier file, which are all of UA's own.
     let frontier = frontier(&lab, UA)?;
     let (back, exported_back) = export(&lab, LT, "lt.bundle", &["--since", &path_arg(&frontier)])?;
     let (_, all) = export(&lab, LT, "lt-all.bundle", &[])?;
-    let number = |value: &Value| value["entries"].as_u64().context("the summary has no entry count");
-    assert_eq!(number(&exported_back)?, number(&all)? - number(&exported)?, "the bundle contains UA's own entries");
+    let number = |value: &Value| {
+        value["entries"]
+            .as_u64()
+            .context("the summary has no entry count")
+    };
+    assert_eq!(
+        number(&exported_back)?,
+        number(&all)? - number(&exported)?,
+        "the bundle contains UA's own entries"
+    );
     let imported = import(&lab, UA, &back)?;
-    assert_eq!((&imported["new"], &imported["held"]), (&exported_back["entries"], &0.into()), "{imported}");
+    assert_eq!(
+        (&imported["new"], &imported["held"]),
+        (&exported_back["entries"], &0.into()),
+        "{imported}"
+    );
     lab.wait_alert_count(70, SECONDS_MAX)?;
 
     // The next bundle contains only the entries written since LT's receipt.
     publish(&lab, UA, &corpus, 300..303)?;
     let (next, exported) = export(&lab, UA, "ua-2.bundle", &["--since", &path_arg(&receipt)])?;
     let imported = import(&lab, LT, &next)?;
-    assert_eq!((number(&exported)?, &imported["new"]), (3, &3.into()), "{imported}");
+    assert_eq!(
+        (number(&exported)?, &imported["new"]),
+        (3, &3.into()),
+        "{imported}"
+    );
     lab.wait_alert_count(73, SECONDS_MAX)?;
     assert_eq!(lab.client(UA).links_up()?, []);
     Ok(())
@@ -134,7 +219,11 @@ fn bundle_import_is_idempotent() -> anyhow::Result<()> {
     import(&lab, LT, &path)?;
     let before = state(&lab, LT)?;
     let again = import(&lab, LT, &path)?;
-    assert_eq!((&again["new"], &again["held"]), (&0.into(), &exported["entries"]), "{again}");
+    assert_eq!(
+        (&again["new"], &again["held"]),
+        (&0.into(), &exported["entries"]),
+        "{again}"
+    );
     assert_eq!(state(&lab, LT)?, before);
     // Importing an older bundle after a newer one, or a node's own bundle, is also harmless.
     publish(&lab, UA, &corpus, 10..12)?;
@@ -149,7 +238,10 @@ fn bundle_import_is_idempotent() -> anyhow::Result<()> {
         Ok(empty["entries"] == 0)
     })?;
     let (_, whole) = export(&lab, LT, "for-ua.bundle", &["--for", "UA"])?;
-    ensure!(whole["entries"].as_u64() >= Some(12), "UA's frontier is unknown, so the bundle must be complete: {whole}");
+    ensure!(
+        whole["entries"].as_u64() >= Some(12),
+        "UA's frontier is unknown, so the bundle must be complete: {whole}"
+    );
     Ok(())
 }
 
@@ -165,16 +257,38 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
         let bad = lab.dir().join(name);
         fs::write(&bad, bytes)?;
         let outcome = bundle(&lab, LT, &["import", &path_arg(&bad)])?.expect_code(1)?;
-        ensure!(outcome.stderr.contains(expected), "{name}: {}", outcome.stderr);
-        lab.vatra(["bundle", "inspect", &path_arg(&bad)])?.expect_code(1)?;
-        ensure!(state(&lab, LT)? == before, "{name} changed the node's state");
-        ensure!(!lab.dir().join(format!("{name}.receipt")).exists(), "{name} produced a receipt");
+        ensure!(
+            outcome.stderr.contains(expected),
+            "{name}: {}",
+            outcome.stderr
+        );
+        lab.vatra(["bundle", "inspect", &path_arg(&bad)])?
+            .expect_code(1)?;
+        ensure!(
+            state(&lab, LT)? == before,
+            "{name} changed the node's state"
+        );
+        ensure!(
+            !lab.dir().join(format!("{name}.receipt")).exists(),
+            "{name} produced a receipt"
+        );
         Ok(())
     };
-    for offset in [9, 40, good.len() / 3, good.len() / 2, good.len() - 200, good.len() - 1] {
+    for offset in [
+        9,
+        40,
+        good.len() / 3,
+        good.len() / 2,
+        good.len() - 200,
+        good.len() - 1,
+    ] {
         let mut flipped = good.clone();
         flipped[offset] ^= 0x10;
-        expect_rejected(&format!("flipped-{offset}"), &flipped, "nothing was changed")?;
+        expect_rejected(
+            &format!("flipped-{offset}"),
+            &flipped,
+            "nothing was changed",
+        )?;
     }
     for len in [4, 500, good.len() / 2, good.len() - 1] {
         let expected = if len < 9 { "not a bundle" } else { "truncated" };
@@ -182,33 +296,63 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
     }
     let doubled = [good.as_slice(), &good].concat();
     expect_rejected("doubled", &doubled, "data after the end of the bundle")?;
-    expect_rejected("other", b"PK\x03\x04 this is another kind of file", "not a bundle")?;
+    expect_rejected(
+        "other",
+        b"PK\x03\x04 this is another kind of file",
+        "not a bundle",
+    )?;
 
     // A bundle from another federation is well-formed, but is rejected here.
     let mut others = Lab::new(&LabConfig::of(&["UA"]))?;
     others.start_all()?;
     publish(&others, 0, &corpus, 0..3)?;
     let (foreign, _) = export(&others, 0, "foreign.bundle", &[])?;
-    others.vatra(["bundle", "inspect", &path_arg(&foreign)])?.expect_code(0)?;
+    others
+        .vatra(["bundle", "inspect", &path_arg(&foreign)])?
+        .expect_code(0)?;
     let outcome = bundle(&lab, LT, &["import", &path_arg(&foreign)])?.expect_code(1)?;
-    ensure!(outcome.stderr.contains("another federation"), "{}", outcome.stderr);
-    ensure!(state(&lab, LT)? == before, "a foreign bundle changed the node's state");
+    ensure!(
+        outcome.stderr.contains("another federation"),
+        "{}",
+        outcome.stderr
+    );
+    ensure!(
+        state(&lab, LT)? == before,
+        "a foreign bundle changed the node's state"
+    );
     for (name, since, expected) in [
         ("foreign", frontier(&others, 0)?, "a different federation"),
         ("bundle", path.clone(), "not a receipt or frontier file"),
         ("own", frontier(&lab, LT)?, "was signed by this node"),
     ] {
         let file = lab.dir().join(name);
-        let outcome = bundle(&lab, LT, &["export", &path_arg(&file), "--since", &path_arg(&since)])?.expect_code(1)?;
-        ensure!(outcome.stderr.contains(expected) && !file.exists(), "{name}: {}", outcome.stderr);
+        let outcome = bundle(
+            &lab,
+            LT,
+            &["export", &path_arg(&file), "--since", &path_arg(&since)],
+        )?
+        .expect_code(1)?;
+        ensure!(
+            outcome.stderr.contains(expected) && !file.exists(),
+            "{name}: {}",
+            outcome.stderr
+        );
     }
 
     // The valid bundle can still be imported after the rejections, and no temporary file remains.
     import(&lab, LT, &path)?;
-    lab.wait_until(SECONDS_MAX, "UA's alerts", || Ok(lab.client(LT).alert_count()? == 20))?;
-    ensure!(!lab.node(LT).dir().join("bundle.spool").exists(), "the spool file was not removed");
+    lab.wait_until(SECONDS_MAX, "UA's alerts", || {
+        Ok(lab.client(LT).alert_count()? == 20)
+    })?;
+    ensure!(
+        !lab.node(LT).dir().join("bundle.spool").exists(),
+        "the spool file was not removed"
+    );
     let metrics = lab.client(LT).get("/metrics")?.text;
-    assert_eq!(metric_sum(&metrics, "vatra_bundles_refused_total"), Some(13));
+    assert_eq!(
+        metric_sum(&metrics, "vatra_bundles_refused_total"),
+        Some(13)
+    );
     Ok(())
 }
 
@@ -222,18 +366,36 @@ fn bundle_import_can_be_repeated_after_kill() -> anyhow::Result<()> {
     }
     let (path, exported) = export(&lab, UA, "ua.bundle", &[])?;
     let mut command = Command::new(lab.binary());
-    command.args(["bundle", "import", &path_arg(&path), "--dir", &path_arg(lab.node(LT).dir())]);
-    let mut importing = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    command.args([
+        "bundle",
+        "import",
+        &path_arg(&path),
+        "--dir",
+        &path_arg(lab.node(LT).dir()),
+    ]);
+    let mut importing = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
     let spool = lab.node(LT).dir().join("bundle.spool");
     // Once the import has started, any moment is suitable for the kill.
-    lab.wait_until(SECONDS_MAX, "start of the import", || Ok(spool.exists() || lab.client(LT).alert_count()? > 0))?;
+    lab.wait_until(SECONDS_MAX, "start of the import", || {
+        Ok(spool.exists() || lab.client(LT).alert_count()? > 0)
+    })?;
     lab.node_mut(LT).kill()?;
     importing.wait()?;
     lab.start(LT)?;
     let imported = import(&lab, LT, &path)?;
-    let sum = imported["new"].as_u64().zip(imported["held"].as_u64()).map(|(new, existing)| new + existing);
+    let sum = imported["new"]
+        .as_u64()
+        .zip(imported["held"].as_u64())
+        .map(|(new, existing)| new + existing);
     assert_eq!(sum, exported["entries"].as_u64(), "{imported}");
-    ensure!(!spool.exists(), "the spool file of the interrupted import was not removed");
+    ensure!(
+        !spool.exists(),
+        "the spool file of the interrupted import was not removed"
+    );
     lab.wait_alert_count(ALERTS, SECONDS_MAX)?;
     Ok(())
 }
@@ -243,16 +405,46 @@ fn bundle_applies_newer_charter_before_entries() -> anyhow::Result<()> {
     let mut lab = lab()?;
     // The federation admits EE, but only UA has the new charter.
     let home = lab.dir().join("lab/members");
-    let (ee, draft, charter) =
-        (home.join("ee"), path_arg(&lab.dir().join("draft-2")), lab.node(UA).dir().join("charter.vatra"));
-    lab.vatra(["member", "new", "--code", "EE", "--name", "Estonia", "--out", &path_arg(&ee)])?.expect_code(0)?;
-    lab.vatra(["charter", "new", "--from", &path_arg(&charter), "--out", &draft])?.expect_code(0)?;
-    lab.vatra(["charter", "add", &draft, &path_arg(&ee.join("member.toml"))])?.expect_code(0)?;
+    let (ee, draft, charter) = (
+        home.join("ee"),
+        path_arg(&lab.dir().join("draft-2")),
+        lab.node(UA).dir().join("charter.vatra"),
+    );
+    lab.vatra([
+        "member",
+        "new",
+        "--code",
+        "EE",
+        "--name",
+        "Estonia",
+        "--out",
+        &path_arg(&ee),
+    ])?
+    .expect_code(0)?;
+    lab.vatra([
+        "charter",
+        "new",
+        "--from",
+        &path_arg(&charter),
+        "--out",
+        &draft,
+    ])?
+    .expect_code(0)?;
+    lab.vatra(["charter", "add", &draft, &path_arg(&ee.join("member.toml"))])?
+        .expect_code(0)?;
     for member in ["ua", "lt"] {
-        lab.vatra(["charter", "sign", &draft, "--member", &path_arg(&home.join(member))])?.expect_code(0)?;
+        lab.vatra([
+            "charter",
+            "sign",
+            &draft,
+            "--member",
+            &path_arg(&home.join(member)),
+        ])?
+        .expect_code(0)?;
     }
     let next = lab.dir().join("charter-2.vatra");
-    lab.vatra(["charter", "verify", &draft, "--out", &path_arg(&next)])?.expect_code(0)?;
+    lab.vatra(["charter", "verify", &draft, "--out", &path_arg(&next)])?
+        .expect_code(0)?;
     lab.node_mut(UA).stop()?;
     fs::copy(&next, &charter)?;
     lab.start(UA)?;
@@ -261,9 +453,15 @@ fn bundle_applies_newer_charter_before_entries() -> anyhow::Result<()> {
     let (path, exported) = export(&lab, UA, "ua.bundle", &[])?;
     assert_eq!(exported["charter_epoch"], 2);
     let imported = import(&lab, LT, &path)?;
-    assert_eq!((&imported["charter_advanced"], &imported["charter_epoch"]), (&true.into(), &2.into()), "{imported}");
+    assert_eq!(
+        (&imported["charter_advanced"], &imported["charter_epoch"]),
+        (&true.into(), &2.into()),
+        "{imported}"
+    );
     assert_eq!(lab.client(LT).status()?["charter_epoch"], 2);
-    lab.wait_until(SECONDS_MAX, "newer charter at PL", || Ok(lab.client(PL).status()?["charter_epoch"] == 2))?;
+    lab.wait_until(SECONDS_MAX, "newer charter at PL", || {
+        Ok(lab.client(PL).status()?["charter_epoch"] == 2)
+    })?;
     // A bundle does not replace the charter with an older or equal one.
     let (old, _) = export(&lab, PL, "pl.bundle", &[])?;
     assert_eq!(import(&lab, UA, &old)?["charter_advanced"], false);

@@ -23,11 +23,19 @@ fn lab() -> Result<Lab> {
 }
 
 fn sample(name: &str) -> Result<String> {
-    Ok(fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/vatra-formats/data").join(name))?)
+    Ok(fs::read_to_string(
+        Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../crates/vatra-formats/data")
+            .join(name),
+    )?)
 }
 
 fn status(lab: &Lab, node: usize) -> Result<Value> {
-    Ok(lab.client(node).get("/api/v1/sources")?.expect_status(200)?["items"][0].clone())
+    Ok(lab
+        .client(node)
+        .get("/api/v1/sources")?
+        .expect_status(200)?["items"][0]
+        .clone())
 }
 
 /// Adds the source `feed`, which polls only on request, and returns its status after the first poll. `SECRET` in
@@ -37,24 +45,43 @@ fn add(lab: &Lab, kind: &str, url: &str, options: &str) -> Result<Value> {
     fs::write(&secret, SECRET)?;
     let options = options.replace("SECRET", &secret.display().to_string());
     let command = format!("source add {kind} feed --url {url} --every 1h --replace {options}");
-    lab.wait_until(SECONDS_MAX, "the source to be added", || vatra(lab, 0, command.trim()).map(|_| true))?;
-    lab.wait_until(SECONDS_MAX, "the first poll", || Ok(status(lab, 0)?["pending"] == false))?;
+    lab.wait_until(SECONDS_MAX, "the source to be added", || {
+        vatra(lab, 0, command.trim()).map(|_| true)
+    })?;
+    lab.wait_until(SECONDS_MAX, "the first poll", || {
+        Ok(status(lab, 0)?["pending"] == false)
+    })?;
     status(lab, 0)
 }
 
 /// Polls the source and checks the exit code.
 fn run(lab: &Lab, node: usize, code: i32) -> Result<Value> {
-    lab.cli(node).run(["source", "run", "feed", "--json"])?.expect_code(code)?.json()
+    lab.cli(node)
+        .run(["source", "run", "feed", "--json"])?
+        .expect_code(code)?
+        .json()
 }
 
 /// Returns the outcomes of the last poll that have occurred.
 fn counts(status: &Value) -> Value {
-    let counts = status["last_poll"].as_object().into_iter().flatten().filter(|(_, count)| **count != 0);
-    Value::Object(counts.map(|(outcome, count)| (outcome.clone(), count.clone())).collect())
+    let counts = status["last_poll"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(_, count)| **count != 0);
+    Value::Object(
+        counts
+            .map(|(outcome, count)| (outcome.clone(), count.clone()))
+            .collect(),
+    )
 }
 
 fn reports(lab: &Lab, code: &str) -> Result<bool> {
-    Ok(lab.client(0).get("/api/v1/doctor")?.text.contains(&format!("\"{code}\"")))
+    Ok(lab
+        .client(0)
+        .get("/api/v1/doctor")?
+        .text
+        .contains(&format!("\"{code}\"")))
 }
 
 fn uuid(number: u64) -> String {
@@ -84,37 +111,76 @@ fn serve_feed(server: &Server, events: &[Value]) {
 fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
     let (mut lab, server) = (lab()?, Server::start()?);
     server.put("/kev.json", sample("cases/kev-v1.json")?);
-    assert_eq!(counts(&add(&lab, "kev", &format!("{}/kev.json", server.url), "")?), json!({"new": 1}));
+    assert_eq!(
+        counts(&add(&lab, "kev", &format!("{}/kev.json", server.url), "")?),
+        json!({"new": 1})
+    );
     assert_eq!(counts(&run(&lab, 0, 0)?), json!({}));
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     lab.wait_until(SECONDS_MAX, "a poll", || run(&lab, 0, 0).map(|_| true))?;
     let log = server.take_log();
-    assert!(log.len() >= 3 && log[1..].iter().all(|line| line == "304 /kev.json"), "{log:?}");
+    assert!(
+        log.len() >= 3 && log[1..].iter().all(|line| line == "304 /kev.json"),
+        "{log:?}"
+    );
 
     let newer = sample("cases/kev-v2.json")?;
     let truncated = &newer[..newer.rfind(']').context("the catalogue has a list")?];
-    for (status, body, reason) in [(503, "", "HTTP 503"), (200, truncated, "invalid JSON at line"), (200, "{}", "kev")]
-    {
+    for (status, body, reason) in [
+        (503, "", "HTTP 503"),
+        (200, truncated, "invalid JSON at line"),
+        (200, "{}", "kev"),
+    ] {
         server.respond("/kev.json", status, body);
         // The second poll would get 304 if the first had advanced the cursor.
         for _ in 0..2 {
-            assert!(text(&run(&lab, 0, 1)?["failing"], "reason").contains(reason), "{reason}");
+            assert!(
+                text(&run(&lab, 0, 1)?["failing"], "reason").contains(reason),
+                "{reason}"
+            );
         }
     }
-    assert!(reports(&lab, "source-failing")? && lab.cli(0).run(["source", "list"])?.stdout.contains("failing since"));
-    assert!(lab.client(0).get("/metrics")?.text.contains("vatra_source_failing{source=\"feed\"} 1"));
+    assert!(
+        reports(&lab, "source-failing")?
+            && lab
+                .cli(0)
+                .run(["source", "list"])?
+                .stdout
+                .contains("failing since")
+    );
+    assert!(
+        lab.client(0)
+            .get("/metrics")?
+            .text
+            .contains("vatra_source_failing{source=\"feed\"} 1")
+    );
     server.put("/kev.json", newer);
     assert_eq!(counts(&run(&lab, 0, 0)?), json!({"updated": 1}));
     assert!(!reports(&lab, "source-failing")?);
 
-    server.put("/kev.json", sample("cases/kev-v2.json")?.replace("99901", "99902"));
-    assert_eq!(run(&lab, 0, 0)?["problems"][0]["item"], "kev:CVE-2026-99901");
+    server.put(
+        "/kev.json",
+        sample("cases/kev-v2.json")?.replace("99901", "99902"),
+    );
+    assert_eq!(
+        run(&lab, 0, 0)?["problems"][0]["item"],
+        "kev:CVE-2026-99901"
+    );
     assert_eq!(vatra(&lab, 0, "subscription list")?, json!([]));
     vatra(&lab, 0, "source remove feed")?;
-    assert_eq!((status(&lab, 0)?, lab.client(0).alert_count()?), (Value::Null, 2));
+    assert_eq!(
+        (status(&lab, 0)?, lab.client(0).alert_count()?),
+        (Value::Null, 2)
+    );
     let audit = vatra(&lab, 0, "audit list --limit 1000")?.to_string();
-    for expected in ["configureSource", "pollSource", "source feed", "runSource", "removeSource"] {
+    for expected in [
+        "configureSource",
+        "pollSource",
+        "source feed",
+        "runSource",
+        "removeSource",
+    ] {
         assert!(audit.contains(expected), "{expected} in {audit}");
     }
     Ok(())
@@ -124,16 +190,28 @@ fn catalogue_cursor_survives_restart_and_failures() -> Result<()> {
 fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
     let (lab, server) = (lab()?, Server::start()?);
     let real: Value = serde_json::from_str(&sample("misp/endor.json")?)?;
-    let mut events =
-        vec![json!({"Event": real.get("Event").unwrap_or(&real)}), event(1, 1_700_000_900, &["tlp:green"])];
+    let mut events = vec![
+        json!({"Event": real.get("Event").unwrap_or(&real)}),
+        event(1, 1_700_000_900, &["tlp:green"]),
+    ];
     serve_feed(&server, &events);
-    let added = add(&lab, "misp-feed", &server.url, "--include-unpublished --unlabelled-tlp green")?;
+    let added = add(
+        &lab,
+        "misp-feed",
+        &server.url,
+        "--include-unpublished --unlabelled-tlp green",
+    )?;
     assert_eq!(counts(&added), json!({"new": 2}));
 
     // These events are older than one that has been imported.
     events.extend(
-        [(2, "tlp:green"), (3, "tlp:green"), (4, "tlp:green"), (5, "tlp:red")]
-            .map(|(number, tag)| event(number, 1_700_000_000 + number, &[tag])),
+        [
+            (2, "tlp:green"),
+            (3, "tlp:green"),
+            (4, "tlp:green"),
+            (5, "tlp:red"),
+        ]
+        .map(|(number, tag)| event(number, 1_700_000_000 + number, &[tag])),
     );
     serve_feed(&server, &events);
     let [late, broken] = [2, 3].map(|number| format!("/{}.json", uuid(number)));
@@ -146,14 +224,26 @@ fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
     run(&lab, 0, 1)?;
     let skipped = run(&lab, 0, 3)?;
     assert_eq!(skipped["problems"][0]["item"], format!("misp:{}", uuid(5)));
-    assert!(skipped["problems"][1]["item"] == broken[1..] && reports(&lab, "source-items")?, "{skipped}");
+    assert!(
+        skipped["problems"][1]["item"] == broken[1..] && reports(&lab, "source-items")?,
+        "{skipped}"
+    );
 
     server.take_log();
     events[1] = event(1, 1_700_001_000, &["tlp:amber"]);
     serve_feed(&server, &events);
     let restricted = run(&lab, 0, 3)?;
-    assert!(text(&restricted["problems"][2], "reason").contains("still active"), "{restricted}");
-    assert_eq!(server.take_log(), ["200 /manifest.json".to_owned(), format!("200 /{}.json", uuid(1))]);
+    assert!(
+        text(&restricted["problems"][2], "reason").contains("still active"),
+        "{restricted}"
+    );
+    assert_eq!(
+        server.take_log(),
+        [
+            "200 /manifest.json".to_owned(),
+            format!("200 /{}.json", uuid(1))
+        ]
+    );
     run(&lab, 0, 0)?;
     assert_eq!(server.take_log(), ["304 /manifest.json"]);
     Ok(())
@@ -162,60 +252,122 @@ fn misp_feed_follows_late_changed_and_broken_events() -> Result<()> {
 #[test]
 fn misp_server_is_searched_with_its_key_and_sealed_for_the_audience() -> Result<()> {
     let (lab, server) = (lab()?, Server::start()?);
-    let events = [event(1, 1_700_000_001, &["tlp:amber"]), event(2, 1_700_000_002, &["tlp:red"])];
+    let events = [
+        event(1, 1_700_000_001, &["tlp:amber"]),
+        event(2, 1_700_000_002, &["tlp:red"]),
+    ];
     server.put("/events/restSearch", json!({"response": events}));
     for event in &events {
-        server.put(&format!("/events/restSearch#{}", text(&event["Event"], "uuid")), json!({"response": [event]}));
+        server.put(
+            &format!("/events/restSearch#{}", text(&event["Event"], "uuid")),
+            json!({"response": [event]}),
+        );
     }
-    let added = add(&lab, "misp", &format!("{}/?tags=energy", server.url), "--secret-file SECRET --to LT")?;
+    let added = add(
+        &lab,
+        "misp",
+        &format!("{}/?tags=energy", server.url),
+        "--secret-file SECRET --to LT",
+    )?;
     assert_eq!(counts(&added), json!({"new": 1, "rejected": 1}));
     let alert = lab.client(0).get("/api/v1/alerts")?.json()["items"][0].take();
-    assert_eq!((&alert["tlp"], &alert["audience"]), (&json!("amber"), &json!(["LT", "UA"])));
+    assert_eq!(
+        (&alert["tlp"], &alert["audience"]),
+        (&json!("amber"), &json!(["LT", "UA"]))
+    );
     let requests = server.take_requests();
-    assert!(requests.iter().all(|request| request.authorization.as_deref() == Some(SECRET)));
-    assert_eq!((&requests[0].body["published"], &requests[0].body["tags"]), (&json!(true), &json!("energy")));
+    assert!(
+        requests
+            .iter()
+            .all(|request| request.authorization.as_deref() == Some(SECRET))
+    );
+    assert_eq!(
+        (&requests[0].body["published"], &requests[0].body["tags"]),
+        (&json!(true), &json!("energy"))
+    );
     run(&lab, 0, 0)?;
     assert_eq!(server.take_log(), ["200 /events/restSearch"]);
 
     let token = |options: &str| {
-        anyhow::Ok(lab.client(0).with_token(&text(&vatra(&lab, 0, &format!("token add --name {options}"))?, "token")))
+        anyhow::Ok(lab.client(0).with_token(&text(
+            &vatra(&lab, 0, &format!("token add --name {options}"))?,
+            "token",
+        )))
     };
-    let listed = token("green --role operator --tlp green")?.get("/api/v1/sources")?.expect_status(200)?;
+    let listed = token("green --role operator --tlp green")?
+        .get("/api/v1/sources")?
+        .expect_status(200)?;
     assert!(added.to_string().contains(&uuid(2)) && !listed.to_string().contains(&uuid(2)));
-    let stored = String::from_utf8_lossy(&fs::read(lab.node(0).dir().join("site-state"))?).into_owned();
+    let stored =
+        String::from_utf8_lossy(&fs::read(lab.node(0).dir().join("site-state"))?).into_owned();
     assert!(stored.contains("source:feed"));
-    assert!([stored, added.to_string(), lab.node(0).log()?].iter().all(|text| !text.contains(SECRET)));
+    assert!(
+        [stored, added.to_string(), lab.node(0).log()?]
+            .iter()
+            .all(|text| !text.contains(SECRET))
+    );
 
     let source = json!({"kind": "kev", "url": server.url, "tlp": "amber", "audience": ["LT"]});
     let put = |client: &chaos_tests::lab::Client| {
         let body = json!({"source": source, "replace": true});
-        client.json(vatra_client::reqwest::Method::PUT, "/api/v1/sources/feed", &body)
+        client.json(
+            vatra_client::reqwest::Method::PUT,
+            "/api/v1/sources/feed",
+            &body,
+        )
     };
     put(&token("uncleared --role admin --tlp green")?)?.expect_status(403)?;
     put(&token("leaving --role admin --tlp amber")?)?.expect_status(200)?;
     vatra(&lab, 0, "token remove leaving")?;
     lab.wait_until(SECONDS_MAX, "the pause", || reports(&lab, "source-paused"))?;
-    lab.cli(0).run(["source", "run", "feed"])?.expect_code(1).map(drop)
+    lab.cli(0)
+        .run(["source", "run", "feed"])?
+        .expect_code(1)
+        .map(drop)
 }
 
 #[test]
 fn csaf_provider_is_read_through_a_proxy() -> Result<()> {
     let (lab, proxy) = (lab()?, Server::start()?);
     let metadata = "http://csaf.invalid/.well-known/csaf/provider-metadata.json";
-    proxy.put(metadata, json!({"distributions": [{"directory_url": "http://csaf.invalid/white"}]}));
+    proxy.put(
+        metadata,
+        json!({"distributions": [{"directory_url": "http://csaf.invalid/white"}]}),
+    );
     proxy.put(
         "http://csaf.invalid/white/changes.csv",
         "\"2026/a.json\",\"2026-11-20T08:00:00Z\"\n\"old.json\",\"2020-01-01T00:00:00Z\"\n",
     );
-    proxy.put("http://csaf.invalid/white/2026/a.json", sample("cases/csaf.json")?);
-    let added = add(&lab, "csaf", "http://csaf.invalid", &format!("--proxy {} --since 2026-01-01T00:00", proxy.url))?;
-    assert_eq!((counts(&added), &added["failing"]), (json!({"new": 1}), &Value::Null));
+    proxy.put(
+        "http://csaf.invalid/white/2026/a.json",
+        sample("cases/csaf.json")?,
+    );
+    let added = add(
+        &lab,
+        "csaf",
+        "http://csaf.invalid",
+        &format!("--proxy {} --since 2026-01-01T00:00", proxy.url),
+    )?;
+    assert_eq!(
+        (counts(&added), &added["failing"]),
+        (json!({"new": 1}), &Value::Null)
+    );
 
-    let feeds = ["WHITE", "AMBER"].map(|label| json!({"tlp_label": label, "url": format!("/{label}.json")}));
-    proxy.put(metadata, json!({"distributions": [{"rolie": {"feeds": feeds}}]}));
+    let feeds = ["WHITE", "AMBER"]
+        .map(|label| json!({"tlp_label": label, "url": format!("/{label}.json")}));
+    proxy.put(
+        metadata,
+        json!({"distributions": [{"rolie": {"feeds": feeds}}]}),
+    );
     let entry = json!({"updated": "2026-11-21T08:00:00Z", "content": {"src": "http://csaf.invalid/b.json"}});
-    proxy.put("http://csaf.invalid/WHITE.json", json!({"feed": {"entry": [entry]}}));
-    proxy.put("http://csaf.invalid/b.json", sample("cases/csaf.json")?.replace("PSA-2026 01", "PSA-2026-02"));
+    proxy.put(
+        "http://csaf.invalid/WHITE.json",
+        json!({"feed": {"entry": [entry]}}),
+    );
+    proxy.put(
+        "http://csaf.invalid/b.json",
+        sample("cases/csaf.json")?.replace("PSA-2026 01", "PSA-2026-02"),
+    );
     assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1}));
     Ok(())
 }
@@ -225,7 +377,10 @@ fn cap_messages_inside_a_feed_are_imported() -> Result<()> {
     let (lab, server) = (lab()?, Server::start()?);
     server.put("/", sample("cap/amber.atom")?);
     let added = add(&lab, "cap", &server.url, "--unlabelled-tlp clear")?;
-    assert!(added["last_poll"]["new"].as_u64() > Some(0) && added["failing"].is_null(), "{added}");
+    assert!(
+        added["last_poll"]["new"].as_u64() > Some(0) && added["failing"].is_null(),
+        "{added}"
+    );
     Ok(())
 }
 
@@ -240,9 +395,15 @@ fn cap_message(id: &str, kind: &str, references: &str) -> String {
 }
 
 fn cap_feed(links: &[&str]) -> String {
-    let entry =
-        |link: &&str| format!("<entry><id>{link}</id><link type=\"application/cap+xml\" href=\"{link}\"/></entry>");
-    format!("<feed xmlns=\"http://www.w3.org/2005/Atom\">{}</feed>", String::from_iter(links.iter().map(entry)))
+    let entry = |link: &&str| {
+        format!(
+            "<entry><id>{link}</id><link type=\"application/cap+xml\" href=\"{link}\"/></entry>"
+        )
+    };
+    format!(
+        "<feed xmlns=\"http://www.w3.org/2005/Atom\">{}</feed>",
+        String::from_iter(links.iter().map(entry))
+    )
 }
 
 #[test]
@@ -255,18 +416,39 @@ fn cap_feed_cancels_alerts_and_its_links_are_not_trusted() -> Result<()> {
     server.put("/a.xml", cap_message("a", "Alert", ""));
     server.respond("/moved", 302, "http://mirror.invalid/b.xml");
     proxy.put("http://mirror.invalid/b.xml", cap_message("b", "Alert", ""));
-    let added = add(&lab, "cap", &format!("{}/feed", server.url), "--secret-file SECRET --unlabelled-tlp clear")?;
+    let added = add(
+        &lab,
+        "cap",
+        &format!("{}/feed", server.url),
+        "--secret-file SECRET --unlabelled-tlp clear",
+    )?;
     assert_eq!(counts(&added), json!({"new": 2}));
-    let credentials = |server: &Server| Vec::from_iter(server.take_requests().into_iter().map(|it| it.authorization));
-    assert_eq!((credentials(&server), credentials(&proxy)), (vec![Some(format!("Bearer {SECRET}")); 3], vec![None]));
+    let credentials = |server: &Server| {
+        Vec::from_iter(
+            server
+                .take_requests()
+                .into_iter()
+                .map(|it| it.authorization),
+        )
+    };
+    assert_eq!(
+        (credentials(&server), credentials(&proxy)),
+        (vec![Some(format!("Bearer {SECRET}")); 3], vec![None])
+    );
 
     let references = "<references>met.example,a,2026-11-20T01:00:00+00:00</references>";
     server.put("/cancel.xml", cap_message("c", "Cancel", references));
     server.respond("/inward", 302, &internal.url);
-    server.put("/feed", cap_feed(&["cancel.xml", &internal.url, "inward", "moved", "a.xml"]));
+    server.put(
+        "/feed",
+        cap_feed(&["cancel.xml", &internal.url, "inward", "moved", "a.xml"]),
+    );
     let polled = run(&lab, 0, 1)?;
     assert_eq!(counts(&polled), json!({"withdrawn": 1}));
-    assert!(text(&polled["failing"], "reason").contains("private address"), "{polled}");
+    assert!(
+        text(&polled["failing"], "reason").contains("private address"),
+        "{polled}"
+    );
     assert!(internal.take_log().is_empty() && proxy.take_log().is_empty());
     Ok(())
 }
@@ -276,9 +458,14 @@ fn source_fails_over_with_its_cursor() -> Result<()> {
     let (mut site, server) = (SiteLab::start(3)?, Server::start()?);
     let mut events = vec![event(1, 1_700_000_001, &["tlp:green"])];
     serve_feed(&server, &events);
-    site.run(0, &format!("source add misp-feed feed --url {} --every 1s", server.url))?;
+    site.run(
+        0,
+        &format!("source add misp-feed feed --url {} --every 1s", server.url),
+    )?;
     for node in 0..3 {
-        site.wait("the cursor to replicate", || Ok(status(&site.lab, node)?["last_success"].is_string()))?;
+        site.wait("the cursor to replicate", || {
+            Ok(status(&site.lab, node)?["last_success"].is_string())
+        })?;
     }
     let mut poller = None;
     site.wait("a poller", || {
@@ -286,12 +473,16 @@ fn source_fails_over_with_its_cursor() -> Result<()> {
         poller = (0..3).find(|node| name == site.lab.node(*node).name());
         Ok(poller.is_some())
     })?;
-    site.wait("the alert to replicate", || Ok(site.client(3).alert_count()? == 1))?;
+    site.wait("the alert to replicate", || {
+        Ok(site.client(3).alert_count()? == 1)
+    })?;
     site.lab.node_mut(poller.context("a node polls")?).kill()?;
     server.take_log();
     events.push(event(2, 1_700_000_002, &["tlp:green"]));
     serve_feed(&server, &events);
-    site.wait("another node to poll", || Ok(site.client(3).alert_count()? == 2))?;
+    site.wait("another node to poll", || {
+        Ok(site.client(3).alert_count()? == 2)
+    })?;
     assert!(!server.take_log().iter().any(|line| line.contains(&uuid(1))));
     Ok(())
 }
@@ -300,13 +491,26 @@ fn source_fails_over_with_its_cursor() -> Result<()> {
 fn reviewed_source_publishes_nothing_until_release() -> Result<()> {
     let (lab, server) = (lab()?, Server::start()?);
     serve_feed(&server, &[event(1, 1_700_000_001, &["tlp:green"])]);
-    assert_eq!(counts(&add(&lab, "misp-feed", &server.url, "--review")?), json!({"submitted": 1}));
+    assert_eq!(
+        counts(&add(&lab, "misp-feed", &server.url, "--review")?),
+        json!({"submitted": 1})
+    );
     serve_feed(&server, &[event(1, 1_700_000_002, &["tlp:green"])]);
     run(&lab, 0, 0)?;
     let inbox = lab.client(0).get("/api/v1/inbox")?.expect_status(200)?["items"].take();
-    let pending = Vec::from_iter(inbox.as_array().into_iter().flatten().filter(|item| item["state"] == "pending"));
+    let pending = Vec::from_iter(
+        inbox
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|item| item["state"] == "pending"),
+    );
     assert_eq!((pending.len(), lab.client(0).alert_count()?), (1, 0));
-    vatra(&lab, 0, &format!("inbox release {}", text(pending[0], "id")))?;
+    vatra(
+        &lab,
+        0,
+        &format!("inbox release {}", text(pending[0], "id")),
+    )?;
     assert_eq!(lab.client(0).alert_count()?, 1);
     Ok(())
 }
@@ -315,25 +519,54 @@ fn reviewed_source_publishes_nothing_until_release() -> Result<()> {
 fn restricted_item_leaves_the_inbox() -> Result<()> {
     let (lab, server) = (lab()?, Server::start()?);
     serve_feed(&server, &[event(1, 1_700_000_001, &["tlp:green"])]);
-    assert_eq!(counts(&add(&lab, "misp-feed", &server.url, "--review")?), json!({"submitted": 1}));
+    assert_eq!(
+        counts(&add(&lab, "misp-feed", &server.url, "--review")?),
+        json!({"submitted": 1})
+    );
     serve_feed(&server, &[event(1, 1_700_000_002, &["tlp:red"])]);
     run(&lab, 0, 3)?;
-    assert_eq!(lab.client(0).get("/api/v1/inbox")?.expect_status(200)?["items"], json!([]));
+    assert_eq!(
+        lab.client(0).get("/api/v1/inbox")?.expect_status(200)?["items"],
+        json!([])
+    );
     Ok(())
 }
 
 #[test]
 fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
     let (lab, server) = (lab()?, Server::start()?);
-    serve_feed(&server, &[1, 2].map(|number| event(number, 1_700_000_001, &["tlp:green"])));
-    assert_eq!(counts(&add(&lab, "misp-feed", &server.url, "--to LT")?), json!({"new": 2}));
-    let alerts = || anyhow::Ok(lab.client(0).get("/api/v1/alerts")?.expect_status(200)?["items"].take());
+    serve_feed(
+        &server,
+        &[1, 2].map(|number| event(number, 1_700_000_001, &["tlp:green"])),
+    );
+    assert_eq!(
+        counts(&add(&lab, "misp-feed", &server.url, "--to LT")?),
+        json!({"new": 2})
+    );
+    let alerts =
+        || anyhow::Ok(lab.client(0).get("/api/v1/alerts")?.expect_status(200)?["items"].take());
     let (items, keys) = (alerts()?, lab.dir().join("lab/members/ua"));
-    vatra(&lab, 0, &format!("erase {} --reason personal --now --member {}", text(&items[0], "id"), keys.display()))?;
-    vatra(&lab, 0, &format!("alert cancel {} --reason false", text(&items[1], "id")))?;
+    vatra(
+        &lab,
+        0,
+        &format!(
+            "erase {} --reason personal --now --member {}",
+            text(&items[0], "id"),
+            keys.display()
+        ),
+    )?;
+    vatra(
+        &lab,
+        0,
+        &format!("alert cancel {} --reason false", text(&items[1], "id")),
+    )?;
     lab.wait_until(SECONDS_MAX, "the erasure", || Ok(alerts()?[1].is_null()))?;
     for options in ["", "--review"] {
-        assert_eq!(counts(&add(&lab, "misp-feed", &server.url, options)?), json!({"skipped": 2}), "{options}");
+        assert_eq!(
+            counts(&add(&lab, "misp-feed", &server.url, options)?),
+            json!({"skipped": 2}),
+            "{options}"
+        );
     }
     Ok(())
 }
@@ -341,7 +574,10 @@ fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
 #[test]
 fn document_postpones_its_source_only_once() -> Result<()> {
     let (lab, server) = (lab()?, Server::start()?);
-    serve_feed(&server, &[1, 2].map(|number| event(number, 1_700_000_000 + number, &["tlp:green"])));
+    serve_feed(
+        &server,
+        &[1, 2].map(|number| event(number, 1_700_000_000 + number, &["tlp:green"])),
+    );
     server.respond(&format!("/{}.json", uuid(1)), 429, "");
     assert_eq!(counts(&add(&lab, "misp-feed", &server.url, "")?), json!({}));
     assert_eq!(counts(&run(&lab, 0, 1)?), json!({"new": 1}));
@@ -351,7 +587,10 @@ fn document_postpones_its_source_only_once() -> Result<()> {
 #[test]
 fn taxii_poll_fails_on_unreadable_references_and_oversized_pages() -> Result<()> {
     let (lab, server) = (lab()?, Server::start()?);
-    let (indicator, time) = (format!("indicator--{}", uuid(1)), "2026-01-01T00:00:00.000Z");
+    let (indicator, time) = (
+        format!("indicator--{}", uuid(1)),
+        "2026-01-01T00:00:00.000Z",
+    );
     let report = json!({
         "type": "report", "spec_version": "2.1", "id": format!("report--{}", uuid(2)), "name": "Campaign",
         "created": time, "modified": time, "published": time, "object_refs": [indicator],
@@ -361,7 +600,10 @@ fn taxii_poll_fails_on_unreadable_references_and_oversized_pages() -> Result<()>
     server.put(page, json!({"objects": [report]}));
     server.put(&references, "<html>");
     let added = add(&lab, "taxii", &server.url, "--unlabelled-tlp green")?;
-    assert!(counts(&added) == json!({}) && added["failing"].is_object(), "{added}");
+    assert!(
+        counts(&added) == json!({}) && added["failing"].is_object(),
+        "{added}"
+    );
     server.respond(&references, 404, "");
     assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1}));
     server.put(page, json!({"objects": vec![0; 500_001]}));

@@ -54,7 +54,11 @@ fn restored_store_directory_starts_new_incarnation() -> anyhow::Result<()> {
     // Write immediately, before the lost tail of the log is fetched from LT.
     publish(&lab, &corpus, 20..30)?;
     lab.wait_alert_count(30, SECONDS_MAX)?;
-    assert_ne!(incarnation(&lab)?, before, "the rolled-back store kept its incarnation");
+    assert_ne!(
+        incarnation(&lab)?,
+        before,
+        "the rolled-back store kept its incarnation"
+    );
     Ok(())
 }
 
@@ -104,9 +108,13 @@ fn fsck_passes_intact_store_and_reports_corruption() -> anyhow::Result<()> {
 fn flip(lab: &Lab, node: usize, bytes: &[u8]) -> anyhow::Result<()> {
     let path = lab.node(node).dir().join("store/store.redb");
     let mut content = fs::read(&path)?;
-    let offsets: Vec<usize> = (0..content.len()).filter(|at| content[*at..].starts_with(bytes)).collect();
+    let offsets: Vec<usize> = (0..content.len())
+        .filter(|at| content[*at..].starts_with(bytes))
+        .collect();
     anyhow::ensure!(!offsets.is_empty(), "the store has no such row");
-    offsets.iter().for_each(|at| content[at + bytes.len() / 2] ^= 1);
+    offsets
+        .iter()
+        .for_each(|at| content[at + bytes.len() / 2] ^= 1);
     Ok(fs::write(&path, content)?)
 }
 
@@ -122,7 +130,10 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
     // The repair can run again once the operator has removed the store saved by the previous repair.
     for _ in 0..2 {
         lab.node_mut(1).stop()?;
-        let rows = Store::open(&store, OpenOptions::default())?.reader().log_rows()?.rows;
+        let rows = Store::open(&store, OpenOptions::default())?
+            .reader()
+            .log_rows()?
+            .rows;
         for (_, row) in rows {
             flip(&lab, 1, &row)?;
         }
@@ -130,10 +141,14 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
         let saved_store = || -> anyhow::Result<Option<PathBuf>> {
             let paths = fs::read_dir(lab.node(1).dir())?.map(|item| Ok(item?.path()));
             let paths = paths.collect::<std::io::Result<Vec<_>>>()?;
-            Ok(paths.into_iter().find(|path| path.to_string_lossy().contains("store.before-repair-")))
+            Ok(paths
+                .into_iter()
+                .find(|path| path.to_string_lossy().contains("store.before-repair-")))
         };
         // The API is briefly unavailable during the repair.
-        let is_repaired = || Ok(saved_store()?.is_some() && lab.client(1).digest().is_ok_and(|now| now == digest));
+        let is_repaired = || {
+            Ok(saved_store()?.is_some() && lab.client(1).digest().is_ok_and(|now| now == digest))
+        };
         lab.wait_until(SECONDS_MAX, "rebuilt store", is_repaired)?;
         assert_eq!(lab.client(1).status()?["store"]["damaged"], 0);
         fs::remove_dir_all(saved_store()?.expect("the saved store exists"))?;
@@ -145,20 +160,29 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
 fn second_process_cannot_open_locked_store() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let outcome = lab.cli(0).run(["node", "run"])?.expect_code(1)?;
-    assert!(!text(&lab.client(0).status()?, "digest").is_empty(), "the first process was affected");
+    assert!(
+        !text(&lab.client(0).status()?, "digest").is_empty(),
+        "the first process was affected"
+    );
     assert!(!outcome.stderr.contains("panicked"), "{outcome:?}");
     Ok(())
 }
 
 /// Runs only with the features of `make test`, which enables `vatra/sled` together with `planted`.
 #[test]
-#[cfg_attr(not(feature = "planted"), ignore = "needs a binary with the feature `sled`; run `make test`")]
+#[cfg_attr(
+    not(feature = "planted"),
+    ignore = "needs a binary with the feature `sled`; run `make test`"
+)]
 fn sled_nodes_converge_after_partition_kill_and_restart() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     for node in lab.nodes() {
         let path = node.dir().join("node.toml");
-        fs::write(&path, fs::read_to_string(&path)?.replace("engine = \"redb\"", "engine = \"sled\""))?;
+        fs::write(
+            &path,
+            fs::read_to_string(&path)?.replace("engine = \"redb\"", "engine = \"sled\""),
+        )?;
     }
     lab.start_all()?;
     for index in 0..lab.len() {
@@ -169,15 +193,23 @@ fn sled_nodes_converge_after_partition_kill_and_restart() -> anyhow::Result<()> 
 
     // LT holds the partition, so that it outlasts the restart of UA.
     lab.client(1).cut(serde_json::json!("all"), 600, "drill")?;
-    lab.wait_until(SECONDS_MAX, "the partition", || Ok(lab.client(0).links_up()?.is_empty()))?;
+    lab.wait_until(SECONDS_MAX, "the partition", || {
+        Ok(lab.client(0).links_up()?.is_empty())
+    })?;
     ids.extend(lab.publish(&corpus, 1, 10..20)?);
     ids.extend(lab.publish(&corpus, 0, 20..30)?);
 
     // The last ten alerts exist only in the store of UA, so no peer can hide their loss.
     lab.node_mut(0).kill()?;
     lab.start(0)?;
-    lab.wait_until(SECONDS_MAX, "the recovered alerts", || Ok(lab.client(0).alert_count()? == 20))?;
-    assert_eq!(lab.client(1).alert_count()?, 20, "an alert crossed the partition");
+    lab.wait_until(SECONDS_MAX, "the recovered alerts", || {
+        Ok(lab.client(0).alert_count()? == 20)
+    })?;
+    assert_eq!(
+        lab.client(1).alert_count()?,
+        20,
+        "an alert crossed the partition"
+    );
     ids.extend(lab.publish(&corpus, 0, 30..35)?);
 
     lab.client(1).heal()?;
@@ -190,6 +222,10 @@ fn sled_nodes_converge_after_partition_kill_and_restart() -> anyhow::Result<()> 
         lab.cli(index).run(["fsck"])?.expect_code(0)?;
     }
     lab.start(1)?;
-    assert_eq!(lab.client(1).digest()?, digest, "a clean restart changed the store");
+    assert_eq!(
+        lab.client(1).digest()?,
+        digest,
+        "a clean restart changed the store"
+    );
     Ok(())
 }

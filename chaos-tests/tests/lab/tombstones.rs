@@ -16,27 +16,58 @@ fn import_skips_ended_and_erased_items_until_they_are_republished() -> Result<()
         (draft["external_id"], draft["audience"]) = (json!(format!("feed:{name}")), json!(["LT"]));
         draft
     });
-    let ids = drafts.iter().map(|draft| Ok(lab.client(0).publish(draft)?.id)).collect::<Result<Vec<_>>>()?;
+    let ids = drafts
+        .iter()
+        .map(|draft| Ok(lab.client(0).publish(draft)?.id))
+        .collect::<Result<Vec<_>>>()?;
     let (feed, item) = (lab.dir().join("feed.ndjson"), lab.dir().join("item.json"));
-    fs::write(&feed, drafts.iter().map(|draft| format!("{draft}\n")).collect::<String>())?;
+    fs::write(
+        &feed,
+        drafts
+            .iter()
+            .map(|draft| format!("{draft}\n"))
+            .collect::<String>(),
+    )?;
     fs::write(&item, drafts[0].to_string())?;
-    lab.client(0).post(&format!("/api/v1/alerts/{}/cancel", ids[0]), &json!({}))?.expect_status(200)?;
+    lab.client(0)
+        .post(&format!("/api/v1/alerts/{}/cancel", ids[0]), &json!({}))?
+        .expect_status(200)?;
     vatra(&lab, 0, &format!("erase {} --reason personal", ids[1]))?;
     lab.amend_charter("retention", &["1s"])?;
-    lab.wait_until(60, "pruning", || Ok(!lab.client(0).has_alert(&ids[0])? && !lab.client(1).has_alert(&ids[0])?))?;
+    lab.wait_until(60, "pruning", || {
+        Ok(!lab.client(0).has_alert(&ids[0])? && !lab.client(1).has_alert(&ids[0])?)
+    })?;
     lab.node_mut(0).stop()?;
     vatra(&lab, 0, "fsck")?;
     lab.start(0)?;
 
     let import = format!("alert import {} --to LT", feed.display());
     let summary = vatra(&lab, 0, &import)?;
-    assert_eq!([&summary["new"], &summary["skipped"], &summary["refused"]], [0, 2, 0], "{summary}");
-    let problem = lab.client(0).post("/api/v1/alerts", &drafts[0])?.expect_status(409)?;
-    assert_eq!([&problem["type"], &problem["field"]], ["urn:vatra:problem:gone", "external_id"]);
+    assert_eq!(
+        [&summary["new"], &summary["skipped"], &summary["refused"]],
+        [0, 2, 0],
+        "{summary}"
+    );
+    let problem = lab
+        .client(0)
+        .post("/api/v1/alerts", &drafts[0])?
+        .expect_status(409)?;
+    assert_eq!(
+        [&problem["type"], &problem["field"]],
+        ["urn:vatra:problem:gone", "external_id"]
+    );
 
-    lab.client(0).post("/api/v1/alerts?republish=true", &drafts[1])?.expect_status(409)?;
-    vatra(&lab, 0, &format!("alert publish --republish --file {}", item.display()))?;
-    lab.wait_until(30, "the republished alert", || lab.client(1).has_alert(&ids[0]))?;
+    lab.client(0)
+        .post("/api/v1/alerts?republish=true", &drafts[1])?
+        .expect_status(409)?;
+    vatra(
+        &lab,
+        0,
+        &format!("alert publish --republish --file {}", item.display()),
+    )?;
+    lab.wait_until(30, "the republished alert", || {
+        lab.client(1).has_alert(&ids[0])
+    })?;
     assert_eq!(lab.client(1).alert(&ids[0])?["status"], "active");
     assert_eq!(vatra(&lab, 0, &import)?["skipped"], 1);
     Ok(())

@@ -21,23 +21,35 @@ fn path_arg(path: &Path) -> String {
 fn make_member(lab: &Lab, code: &str) -> anyhow::Result<PathBuf> {
     let dir = lab.dir().join("members").join(code);
     let (out, name) = (path_arg(&dir), format!("Centre of {code}"));
-    lab.vatra(["member", "new", "--code", code, "--name", &name, "--out", &out])?.expect_code(0)?;
+    lab.vatra([
+        "member", "new", "--code", code, "--name", &name, "--out", &out,
+    ])?
+    .expect_code(0)?;
     Ok(dir)
 }
 
 /// Drafts a charter from the `public` member files, signs it as `signers`, and returns the path of the verified
 /// charter.
-fn make_charter(lab: &Lab, name: &str, public: &[PathBuf], signers: &[PathBuf]) -> anyhow::Result<PathBuf> {
+fn make_charter(
+    lab: &Lab,
+    name: &str,
+    public: &[PathBuf],
+    signers: &[PathBuf],
+) -> anyhow::Result<PathBuf> {
     let draft = path_arg(&lab.dir().join(format!("{name}.draft")));
     let charter = lab.dir().join(format!("{name}.charter"));
-    lab.vatra(["charter", "new", "--federation", name, "--out", &draft])?.expect_code(0)?;
+    lab.vatra(["charter", "new", "--federation", name, "--out", &draft])?
+        .expect_code(0)?;
     for file in public {
-        lab.vatra(["charter", "add", &draft, &path_arg(file)])?.expect_code(0)?;
+        lab.vatra(["charter", "add", &draft, &path_arg(file)])?
+            .expect_code(0)?;
     }
     for signer in signers {
-        lab.vatra(["charter", "sign", &draft, "--member", &path_arg(signer)])?.expect_code(0)?;
+        lab.vatra(["charter", "sign", &draft, "--member", &path_arg(signer)])?
+            .expect_code(0)?;
     }
-    lab.vatra(["charter", "verify", &draft, "--out", &path_arg(&charter)])?.expect_code(0)?;
+    lab.vatra(["charter", "verify", &draft, "--out", &path_arg(&charter)])?
+        .expect_code(0)?;
     Ok(charter)
 }
 
@@ -72,12 +84,23 @@ fn make_node(lab: &mut Lab, member: &Path, code: &str, charter: &Path) -> anyhow
 
 /// Configures node `index` with the certificate and address of another node.
 fn introduce(lab: &Lab, index: usize, other_dir: &Path, other_mesh: &str) -> anyhow::Result<()> {
-    let output = lab.vatra(["node", "show", "--dir", &path_arg(other_dir)])?.expect_code(0)?;
+    let output = lab
+        .vatra(["node", "show", "--dir", &path_arg(other_dir)])?
+        .expect_code(0)?;
     let certificate = lab.dir().join("certificate");
     fs::write(&certificate, output.stdout)?;
     let dir = path_arg(lab.node(index).dir());
-    lab.vatra(["peer", "add", "--dir", &dir, "--certificate", &path_arg(&certificate), "--address", other_mesh])?
-        .expect_code(0)?;
+    lab.vatra([
+        "peer",
+        "add",
+        "--dir",
+        &dir,
+        "--certificate",
+        &path_arg(&certificate),
+        "--address",
+        other_mesh,
+    ])?
+    .expect_code(0)?;
     Ok(())
 }
 
@@ -91,9 +114,13 @@ fn manually_founded_federation_replicates() -> anyhow::Result<()> {
         make_node(&mut lab, member, code, &charter)?;
     }
     for (index, other) in [(0, 1), (1, 0)] {
-        let (dir, mesh) = (lab.node(other).dir().to_owned(), lab.node(other).mesh().to_string());
+        let (dir, mesh) = (
+            lab.node(other).dir().to_owned(),
+            lab.node(other).mesh().to_string(),
+        );
         introduce(&lab, index, &dir, &mesh)?;
-        lab.vatra(["node", "check", "--dir", &path_arg(lab.node(index).dir())])?.expect_code(0)?;
+        lab.vatra(["node", "check", "--dir", &path_arg(lab.node(index).dir())])?
+            .expect_code(0)?;
     }
     lab.start_all()?;
     lab.wait_linked(Topology::Full)?;
@@ -105,10 +132,18 @@ fn manually_founded_federation_replicates() -> anyhow::Result<()> {
 #[test]
 fn charter_with_one_of_three_signatures_is_rejected() -> anyhow::Result<()> {
     let lab = Lab::empty(1, None)?;
-    let members = [make_member(&lab, "UA")?, make_member(&lab, "LT")?, make_member(&lab, "PL")?];
+    let members = [
+        make_member(&lab, "UA")?,
+        make_member(&lab, "LT")?,
+        make_member(&lab, "PL")?,
+    ];
     let public: Vec<PathBuf> = members.iter().map(|dir| dir.join("member.toml")).collect();
-    let error = make_charter(&lab, "coup", &public, &members[..1]).expect_err("one of three is not a majority");
-    assert!(format!("{error:#}").contains("UA"), "the error does not list the signers: {error:#}");
+    let error = make_charter(&lab, "coup", &public, &members[..1])
+        .expect_err("one of three is not a majority");
+    assert!(
+        format!("{error:#}").contains("UA"),
+        "the error does not list the signers: {error:#}"
+    );
     assert!(!lab.dir().join("coup.charter").exists());
     Ok(())
 }
@@ -121,7 +156,11 @@ fn foreign_key_never_connects() -> anyhow::Result<()> {
     // The foreign charter admits UA, so only UA's rejection keeps the foreign node out.
     let foreigners = [make_member(&lab, "XX")?, make_member(&lab, "YY")?];
     let ua_public = lab.dir().join("lab/members/ua/member.toml");
-    let public = [foreigners[0].join("member.toml"), foreigners[1].join("member.toml"), ua_public];
+    let public = [
+        foreigners[0].join("member.toml"),
+        foreigners[1].join("member.toml"),
+        ua_public,
+    ];
     let charter = make_charter(&lab, "foreign", &public, &foreigners)?;
     let foreigner = make_node(&mut lab, &foreigners[0], "XX", &charter)?;
     let (ua_dir, ua_mesh) = (lab.node(0).dir().to_owned(), lab.node(0).mesh().to_string());
@@ -131,18 +170,33 @@ fn foreign_key_never_connects() -> anyhow::Result<()> {
 
     let until = Instant::now() + WATCH;
     while Instant::now() < until {
-        assert!(lab.client(foreigner).links_up()?.is_empty(), "the foreign node reports a connection");
+        assert!(
+            lab.client(foreigner).links_up()?.is_empty(),
+            "the foreign node reports a connection"
+        );
         for index in [0, 1] {
-            let up: Vec<String> = lab.client(index).links_up()?.into_iter().map(|link| link.member).collect();
-            assert!(!up.contains(&"XX".to_owned()), "connected to the foreign node: {up:?}");
+            let up: Vec<String> = lab
+                .client(index)
+                .links_up()?
+                .into_iter()
+                .map(|link| link.member)
+                .collect();
+            assert!(
+                !up.contains(&"XX".to_owned()),
+                "connected to the foreign node: {up:?}"
+            );
         }
         std::thread::sleep(Duration::from_millis(200));
     }
-    assert_eq!(lab.client(0).alert_count()?, 0, "an alert from the foreign node was accepted");
+    assert_eq!(
+        lab.client(0).alert_count()?,
+        0,
+        "an alert from the foreign node was accepted"
+    );
     assert_eq!(lab.client(0).digest()?, digest);
     let metrics = lab.client(0).get("/metrics")?.text;
-    let rejections =
-        metric_sum(&metrics, REJECTS_METRIC).with_context(|| format!("no {REJECTS_METRIC} in /metrics"))?;
+    let rejections = metric_sum(&metrics, REJECTS_METRIC)
+        .with_context(|| format!("no {REJECTS_METRIC} in /metrics"))?;
     assert!(rejections > 0, "rejections are not counted");
     Ok(())
 }

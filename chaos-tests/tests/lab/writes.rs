@@ -25,7 +25,10 @@ fn lab_with_tokens() -> anyhow::Result<Lab> {
             )
         })
         .collect();
-    fs::write(&file, fs::read_to_string(&file)?.replacen("[store]", &format!("{tokens}[store]"), 1))?;
+    fs::write(
+        &file,
+        fs::read_to_string(&file)?.replacen("[store]", &format!("{tokens}[store]"), 1),
+    )?;
     lab.start(0)?;
     Ok(lab)
 }
@@ -37,7 +40,12 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
     let mut hidden = alert("hidden");
     hidden["external_id"] = "desk:7".into();
     let id = all.publish(&hidden)?.id;
-    let contact = all.post("/api/v1/contacts", &json!({"name": "Duty desk", "tlp": "green"}))?.expect_status(201)?;
+    let contact = all
+        .post(
+            "/api/v1/contacts",
+            &json!({"name": "Duty desk", "tlp": "green"}),
+        )?
+        .expect_status(201)?;
     let contact = format!("/api/v1/contacts/{}", text(&contact, "id"));
     let path = format!("/api/v1/alerts/{id}");
     let before = (all.alert(&id)?, all.get(&contact)?.json());
@@ -47,7 +55,11 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
         (Method::GET, format!("{path}/reach"), Value::Null),
         (Method::PATCH, path.clone(), json!({"tlp": "clear"})),
         (Method::PATCH, path.clone(), json!({"title": "mine now"})),
-        (Method::PUT, format!("{path}/response"), json!({"note": "x"})),
+        (
+            Method::PUT,
+            format!("{path}/response"),
+            json!({"note": "x"}),
+        ),
         (Method::POST, format!("{path}/cancel"), json!({})),
         (Method::POST, format!("{path}/resolve"), json!({})),
         (Method::GET, contact.clone(), Value::Null),
@@ -56,25 +68,66 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
     ];
     let unknown = "0".repeat(32);
     for (method, path, body) in attempts {
-        let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+        let body = if body.is_null() {
+            Vec::new()
+        } else {
+            body.to_string().into_bytes()
+        };
         let response = cleared.send(method.clone(), &path, "application/json", body.clone())?;
-        ensure!(response.status == 404, "{method} {path}: {} {}", response.status, response.text);
+        ensure!(
+            response.status == 404,
+            "{method} {path}: {} {}",
+            response.status,
+            response.text
+        );
         // The response must be identical to the one for a record that never existed.
-        let other = path.replace(&id, &unknown).replace(&text(&before.1, "id"), &unknown);
+        let other = path
+            .replace(&id, &unknown)
+            .replace(&text(&before.1, "id"), &unknown);
         let nonexistent = cleared.send(method.clone(), &other, "application/json", body)?;
-        let same = response.text.replace(&id, &unknown).replace(&text(&before.1, "id"), &unknown);
-        ensure!(nonexistent.text == same, "{method} {path}: {same} differs from {}", nonexistent.text);
+        let same = response
+            .text
+            .replace(&id, &unknown)
+            .replace(&text(&before.1, "id"), &unknown);
+        ensure!(
+            nonexistent.text == same,
+            "{method} {path}: {same} differs from {}",
+            nonexistent.text
+        );
     }
-    assert_eq!(cleared.post("/api/v1/alerts", &hidden)?.status, 403, "a token cannot write above its clearance");
+    assert_eq!(
+        cleared.post("/api/v1/alerts", &hidden)?.status,
+        403,
+        "a token cannot write above its clearance"
+    );
     hidden["tlp"] = "clear".into();
     // The external ID neither reveals the hidden alert's ID nor allows changing the alert.
     let conflict = cleared.post("/api/v1/alerts", &hidden)?;
-    ensure!(conflict.status == 409 && !conflict.text.contains(&id), "{} {}", conflict.status, conflict.text);
+    ensure!(
+        conflict.status == 409 && !conflict.text.contains(&id),
+        "{} {}",
+        conflict.status,
+        conflict.text
+    );
     let conflict = cleared.json(Method::PUT, "/api/v1/alerts/by-external-id/desk:7", &hidden)?;
-    ensure!(conflict.status == 409 && !conflict.text.contains(&id), "{} {}", conflict.status, conflict.text);
+    ensure!(
+        conflict.status == 409 && !conflict.text.contains(&id),
+        "{} {}",
+        conflict.status,
+        conflict.text
+    );
     assert_eq!((all.alert(&id)?, all.get(&contact)?.json()), before);
-    assert_eq!((all.alert_count()?, cleared.alert_count()?), (1, 0), "hidden alerts are not counted");
-    assert_eq!(cleared.send_with(Method::POST, "/api/v1/bundle/export", &[], Vec::new())?.status, 403);
+    assert_eq!(
+        (all.alert_count()?, cleared.alert_count()?),
+        (1, 0),
+        "hidden alerts are not counted"
+    );
+    assert_eq!(
+        cleared
+            .send_with(Method::POST, "/api/v1/bundle/export", &[], Vec::new())?
+            .status,
+        403
+    );
     Ok(())
 }
 
@@ -85,13 +138,20 @@ fn history_before_tlp_downgrade_stays_hidden() -> anyhow::Result<()> {
     let id = all.publish(&alert("a name that few may know"))?.id;
     all.update(&id, &json!({"title": "a public name"}))?;
     let request = json!({"audience": ["@federation"], "tlp": "clear"});
-    let copy = text(&all.post(&format!("/api/v1/alerts/{id}/readdress"), &request)?.expect_status(201)?, "id");
+    let copy = text(
+        &all.post(&format!("/api/v1/alerts/{id}/readdress"), &request)?
+            .expect_status(201)?,
+        "id",
+    );
     all.update(&copy, &json!({"severity": "severe"}))?;
     let history = |client: &Client, id: &str| client.get(&format!("/api/v1/alerts/{id}/history"));
     assert!(history(all, &id)?.text.contains("few may know"));
     history(&cleared, &id)?.expect_status(404)?;
     let open = history(&cleared, &copy)?.text;
-    assert!(open.contains("a public name") && open.contains("severe") && !open.contains("few may know"), "{open}");
+    assert!(
+        open.contains("a public name") && open.contains("severe") && !open.contains("few may know"),
+        "{open}"
+    );
     Ok(())
 }
 
@@ -99,12 +159,19 @@ fn history_before_tlp_downgrade_stays_hidden() -> anyhow::Result<()> {
 fn cli_accepts_id_prefixes_and_reference_codes() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
-    let alerts = [client.publish(&alert("one"))?.id, client.publish(&alert("two"))?.id];
+    let alerts = [
+        client.publish(&alert("one"))?.id,
+        client.publish(&alert("two"))?.id,
+    ];
     let run = |line: &[&str]| lab.cli(0).run(line)?.expect_code(0);
     for (id, title) in alerts.iter().zip(["one", "two"]) {
         let code = text(&client.alert(id)?, "code");
         for name in [id.as_str(), &id[..8], &code, &code.to_lowercase()] {
-            assert_eq!(run(&["alert", "show", name, "--json"])?.json()?["title"], title, "{name}");
+            assert_eq!(
+                run(&["alert", "show", name, "--json"])?.json()?["title"],
+                title,
+                "{name}"
+            );
         }
         run(&["alert", "update", &id[..8], "--severity", "severe"])?;
         run(&["alert", "respond", &code, "--seen"])?;
@@ -112,20 +179,50 @@ fn cli_accepts_id_prefixes_and_reference_codes() -> anyhow::Result<()> {
         run(&["alert", "resolve", &code])?;
         assert_eq!(client.alert(id)?["status"], "resolved");
     }
-    let contact = client.post("/api/v1/contacts", &json!({"name": "Duty desk", "tlp": "green"}))?.expect_status(201)?;
+    let contact = client
+        .post(
+            "/api/v1/contacts",
+            &json!({"name": "Duty desk", "tlp": "green"}),
+        )?
+        .expect_status(201)?;
     let id = text(&contact, "id");
     run(&["contact", "update", &id[..8], "--name", "Night desk"])?;
     run(&["contact", "remove", &id[..8]])?;
     // The prefix also resolves after the contact has been removed.
-    assert_eq!(run(&["contact", "show", &id[..8], "--json"])?.json()?["name"], "Night desk");
-    let unknown = lab.cli(0).run(["alert", "show", "ZZZZ-ZZZZ"])?.expect_code(1)?;
-    ensure!(unknown.stderr.contains("no alert matches ID ffffffffff on this node"), "{}", unknown.stderr);
+    assert_eq!(
+        run(&["contact", "show", &id[..8], "--json"])?.json()?["name"],
+        "Night desk"
+    );
+    let unknown = lab
+        .cli(0)
+        .run(["alert", "show", "ZZZZ-ZZZZ"])?
+        .expect_code(1)?;
+    ensure!(
+        unknown
+            .stderr
+            .contains("no alert matches ID ffffffffff on this node"),
+        "{}",
+        unknown.stderr
+    );
     Ok(())
 }
 
-fn with_header(client: &Client, method: Method, path: &str, body: &Value, header: (&str, &str)) -> anyhow::Result<u16> {
+fn with_header(
+    client: &Client,
+    method: Method,
+    path: &str,
+    body: &Value,
+    header: (&str, &str),
+) -> anyhow::Result<u16> {
     let body = body.to_string().into_bytes();
-    Ok(client.send_with(method, path, &[("content-type", "application/json"), header], body)?.status)
+    Ok(client
+        .send_with(
+            method,
+            path,
+            &[("content-type", "application/json"), header],
+            body,
+        )?
+        .status)
 }
 
 #[test]
@@ -136,14 +233,46 @@ fn if_match_prevents_lost_updates() -> anyhow::Result<()> {
     let path = format!("/api/v1/alerts/{id}");
     let version = client.get(&path)?.etag;
     client.respond(&id, &json!({"note": "seen"}))?;
-    let edit =
-        |title: &str| with_header(client, Method::PATCH, &path, &json!({"title": title}), ("If-Match", &version));
-    assert_eq!((edit("first")?, edit("second")?), (200, 412), "a member's response does not invalidate the first edit");
+    let edit = |title: &str| {
+        with_header(
+            client,
+            Method::PATCH,
+            &path,
+            &json!({"title": title}),
+            ("If-Match", &version),
+        )
+    };
+    assert_eq!(
+        (edit("first")?, edit("second")?),
+        (200, 412),
+        "a member's response does not invalidate the first edit"
+    );
     assert_eq!(text(&client.alert(&id)?, "title"), "first");
     let cancel = format!("{path}/cancel");
-    assert_eq!(with_header(client, Method::POST, &cancel, &json!({}), ("If-Match", &version))?, 412);
-    assert_eq!(with_header(client, Method::POST, &cancel, &json!({}), ("If-Match", "*"))?, 200);
-    assert_eq!(with_header(client, Method::PATCH, &path, &json!({}), ("If-Match", "no quotes"))?, 400);
+    assert_eq!(
+        with_header(
+            client,
+            Method::POST,
+            &cancel,
+            &json!({}),
+            ("If-Match", &version)
+        )?,
+        412
+    );
+    assert_eq!(
+        with_header(client, Method::POST, &cancel, &json!({}), ("If-Match", "*"))?,
+        200
+    );
+    assert_eq!(
+        with_header(
+            client,
+            Method::PATCH,
+            &path,
+            &json!({}),
+            ("If-Match", "no quotes")
+        )?,
+        400
+    );
     Ok(())
 }
 
@@ -151,9 +280,18 @@ fn if_match_prevents_lost_updates() -> anyhow::Result<()> {
 fn idempotency_key_is_bound_to_request_body() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let publish = |title: &str| {
-        with_header(lab.client(0), Method::POST, "/api/v1/alerts", &alert(title), ("Idempotency-Key", "shift-1"))
+        with_header(
+            lab.client(0),
+            Method::POST,
+            "/api/v1/alerts",
+            &alert(title),
+            ("Idempotency-Key", "shift-1"),
+        )
     };
-    assert_eq!((publish("one")?, publish("one")?, publish("other")?), (201, 200, 422));
+    assert_eq!(
+        (publish("one")?, publish("one")?, publish("other")?),
+        (201, 200, 422)
+    );
     assert_eq!(lab.client(0).alert_count()?, 1);
     Ok(())
 }
@@ -162,15 +300,30 @@ fn idempotency_key_is_bound_to_request_body() -> anyhow::Result<()> {
 fn upsert_by_external_id_escalates_existing_alert() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);
-    let put = |draft: &Value| client.json(Method::PUT, "/api/v1/alerts/by-external-id/grid%2F42", draft);
+    let put = |draft: &Value| {
+        client.json(
+            Method::PUT,
+            "/api/v1/alerts/by-external-id/grid%2F42",
+            draft,
+        )
+    };
     let created = put(&alert("Grid"))?.expect_status(201)?;
     let mut escalated = alert("Grid");
     escalated["severity"] = "extreme".into();
     let raised = put(&escalated)?.expect_status(200)?;
-    assert_eq!((&raised["id"], &raised["changed"]), (&created["id"], &json!(true)));
-    assert_eq!(put(&escalated)?.expect_status(200)?["changed"], json!(false));
+    assert_eq!(
+        (&raised["id"], &raised["changed"]),
+        (&created["id"], &json!(true))
+    );
+    assert_eq!(
+        put(&escalated)?.expect_status(200)?["changed"],
+        json!(false)
+    );
     let page = client.get("/api/v1/alerts?external_id=grid/42")?.json();
-    assert_eq!((&page["total"], &page["items"][0]["severity"]), (&json!(1), &json!("extreme")));
+    assert_eq!(
+        (&page["total"], &page["items"][0]["severity"]),
+        (&json!(1), &json!("extreme"))
+    );
     Ok(())
 }
 

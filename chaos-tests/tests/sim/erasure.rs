@@ -66,28 +66,51 @@ struct Harness {
 
 impl Harness {
     fn new(seed: u64) -> Result<Harness> {
-        let retention = Retention { seconds: u32::try_from(RETENTION_MS / 1_000)?, waived: Vec::new() };
+        let retention = Retention {
+            seconds: u32::try_from(RETENTION_MS / 1_000)?,
+            waived: Vec::new(),
+        };
         let mut world = World::new(Setup::new(seed, MEMBERS));
-        world.amend_charter(0, |epoch| (epoch.retention, epoch.grace_seconds) = (Some(retention), Some(GRACE_SECONDS)));
+        world.amend_charter(0, |epoch| {
+            (epoch.retention, epoch.grace_seconds) = (Some(retention), Some(GRACE_SECONDS))
+        });
         // The stores that these tests wipe and restore predate the epoch.
-        (0..MEMBERS).for_each(|node| world.nodes[node].site.charter = world.federation.charter().clone());
+        (0..MEMBERS)
+            .for_each(|node| world.nodes[node].site.charter = world.federation.charter().clone());
         world.run_for(2_000);
         let rng = SimRng::new(seed, "erasure");
-        let mut harness = Harness { world, rng, alerts: BTreeMap::new(), backups: Vec::new() };
-        for (step, node) in
-            [(Step::Publish, 0), (Step::Publish, 0), (Step::Publish, 1), (Step::Respond, 1), (Step::End, 0)]
-        {
+        let mut harness = Harness {
+            world,
+            rng,
+            alerts: BTreeMap::new(),
+            backups: Vec::new(),
+        };
+        for (step, node) in [
+            (Step::Publish, 0),
+            (Step::Publish, 0),
+            (Step::Publish, 1),
+            (Step::Respond, 1),
+            (Step::End, 0),
+        ] {
             harness.apply(step, node)?;
             harness.world.run_for(200);
         }
-        harness.backups = harness.world.nodes.iter().map(|node| node.disk.backup()).collect();
+        harness.backups = harness
+            .world
+            .nodes
+            .iter()
+            .map(|node| node.disk.backup())
+            .collect();
         Ok(harness)
     }
 
     /// Returns the index of the member that runs `node`, which differs from `node` for a clone.
     fn member(&self, node: usize) -> usize {
         let nodes = &self.world.nodes;
-        nodes.iter().position(|other| other.site.member == nodes[node].site.member).unwrap_or(node)
+        nodes
+            .iter()
+            .position(|other| other.site.member == nodes[node].site.member)
+            .unwrap_or(node)
     }
 
     /// Submits `ops` and returns the records of those that the node acknowledged.
@@ -95,30 +118,55 @@ impl Harness {
         if ops.is_empty() {
             return Vec::new();
         }
-        self.world.call(node, ops).into_iter().flatten().map(|receipt| receipt.record).collect()
+        self.world
+            .call(node, ops)
+            .into_iter()
+            .flatten()
+            .map(|receipt| receipt.record)
+            .collect()
     }
 
     fn publish(&mut self, node: usize) {
         let site = self.member(node);
-        for kind in
-            [Kind::Open, Kind::Sealed, Kind::Exercise].into_iter().filter(|kind| site < 2 || *kind == Kind::Open)
+        for kind in [Kind::Open, Kind::Sealed, Kind::Exercise]
+            .into_iter()
+            .filter(|kind| site < 2 || *kind == Kind::Open)
         {
             let draft = json!({"kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy"], "tlp": "green",
                 "audience": (kind != Kind::Open).then_some(["M00", "M01"]), "exercise": (kind == Kind::Exercise).then_some("LANTERN")});
             // The two alerts share one entry, but may later be ended or erased independently.
-            let ops = vec![self.world.create_op(node, &draft), self.world.create_op(node, &draft)];
+            let ops = vec![
+                self.world.create_op(node, &draft),
+                self.world.create_op(node, &draft),
+            ];
             let records = self.call(node, ops);
-            self.alerts.extend(records.into_iter().map(|record| (record, (site, kind, AlertState::Active))));
+            self.alerts.extend(
+                records
+                    .into_iter()
+                    .map(|record| (record, (site, kind, AlertState::Active))),
+            );
         }
     }
 
     /// Submits `op` for a random half of the alerts. The node rejects those that it may not change.
-    fn change(&mut self, node: usize, new_state: Option<AlertState>, op: impl Fn(RecordId) -> LocalOp) {
-        let ops = self.alerts.keys().filter(|_| self.rng.permille(500)).map(|record| op(*record)).collect();
+    fn change(
+        &mut self,
+        node: usize,
+        new_state: Option<AlertState>,
+        op: impl Fn(RecordId) -> LocalOp,
+    ) {
+        let ops = self
+            .alerts
+            .keys()
+            .filter(|_| self.rng.permille(500))
+            .map(|record| op(*record))
+            .collect();
         for record in self.call(node, ops) {
-            self.alerts
-                .entry(record)
-                .and_modify(|alert| alert.2 = new_state.filter(|_| alert.2 != AlertState::Erased).unwrap_or(alert.2));
+            self.alerts.entry(record).and_modify(|alert| {
+                alert.2 = new_state
+                    .filter(|_| alert.2 != AlertState::Erased)
+                    .unwrap_or(alert.2)
+            });
         }
     }
 
@@ -130,9 +178,14 @@ impl Harness {
             // The two need not hide the same changes until they reach a node that has the entry.
             self.world.run_for(60_000);
         } else {
-            let has_replicated = |world: &World| subset_converged(world, |index| index == node || index == peer);
+            let has_replicated =
+                |world: &World| subset_converged(world, |index| index == node || index == peer);
             let elapsed_ms = self.world.run_until(60_000, has_replicated);
-            assert!(elapsed_ms.is_some(), "seed {}: node {node} did not replicate", self.world.setup.seed);
+            assert!(
+                elapsed_ms.is_some(),
+                "seed {}: node {node} did not replicate",
+                self.world.setup.seed
+            );
         }
         self.world.crash(node, Keep::Unsynced);
     }
@@ -140,8 +193,13 @@ impl Harness {
     /// Returns whether `node` applies a statement that it cannot relay, because it knows it only from before a restore.
     fn has_statement_without_entry(&self, node: usize) -> bool {
         let views = self.world.core(node).views();
-        let (ledger, snapshot) = (views.origins.erasure_ledger(), views.reader.snapshot().expect("readable store"));
-        ledger.all_statements().any(|(_, by, _)| views.valid_entry(&snapshot, by).is_none())
+        let (ledger, snapshot) = (
+            views.origins.erasure_ledger(),
+            views.reader.snapshot().expect("readable store"),
+        );
+        ledger
+            .all_statements()
+            .any(|(_, by, _)| views.valid_entry(&snapshot, by).is_none())
     }
 
     /// Lets `ms` pass in three steps, each of which runs only long enough to replicate the work of overdue timers.
@@ -149,7 +207,15 @@ impl Harness {
         for _ in 0..3 {
             // A node that was away, or restored from an old backup, sees active alerts being pruned.
             for node in 0..MEMBERS {
-                if !self.world.core(node).views().origins.deletion_progress().suspended.is_empty() {
+                if !self
+                    .world
+                    .core(node)
+                    .views()
+                    .origins
+                    .deletion_progress()
+                    .suspended
+                    .is_empty()
+                {
                     self.call(node, vec![LocalOp::ConfirmDeletions]);
                 }
             }
@@ -178,11 +244,16 @@ impl Harness {
             Step::Respond => {
                 let note = format!(r#"{{"note": "{}"}}"#, self.world.now_ms());
                 let draft = Box::new(ResponseDraft::from_json(note.as_bytes())?);
-                self.change(node, None, |record| LocalOp::Respond { record, draft: draft.clone() });
+                self.change(node, None, |record| LocalOp::Respond {
+                    record,
+                    draft: draft.clone(),
+                });
             }
-            Step::End => self.change(node, Some(AlertState::Ended), |record| LocalOp::PatchAlert {
-                record,
-                patch: Box::new(AlertPatch::status(AlertStatus::Resolved)),
+            Step::End => self.change(node, Some(AlertState::Ended), |record| {
+                LocalOp::PatchAlert {
+                    record,
+                    patch: Box::new(AlertPatch::status(AlertStatus::Resolved)),
+                }
             }),
             Step::Erase => self.change(node, Some(AlertState::Erased), |record| LocalOp::Erase {
                 record,
@@ -204,10 +275,15 @@ impl Harness {
                 self.replicate_and_stop(node);
                 self.world.restore(node, self.backups[node].clone());
                 self.start_isolated(node);
-                for (change, erased) in origins_before.erasure_ledger().iter().flat_map(|(_, dropped)| &dropped.erased)
+                for (change, erased) in origins_before
+                    .erasure_ledger()
+                    .iter()
+                    .flat_map(|(_, dropped)| &dropped.erased)
                 {
                     ensure!(
-                        self.world.view(node, origins_before.masked_record(change, erased.record)).is_none(),
+                        self.world
+                            .view(node, origins_before.masked_record(change, erased.record))
+                            .is_none(),
                         "the restored store serves an erased record"
                     );
                 }
@@ -232,7 +308,11 @@ impl Harness {
         self.world.isolate(&[clone]);
         self.world.heal(clone, (node + 1) % MEMBERS);
         self.world.run_for(5_000);
-        for (step, node) in [(Step::Publish, node), (Step::Publish, clone), (Step::Erase, clone)] {
+        for (step, node) in [
+            (Step::Publish, node),
+            (Step::Publish, clone),
+            (Step::Erase, clone),
+        ] {
             self.apply(step, node)?;
         }
         self.replicate_and_stop(clone);
@@ -244,20 +324,28 @@ impl Harness {
     fn stored(&self, node: usize) -> Result<BTreeSet<RecordId>> {
         let (views, mut records) = (self.world.core(node).views(), BTreeSet::new());
         let mut keys = Vec::new();
-        self.world.nodes[node]
-            .disk
-            .for_each_row(|space, key, _| keys.extend((space == Space::Entries).then(|| key.to_vec())));
+        self.world.nodes[node].disk.for_each_row(|space, key, _| {
+            keys.extend((space == Space::Entries).then(|| key.to_vec()))
+        });
         for key in keys {
-            let (log, seq) = (LogId(key[..16].try_into()?), Seq(u64::from_be_bytes(key[16..].try_into()?)));
+            let (log, seq) = (
+                LogId(key[..16].try_into()?),
+                Seq(u64::from_be_bytes(key[16..].try_into()?)),
+            );
             let entry = views.entry(&views.reader.snapshot()?, log, seq)?;
-            for change in (0..entry.entry.header.change_count).filter_map(|index| entry.change(index).ok()) {
+            for change in
+                (0..entry.entry.header.change_count).filter_map(|index| entry.change(index).ok())
+            {
                 let record = match change {
-                    vatra_model::Change::Create(create) => vatra_model::record_id(entry.origin.member, &create),
+                    vatra_model::Change::Create(create) => {
+                        vatra_model::record_id(entry.origin.member, &create)
+                    }
                     vatra_model::Change::Edit(edit) => edit.record,
                     _ => continue,
                 };
                 ensure!(
-                    (entry.entry.header.realm != Realm::OPS) == (self.alerts[&record].1 == Kind::Exercise),
+                    (entry.entry.header.realm != Realm::OPS)
+                        == (self.alerts[&record].1 == Kind::Exercise),
                     "{record} is in the wrong realm"
                 );
                 records.insert(record);
@@ -272,8 +360,10 @@ impl Harness {
         let is_pruned = is_old && first.views().origins.forks().is_empty();
         for (node, core) in (0..MEMBERS).map(|node| (node, self.world.core(node))) {
             let (stored, views, mut visible) = (self.stored(node)?, core.views(), 0);
-            for (record, (owner, kind, expected_state)) in
-                self.alerts.iter().filter(|(_, (_, kind, _))| node < 2 || *kind == Kind::Open)
+            for (record, (owner, kind, expected_state)) in self
+                .alerts
+                .iter()
+                .filter(|(_, (_, kind, _))| node < 2 || *kind == Kind::Open)
             {
                 let view = self.world.view(node, *record);
                 let is_right = match expected_state {
@@ -290,18 +380,23 @@ impl Harness {
                     view == self.world.view(0, *record),
                     "{record} of {owner}, {kind:?}, {expected_state:?} differs at node {node}"
                 );
-                ensure!(view.iter().all(|view| view.summary().is_exercise == (*kind == Kind::Exercise)));
+                ensure!(
+                    view.iter()
+                        .all(|view| view.summary().is_exercise == (*kind == Kind::Exercise))
+                );
                 visible += usize::from(view.is_some());
             }
             let logs = |core: &vatra_node::core::NodeCore| {
-                core.replica().status(self.world.nodes[node].now(self.world.now_us())).logs
+                core.replica()
+                    .status(self.world.nodes[node].now(self.world.now_us()))
+                    .logs
             };
             let difference = |one, other| {
-                Vec::from_iter(
-                    logs(one)
-                        .into_iter()
-                        .filter(|log| logs(other).iter().all(|known| (known.log, known.head) != (log.log, log.head))),
-                )
+                Vec::from_iter(logs(one).into_iter().filter(|log| {
+                    logs(other)
+                        .iter()
+                        .all(|known| (known.log, known.head) != (log.log, log.head))
+                }))
             };
             ensure!(
                 core.replica().frontier() == first.replica().frontier(),
@@ -309,9 +404,13 @@ impl Harness {
                 difference(core, first),
                 difference(first, core)
             );
-            ensure!(core.state().digest == first.state().digest, "the digest of node {node} differs");
             ensure!(
-                core.state().alerts == visible as u64 && Listing::load(views)?.oldest_first(None).count() == visible,
+                core.state().digest == first.state().digest,
+                "the digest of node {node} differs"
+            );
+            ensure!(
+                core.state().alerts == visible as u64
+                    && Listing::load(views)?.oldest_first(None).count() == visible,
                 "node {node} has the wrong alert count"
             );
             views.events(Position(0), 10_000)?;
@@ -341,7 +440,8 @@ impl Harness {
         self.heal_and_settle();
         self.check_with_retry(false).context("after healing")?;
         (0..3).try_for_each(|_| self.apply(Step::Age, 0))?;
-        self.check_with_retry(true).context("after the retention period")?;
+        self.check_with_retry(true)
+            .context("after the retention period")?;
         self.apply(Step::Wipe, 1)?;
         self.heal_and_settle();
         self.check_with_retry(true).context("with a new store")
@@ -363,7 +463,13 @@ fn run_permutations(orders: std::ops::Range<usize>) -> Result<()> {
     for order in orders {
         let node = order % MEMBERS;
         let (mut left, mut rest) = (
-            vec![(Step::Erase, 0), (Step::Age, 0), (Step::Cut, 1), (Step::Restore, node), (Step::Clone, order % 2)],
+            vec![
+                (Step::Erase, 0),
+                (Step::Age, 0),
+                (Step::Cut, 1),
+                (Step::Restore, node),
+                (Step::Clone, order % 2),
+            ],
             order,
         );
         // Decode `order` in the factorial number system to select a permutation of the five steps.
@@ -373,7 +479,10 @@ fn run_permutations(orders: std::ops::Range<usize>) -> Result<()> {
             step
         }));
         failed.extend(
-            Harness::new(order as u64)?.run(&steps).err().map(|error| format!("order {order}: {error:#}: {steps:?}")),
+            Harness::new(order as u64)?
+                .run(&steps)
+                .err()
+                .map(|error| format!("order {order}: {error:#}: {steps:?}")),
         );
     }
     ensure!(failed.is_empty(), "{}", failed.join("\n"));
@@ -382,17 +491,27 @@ fn run_permutations(orders: std::ops::Range<usize>) -> Result<()> {
 
 #[test]
 fn random_erasure_sequences_converge() -> Result<()> {
-    use Step::{Age, Backup, Clone, Cut, End, Erase, Heal, NewHost, Publish, Respond, Restart, Restore, Wipe};
+    use Step::{
+        Age, Backup, Clone, Cut, End, Erase, Heal, NewHost, Publish, Respond, Restart, Restore,
+        Wipe,
+    };
     let all = [
-        Publish, Publish, Respond, End, End, Erase, Erase, Age, Age, Cut, Heal, Heal, Heal, Restart, Backup, Restore,
-        NewHost, Wipe, Clone,
+        Publish, Publish, Respond, End, End, Erase, Erase, Age, Age, Cut, Heal, Heal, Heal,
+        Restart, Backup, Restore, NewHost, Wipe, Clone,
     ];
     let mut failed = Vec::new();
     for seed in chaos_tests::sim::seeds(0, 20) {
         let mut harness = Harness::new(seed)?;
         let rng = &mut harness.rng;
-        let steps = Vec::from_iter((0..14).filter_map(|_| Some((*rng.pick(&all)?, *rng.pick(&[0, 1, 2])?))));
-        failed.extend(harness.run(&steps).err().map(|error| format!("seed {seed}: {error:#}: {steps:?}")));
+        let steps = Vec::from_iter(
+            (0..14).filter_map(|_| Some((*rng.pick(&all)?, *rng.pick(&[0, 1, 2])?))),
+        );
+        failed.extend(
+            harness
+                .run(&steps)
+                .err()
+                .map(|error| format!("seed {seed}: {error:#}: {steps:?}")),
+        );
     }
     ensure!(failed.is_empty(), "{}", failed.join("\n"));
     Ok(())
@@ -414,7 +533,10 @@ fn pruning_waits_for_member_until_charter_waives_it() -> Result<()> {
     ensure!(harness.world.view(1, record).is_some());
 
     harness.world.amend_charter(0, |epoch| {
-        epoch.retention.iter_mut().for_each(|retention| retention.waived = vec![epoch.members[2].code])
+        epoch
+            .retention
+            .iter_mut()
+            .for_each(|retention| retention.waived = vec![epoch.members[2].code])
     });
     harness.world.run_for(1_000);
     harness.apply(Step::Age, 0)?;

@@ -32,7 +32,10 @@ fn fork_of_node_0(seed: u64, branch: usize, second: usize) -> World {
     world.isolate(&[2]);
     world.start(0);
     world.run_for(8_000);
-    assert!(world.is_up(0, 1), "seed {seed}: node 1 is not connected to confirm the head");
+    assert!(
+        world.is_up(0, 1),
+        "seed {seed}: node 1 is not connected to confirm the head"
+    );
     publish(&mut world, 0, second);
     world.run_for(2_000);
     world
@@ -41,22 +44,39 @@ fn fork_of_node_0(seed: u64, branch: usize, second: usize) -> World {
 #[test]
 fn undetected_rollback_forks_log_without_loss() {
     for seed in seeds(600, 6) {
-        let (branch, second) = [(3, 3), (1, 9), (9, 1), (40, 25), (25, 40), (200, 3)][seed as usize % 6];
+        let (branch, second) =
+            [(3, 3), (1, 9), (9, 1), (40, 25), (25, 40), (200, 3)][seed as usize % 6];
         let mut world = fork_of_node_0(seed, branch, second);
-        assert_eq!(world.tally.forks, 0, "seed {seed}: no node can have detected the fork yet");
-        let old = world.nodes[0].replica().expect("the node is running").own_log();
+        assert_eq!(
+            world.tally.forks, 0,
+            "seed {seed}: no node can have detected the fork yet"
+        );
+        let old = world.nodes[0]
+            .replica()
+            .expect("the node is running")
+            .own_log();
         world.heal_all();
         world.run_for(6_000);
         world.converge(SETTLE_MS);
         for node in &world.nodes {
             let fork = node.disk.durable().forks.get(&old);
-            assert!(fork.is_some(), "seed {seed}: a node has not recorded the fork");
+            assert!(
+                fork.is_some(),
+                "seed {seed}: a node has not recorded the fork"
+            );
         }
         let replica = world.nodes[0].replica().expect("the node is running");
-        assert_ne!(replica.own_log(), old, "seed {seed}: the origin still writes to its forked log");
+        assert_ne!(
+            replica.own_log(),
+            old,
+            "seed {seed}: the origin still writes to its forked log"
+        );
         world.publish(0, Class::Flash);
         world.converge(SETTLE_MS);
-        assert_eq!(world.tally.rejection, 0, "seed {seed}: a write was rejected");
+        assert_eq!(
+            world.tally.rejection, 0,
+            "seed {seed}: a write was rejected"
+        );
         // The state survives a restart of every node.
         for node in 0..3 {
             world.crash_randomly(node);
@@ -86,14 +106,21 @@ fn isolated_start_after_rollback_does_not_fork() {
         world.heal_all();
         world.run_for(6_000);
         world.converge(SETTLE_MS);
-        assert_eq!((world.tally.forks, world.tally.rejection), (0, 0), "seed {seed}");
+        assert_eq!(
+            (world.tally.forks, world.tally.rejection),
+            (0, 0),
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
 fn fork_proof_reaches_distant_and_late_nodes() {
     for seed in seeds(620, 3) {
-        let mut world = World::new(Setup { topology: Topology::Line, ..Setup::new(seed, 5) });
+        let mut world = World::new(Setup {
+            topology: Topology::Line,
+            ..Setup::new(seed, 5)
+        });
         world.run_for(3_000);
         world.work_for(20, 40);
         world.converge(SETTLE_MS);
@@ -118,7 +145,10 @@ fn fork_proof_reaches_distant_and_late_nodes() {
         world.run_for(4_000);
         world.converge(SETTLE_MS);
         assert!(
-            world.nodes.iter().all(|node| node.disk.durable().forks.len() == 1),
+            world
+                .nodes
+                .iter()
+                .all(|node| node.disk.durable().forks.len() == 1),
             "seed {seed}: a node has not recorded the fork"
         );
     }

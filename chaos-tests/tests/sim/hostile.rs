@@ -24,7 +24,9 @@ fn world_under_attack(seed: u64, acts: &[Act]) -> World {
     world.heal(0, NODES - 1);
     world.run_for(5_000);
     world.heal_all();
-    world.run_until(10_000, |world| (1..NODES).all(|node| world.is_up(0, node))).expect("the nodes connect");
+    world
+        .run_until(10_000, |world| (1..NODES).all(|node| world.is_up(0, node)))
+        .expect("the nodes connect");
     world.work_for(10, 100);
     world
 }
@@ -33,12 +35,24 @@ fn honest_entries_reach_all(world: &mut World, name: &str) {
     let seed = world.setup.seed;
     world.publish(0, Class::Flash);
     world.run_for(30);
-    let log = world.nodes[0].replica().expect("the node is running").own_log();
+    let log = world.nodes[0]
+        .replica()
+        .expect("the node is running")
+        .own_log();
     let seq = world.nodes[0].disk.durable().height(&log) - 1;
-    let arrived = |world: &World| (0..NODES - 1).all(|node| world.nodes[node].disk.durable().hash(log, seq).is_some());
+    let arrived = |world: &World| {
+        (0..NODES - 1).all(|node| world.nodes[node].disk.durable().hash(log, seq).is_some())
+    };
     let elapsed_ms = world.run_until(HONEST_MS_MAX, arrived);
-    assert!(elapsed_ms.is_some(), "seed {seed}, {name}: an honest flash did not reach all honest nodes in time");
-    assert!(world.tally.fault_count(name) > 0, "seed {seed}: {name} never took effect, {:?}", world.tally.fault_counts);
+    assert!(
+        elapsed_ms.is_some(),
+        "seed {seed}, {name}: an honest flash did not reach all honest nodes in time"
+    );
+    assert!(
+        world.tally.fault_count(name) > 0,
+        "seed {seed}: {name} never took effect, {:?}",
+        world.tally.fault_counts
+    );
 }
 
 #[test]
@@ -71,6 +85,9 @@ fn combined_attacks_do_not_affect_honest_logs() {
         honest_entries_reach_all(&mut world, Act::Flood.name());
         world.settle_honest_logs(20_000);
         world.assert_honest_invariants("all acts");
-        println!("peak core bytes {}, peak queued frames {}", world.monitor.core_bytes_max, world.monitor.queued_max);
+        println!(
+            "peak core bytes {}, peak queued frames {}",
+            world.monitor.core_bytes_max, world.monitor.queued_max
+        );
     }
 }

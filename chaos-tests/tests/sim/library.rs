@@ -20,20 +20,31 @@ fn library_is_complete_and_scenarios_declare_required_faults() {
     files.sort();
     let mut own: Vec<&str> = LIBRARY.iter().map(|(name, _)| *name).collect();
     own.sort_unstable();
-    assert_eq!(files, own, "the directory and library.rs list different scenarios");
+    assert_eq!(
+        files, own,
+        "the directory and library.rs list different scenarios"
+    );
     assert!(own.len() >= 15);
     for (name, text) in LIBRARY {
         let scenario = Scenario::read(name, text).unwrap_or_else(|error| panic!("{error}"));
-        assert_eq!(simulated::check(&scenario).is_ok(), scenario.backends.contains(&Backend::Sim), "{name}");
+        assert_eq!(
+            simulated::check(&scenario).is_ok(),
+            scenario.backends.contains(&Backend::Sim),
+            "{name}"
+        );
         assert_eq!(
             netns::check(&scenario, scenario.seed).is_ok(),
             scenario.backends.contains(&Backend::Netns),
             "{name}"
         );
         assert_eq!(scenario.name, *name);
-        assert!(!scenario.why.is_empty() && !scenario.must_bite.is_empty(), "{name}");
+        assert!(
+            !scenario.why.is_empty() && !scenario.must_bite.is_empty(),
+            "{name}"
+        );
         let printed = scenario.to_string();
-        let again = Scenario::read(name, &printed).unwrap_or_else(|error| panic!("{error}\n{printed}"));
+        let again =
+            Scenario::read(name, &printed).unwrap_or_else(|error| panic!("{error}\n{printed}"));
         assert_eq!(again.to_string(), printed, "{name}");
     }
 }
@@ -42,9 +53,18 @@ fn library_is_complete_and_scenarios_declare_required_faults() {
 fn passes(name: &str) {
     let loaded = library::load(name).unwrap_or_else(|error| panic!("{error}"));
     let seed = loaded.scenario.seed;
-    let request = RunRequest { scenario: Some(loaded.scenario), file: Some(name.to_owned()), seed };
+    let request = RunRequest {
+        scenario: Some(loaded.scenario),
+        file: Some(name.to_owned()),
+        seed,
+    };
     let outcome = request.run().expect("the harness does not panic");
-    assert_eq!(outcome.verdict, Verdict::Pass, "{}", report::text(&outcome, true));
+    assert_eq!(
+        outcome.verdict,
+        Verdict::Pass,
+        "{}",
+        report::text(&outcome, true)
+    );
 }
 
 macro_rules! library {

@@ -28,7 +28,13 @@ fn federation(seed: u64) -> World {
 }
 
 fn retain_for_one_day(world: &mut World) {
-    world.set_retention(0, Some(Retention { seconds: 86_400, waived: Vec::new() }));
+    world.set_retention(
+        0,
+        Some(Retention {
+            seconds: 86_400,
+            waived: Vec::new(),
+        }),
+    );
     world.run_for(1_000);
 }
 
@@ -50,17 +56,29 @@ fn attack(world: &mut World, node: usize, act: Act) {
 }
 
 fn alert_counts(world: &World) -> Vec<u64> {
-    (0..SIBLING).map(|node| world.core(node).state().alerts).collect()
+    (0..SIBLING)
+        .map(|node| world.core(node).state().alerts)
+        .collect()
 }
 
 fn import(world: &mut World, node: usize, revision: u64) -> Option<RecordId> {
     let op = world.import_op(node, 1, revision);
-    world.call(node, vec![op]).remove(0).ok().map(|receipt| receipt.record)
+    world
+        .call(node, vec![op])
+        .remove(0)
+        .ok()
+        .map(|receipt| receipt.record)
 }
 
 fn cancel(world: &mut World, node: usize, record: RecordId) {
-    let op = LocalOp::PatchAlert { record, patch: Box::new(AlertPatch::status(AlertStatus::Cancelled)) };
-    world.call(node, vec![op]).remove(0).expect("the owner may cancel");
+    let op = LocalOp::PatchAlert {
+        record,
+        patch: Box::new(AlertPatch::status(AlertStatus::Cancelled)),
+    };
+    world
+        .call(node, vec![op])
+        .remove(0)
+        .expect("the owner may cancel");
 }
 
 #[test]
@@ -73,12 +91,19 @@ fn forged_checkpoint_without_retention_hides_nothing() {
 
 #[test]
 fn revocation_restores_alerts_that_stolen_key_hid() {
-    for (seed, act) in (1..).zip([Act::ForgeCheckpoint, Act::ForgeCheckpoint, Act::ForgeErasure, Act::ForgeErasure]) {
+    for (seed, act) in (1..).zip([
+        Act::ForgeCheckpoint,
+        Act::ForgeCheckpoint,
+        Act::ForgeErasure,
+        Act::ForgeErasure,
+    ]) {
         let mut world = federation(seed);
         retain_for_one_day(&mut world);
         attack(&mut world, SIBLING, act);
         assert!(
-            alert_counts(&world).iter().all(|count| (6..12).contains(count)),
+            alert_counts(&world)
+                .iter()
+                .all(|count| (6..12).contains(count)),
             "{act:?}: {:?}",
             alert_counts(&world)
         );
@@ -100,7 +125,10 @@ fn old_root_key_cannot_publish_through_lagging_node() {
         end_right_to_write(&mut world, SIBLING, 1);
         attack(&mut world, SIBLING, Act::CertifyNode);
         attack(&mut world, SIBLING, Act::WriteOn);
-        assert!(world.core(2).state().alerts > 12, "the lagging node accepts the alerts");
+        assert!(
+            world.core(2).state().alerts > 12,
+            "the lagging node accepts the alerts"
+        );
         world.heal_all();
         world.run_for(20_000);
         world.assert_honest_invariants("after the heal");
@@ -139,7 +167,10 @@ fn import_at_partitioned_node_does_not_revive_alert() {
         world.isolate(&[SIBLING]);
         let record = import(&mut world, 0, 1).expect("the item is new");
         end(&mut world, 0, record);
-        assert_eq!([2, 3].map(|revision| import(&mut world, SIBLING, revision)), [Some(record); 2]);
+        assert_eq!(
+            [2, 3].map(|revision| import(&mut world, SIBLING, revision)),
+            [Some(record); 2]
+        );
         world.heal_all();
         world.run_for(10_000);
         world.converge(10_000);

@@ -12,16 +12,26 @@ use vatra_node::core::local::LocalOp;
 const SETTLE_MS: u64 = 20_000;
 
 fn call(world: &mut World, node: usize, op: LocalOp) -> RecordId {
-    world.call(node, vec![op]).remove(0).expect("the operation succeeds").record
+    world
+        .call(node, vec![op])
+        .remove(0)
+        .expect("the operation succeeds")
+        .record
 }
 
 fn patch(record: RecordId, patch: &serde_json::Value) -> LocalOp {
     let patch = AlertPatch::from_json(patch.to_string().as_bytes()).expect("the patch is valid");
-    LocalOp::PatchAlert { record, patch: Box::new(patch) }
+    LocalOp::PatchAlert {
+        record,
+        patch: Box::new(patch),
+    }
 }
 
 fn alert(world: &World, node: usize, record: RecordId) -> AlertView {
-    world.view(node, record).and_then(|view| view.as_alert().cloned()).expect("the alert is visible")
+    world
+        .view(node, record)
+        .and_then(|view| view.as_alert().cloned())
+        .expect("the alert is visible")
 }
 
 #[test]
@@ -36,15 +46,32 @@ fn late_serial_and_update_from_the_source_do_not_dispute_a_cancellation() {
     world.converge(SETTLE_MS);
 
     world.isolate(&[second]);
-    call(&mut world, 0, patch(record, &json!({"status": "cancelled"})));
-    call(&mut world, second, LocalOp::AssignSerial { record, serial: "UA-2026-000001".to_owned() });
+    call(
+        &mut world,
+        0,
+        patch(record, &json!({"status": "cancelled"})),
+    );
+    call(
+        &mut world,
+        second,
+        LocalOp::AssignSerial {
+            record,
+            serial: "UA-2026-000001".to_owned(),
+        },
+    );
     let import = world.import_op(second, 1, 2);
     call(&mut world, second, import);
     world.heal_all();
     world.converge(SETTLE_MS);
     let view = alert(&world, 1, record);
-    assert_eq!((view.status, view.title.as_str()), (AlertStatus::Cancelled, "Item 1, revision 2"));
-    assert!(view.serial.is_some() && view.conflicts.is_empty(), "{view:?}");
+    assert_eq!(
+        (view.status, view.title.as_str()),
+        (AlertStatus::Cancelled, "Item 1, revision 2")
+    );
+    assert!(
+        view.serial.is_some() && view.conflicts.is_empty(),
+        "{view:?}"
+    );
 }
 
 #[test]
@@ -60,15 +87,29 @@ fn co_writer_that_revokes_its_key_does_not_undo_the_owners_cancellation() {
 
     // Node 2 misses the co-writer's edit, so the revocation that it drafts excludes that edit.
     world.isolate(&[2]);
-    call(&mut world, 1, patch(record, &json!({"title": "Theirs", "body": "Theirs"})));
+    call(
+        &mut world,
+        1,
+        patch(record, &json!({"title": "Theirs", "body": "Theirs"})),
+    );
     world.run_for(2_000);
     assert_eq!(alert(&world, 0, record).title, "Theirs");
-    call(&mut world, 0, patch(record, &json!({"status": "cancelled", "title": "False alarm"})));
+    call(
+        &mut world,
+        0,
+        patch(
+            record,
+            &json!({"status": "cancelled", "title": "False alarm"}),
+        ),
+    );
     world.revoke_key(1, 2);
     world.heal_all();
     world.converge(SETTLE_MS);
     for node in [0, 2] {
         let view = alert(&world, node, record);
-        assert_eq!((view.status, view.title.as_str(), view.body), (AlertStatus::Cancelled, "False alarm", None));
+        assert_eq!(
+            (view.status, view.title.as_str(), view.body),
+            (AlertStatus::Cancelled, "False alarm", None)
+        );
     }
 }

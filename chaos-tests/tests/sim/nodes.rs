@@ -18,7 +18,10 @@ fn paused_process_resumes_and_converges() {
         world.work_for(10, 30);
         world.pause(1);
         world.work_for(20, 300);
-        assert!(!world.is_up(0, 1), "seed {seed}: the pause was not detected");
+        assert!(
+            !world.is_up(0, 1),
+            "seed {seed}: the pause was not detected"
+        );
         world.resume(1);
         world.work_for(10, 30);
         // A short pause is not detected at all.
@@ -29,7 +32,10 @@ fn paused_process_resumes_and_converges() {
         world.resume(2);
         world.run_for(5_000);
         world.converge(SETTLE_MS);
-        assert!(world.tally.connections <= connections + 3, "seed {seed}: a short pause caused reconnections");
+        assert!(
+            world.tally.connections <= connections + 3,
+            "seed {seed}: a short pause caused reconnections"
+        );
         assert_eq!(fault_count(&world, "pauses"), 2, "seed {seed}");
     }
 }
@@ -68,7 +74,10 @@ fn lying_disk_recovers_entries_from_peers() {
         }
         world.run_for(1_000);
         world.crash_randomly(0);
-        assert!(fault_count(&world, "lied_entries") > 0, "seed {seed}: the lying disk lost no entries");
+        assert!(
+            fault_count(&world, "lied_entries") > 0,
+            "seed {seed}: the lying disk lost no entries"
+        );
         world.start(0);
         world.run_for(3_000);
         world.work_for(10, 50);
@@ -92,9 +101,20 @@ fn corrupt_rows_are_detected_and_refetched() {
         world.scrub(1);
         world.work_for(10, 50);
         world.converge(SETTLE_MS);
-        assert!(world.nodes[1].disk.durable().entries.len() >= entry_count, "seed {seed}: the rows were not repaired");
-        let (detected, repaired) = (fault_count(&world, "flips_found"), fault_count(&world, "flips_mended"));
-        assert_eq!((detected, repaired), (10, 10), "seed {seed}: {:?}", world.fault_counts());
+        assert!(
+            world.nodes[1].disk.durable().entries.len() >= entry_count,
+            "seed {seed}: the rows were not repaired"
+        );
+        let (detected, repaired) = (
+            fault_count(&world, "flips_found"),
+            fault_count(&world, "flips_mended"),
+        );
+        assert_eq!(
+            (detected, repaired),
+            (10, 10),
+            "seed {seed}: {:?}",
+            world.fault_counts()
+        );
         // A restart detects further corruption, including rows that the startup itself reads.
         world.flip_bits(1, entry_count / 2);
         world.crash_randomly(1);
@@ -154,7 +174,10 @@ fn bundles_deliver_entries_across_partition() {
         }
         // Both halves store every entry, although no link between them ever worked.
         world.converge(SETTLE_MS);
-        assert!((0..2).all(|a| (2..4).all(|b| !world.is_up(a, b))), "seed {seed}: a link crossed the cut");
+        assert!(
+            (0..2).all(|a| (2..4).all(|b| !world.is_up(a, b))),
+            "seed {seed}: a link crossed the cut"
+        );
     }
 }
 
@@ -162,7 +185,9 @@ fn bundles_deliver_entries_across_partition() {
 fn every_partition_shape_takes_effect_and_heals() {
     type Cut = fn(&mut World);
     let cuts: [(&str, Cut); 9] = [
-        ("partition", |world| world.partition(&[vec![0, 1], vec![2, 3, 4]])),
+        ("partition", |world| {
+            world.partition(&[vec![0, 1], vec![2, 3, 4]])
+        }),
         ("deaf", |world| world.cut_inbound(1)),
         ("mute", |world| world.cut_outbound(2)),
         ("bridge", |world| world.bridge(&[0, 1], &[3, 4])),
@@ -187,7 +212,10 @@ fn every_partition_shape_takes_effect_and_heals() {
             world.heal_all();
             world.run_for(6_000);
             world.converge(SETTLE_MS);
-            assert!(fault_count(&world, "dropped_by_cut") > 0, "seed {seed}, {name}: the cut blocked no frame");
+            assert!(
+                fault_count(&world, "dropped_by_cut") > 0,
+                "seed {seed}, {name}: the cut blocked no frame"
+            );
             let goes_unnoticed = name == "flap";
             assert!(
                 goes_unnoticed || world.tally.connections > connections,
@@ -210,15 +238,31 @@ fn frames_lost_to_kills_and_cuts_are_counted_separately() {
         }
         world.run_for(6_000);
         let counts = world.fault_counts();
-        assert!(fault_count(&world, "dropped_by_kill") > 0, "seed {seed}: {counts:?}");
-        assert_eq!(fault_count(&world, "dropped_by_cut"), 0, "seed {seed}: {counts:?}");
+        assert!(
+            fault_count(&world, "dropped_by_kill") > 0,
+            "seed {seed}: {counts:?}"
+        );
+        assert_eq!(
+            fault_count(&world, "dropped_by_cut"),
+            0,
+            "seed {seed}: {counts:?}"
+        );
         let killed = fault_count(&world, "dropped_by_kill");
         world.isolate(&[1]);
         world.work_for(40, 100);
         world.heal_all();
         world.converge(SETTLE_MS);
-        assert!(fault_count(&world, "dropped_by_cut") > 0, "seed {seed}: {:?}", world.fault_counts());
-        assert_eq!(fault_count(&world, "dropped_by_kill"), killed, "seed {seed}: {:?}", world.fault_counts());
+        assert!(
+            fault_count(&world, "dropped_by_cut") > 0,
+            "seed {seed}: {:?}",
+            world.fault_counts()
+        );
+        assert_eq!(
+            fault_count(&world, "dropped_by_kill"),
+            killed,
+            "seed {seed}: {:?}",
+            world.fault_counts()
+        );
     }
 }
 
@@ -242,11 +286,20 @@ fn healed_subset_converges_while_other_faults_persist() {
 #[test]
 fn nodes_converge_over_corrupting_and_reordering_links() {
     for seed in seeds(600, 4) {
-        let mut world = World::new(Setup { shape: Shape::HOSTILE, ..Setup::new(seed, 4) });
+        let mut world = World::new(Setup {
+            shape: Shape::HOSTILE,
+            ..Setup::new(seed, 4)
+        });
         world.run_for(1_000);
         world.work_for(180, 60);
         world.converge(30_000);
-        for fault in ["burst_losses", "corrupt_packets", "corrupt_frames", "reordered", "duplicates"] {
+        for fault in [
+            "burst_losses",
+            "corrupt_packets",
+            "corrupt_frames",
+            "reordered",
+            "duplicates",
+        ] {
             assert!(
                 fault_count(&world, fault) > 0,
                 "seed {seed}: {fault} never took effect, {:?}",
@@ -259,8 +312,18 @@ fn nodes_converge_over_corrupting_and_reordering_links() {
 #[test]
 fn nodes_converge_despite_mtu_black_hole() {
     for seed in seeds(610, 3) {
-        let mut world = World::new(Setup { views: false, ..Setup::new(seed, 2) });
-        world.reshape(0, 1, Shape { mtu: 1_200, ..Shape::NEAR });
+        let mut world = World::new(Setup {
+            views: false,
+            ..Setup::new(seed, 2)
+        });
+        world.reshape(
+            0,
+            1,
+            Shape {
+                mtu: 1_200,
+                ..Shape::NEAR
+            },
+        );
         world.isolate(&[1]);
         world.run_for(4_000);
         for _ in 0..200 {
@@ -269,6 +332,9 @@ fn nodes_converge_despite_mtu_black_hole() {
         }
         world.heal_all();
         world.converge(SETTLE_MS);
-        assert!(fault_count(&world, "black_holes") > 0, "seed {seed}: no frame was too large");
+        assert!(
+            fault_count(&world, "black_holes") > 0,
+            "seed {seed}: no frame was too large"
+        );
     }
 }

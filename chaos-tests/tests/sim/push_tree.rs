@@ -15,8 +15,16 @@ fn busy_mesh(
     has_random_delays: bool,
     alerts: usize,
 ) -> (World, LinkDelays) {
-    let mut world = World::new(Setup { topology, views: false, ..Setup::new(seed, nodes) });
-    let mut delays = if has_random_delays { LinkDelays::randomise(&mut world) } else { LinkDelays::of(&world) };
+    let mut world = World::new(Setup {
+        topology,
+        views: false,
+        ..Setup::new(seed, nodes)
+    });
+    let mut delays = if has_random_delays {
+        LinkDelays::randomise(&mut world)
+    } else {
+        LinkDelays::of(&world)
+    };
     delays.run_for(&mut world, 15);
     world.latencies.start();
     world.tally = Default::default();
@@ -40,18 +48,32 @@ const TOPOLOGIES: [(Topology, bool); 6] = [
     (Topology::Sparse(5), true),
 ];
 
-fn assert_single_copy_on_shortest_path(nodes: usize, alerts: usize, topologies: &[(Topology, bool)]) {
+fn assert_single_copy_on_shortest_path(
+    nodes: usize,
+    alerts: usize,
+    topologies: &[(Topology, bool)],
+) {
     for &(topology, has_random_delays) in topologies {
         for seed in seeds(401, 1) {
             let (world, delays) = busy_mesh(seed, nodes, topology, has_random_delays, alerts);
             let copies = world.tally.copies_per_delivery();
             let stretch = delays.latency_stretch(&world, 990);
-            let (p50, p99) = (world.latencies.quantile_ms(500), world.latencies.quantile_ms(990));
+            let (p50, p99) = (
+                world.latencies.quantile_ms(500),
+                world.latencies.quantile_ms(990),
+            );
             println!(
                 "{nodes} nodes, {topology:?}: {copies:.3} copies, p50 {p50} ms, p99 {p99} ms, stretch {stretch:.2}"
             );
-            assert!(copies <= 1.1, "seed {seed}, {nodes} nodes, {topology:?}: {copies} copies, {:?}", world.tally);
-            assert!(stretch <= 1.3, "seed {seed}, {nodes} nodes, {topology:?}: {stretch} times the shortest path");
+            assert!(
+                copies <= 1.1,
+                "seed {seed}, {nodes} nodes, {topology:?}: {copies} copies, {:?}",
+                world.tally
+            );
+            assert!(
+                stretch <= 1.3,
+                "seed {seed}, {nodes} nodes, {topology:?}: {stretch} times the shortest path"
+            );
         }
     }
 }
@@ -84,11 +106,20 @@ fn announcements_do_not_grow_quadratically() {
         let (world, _) = busy_mesh(402, nodes, Topology::Full, false, 60);
         let per_node = world.tally.control_bytes / nodes as u64;
         println!("{nodes} nodes: {per_node} control bytes per node in 3 s at 20 alerts per second");
-        (world.tally.messages_of("have") as f64 / nodes as f64, per_node)
+        (
+            world.tally.messages_of("have") as f64 / nodes as f64,
+            per_node,
+        )
     };
     let ((small, _), (large, bytes)) = (control(8), control(24));
-    assert!(large <= 2.0 * small, "tripling the nodes raised announcements per node from {small} to {large}");
-    assert!(bytes <= 23_000, "each of 24 nodes sent {bytes} control bytes, including pulses");
+    assert!(
+        large <= 2.0 * small,
+        "tripling the nodes raised announcements per node from {small} to {large}"
+    );
+    assert!(
+        bytes <= 23_000,
+        "each of 24 nodes sent {bytes} control bytes, including pulses"
+    );
 }
 
 fn stores(world: &World, node: usize, log: LogId, seq: u64) -> bool {
@@ -98,13 +129,22 @@ fn stores(world: &World, node: usize, log: LogId, seq: u64) -> bool {
 /// Infers the parent of `node` in the push tree of node 0, from the `arrivals` (node and latency in microseconds) of
 /// one entry.
 fn tree_parent(world: &World, arrivals: &[(usize, u64)], node: usize) -> usize {
-    let arrived = |node: usize| arrivals.iter().find(|(reader, _)| *reader == node).map_or(0, |(_, us)| *us);
-    let before = (0..world.nodes.len()).filter(|peer| *peer != node && world.is_linked(node, *peer));
+    let arrived = |node: usize| {
+        arrivals
+            .iter()
+            .find(|(reader, _)| *reader == node)
+            .map_or(0, |(_, us)| *us)
+    };
+    let before =
+        (0..world.nodes.len()).filter(|peer| *peer != node && world.is_linked(node, *peer));
     let gap = |peer: &usize| {
         let delay = world.delay_us(*peer, node);
         arrived(node).abs_diff(arrived(*peer) + delay)
     };
-    before.filter(|peer| *peer == 0 || arrived(*peer) > 0).min_by_key(gap).expect("a neighbour pushed the entry")
+    before
+        .filter(|peer| *peer == 0 || arrived(*peer) > 0)
+        .min_by_key(gap)
+        .expect("a neighbour pushed the entry")
 }
 
 #[test]
@@ -112,29 +152,45 @@ fn failed_tree_edge_costs_one_timeout_and_loses_nothing() {
     let mut cut = 0;
     for seed in seeds(410, 6) {
         let topology = Topology::Sparse(5);
-        let mut world = World::new(Setup { topology, views: false, ..Setup::new(seed, 12) });
+        let mut world = World::new(Setup {
+            topology,
+            views: false,
+            ..Setup::new(seed, 12)
+        });
         let mut delays = LinkDelays::randomise(&mut world);
         delays.run_for(&mut world, 15);
         let publish = |world: &mut World| {
             world.latencies.start();
             world.publish(0, Class::Routine);
-            let log = world.nodes[0].replica().expect("the node is running").own_log();
+            let log = world.nodes[0]
+                .replica()
+                .expect("the node is running")
+                .own_log();
             world.run_for(10);
             (log, world.nodes[0].disk.durable().height(&log) - 1)
         };
         publish(&mut world);
         world.run_for(3_000);
-        let arrivals: Vec<(usize, u64)> = world.latencies.deliveries().iter().map(|(_, to, us)| (*to, *us)).collect();
+        let arrivals: Vec<(usize, u64)> = world
+            .latencies
+            .deliveries()
+            .iter()
+            .map(|(_, to, us)| (*to, *us))
+            .collect();
         // Cut the edge over which the farthest node receives the entries of node 0. The cut is not detected at first.
-        let (victim, _) = *arrivals.iter().max_by_key(|(_, us)| *us).expect("the entry was delivered");
+        let (victim, _) = *arrivals
+            .iter()
+            .max_by_key(|(_, us)| *us)
+            .expect("the entry was delivered");
         let parent = tree_parent(&world, &arrivals, victim);
         world.cut(parent, victim);
         let rtt_ms = 2 * 40;
         for round in 0..12 {
             let (log, seq) = publish(&mut world);
             let elapsed_ms = world.run_until(5_000, |world| stores(world, victim, log, seq));
-            let elapsed_ms =
-                elapsed_ms.unwrap_or_else(|| panic!("seed {seed}: entry {round} never reached node {victim}"));
+            let elapsed_ms = elapsed_ms.unwrap_or_else(|| {
+                panic!("seed {seed}: entry {round} never reached node {victim}")
+            });
             // The bound covers batching, the announcement, the wait for a push, the request and the response. Once the
             // topology map is updated, entries arrive by push again.
             let wait = 250 + 150 + 2 * rtt_ms + 3 * rtt_ms / 2 + 100;
@@ -168,7 +224,9 @@ fn idle_metered_link_carries_almost_no_traffic() {
             world.run_for(3_600_000);
             let links = if nodes == 2 { 1.0 } else { 11.0 };
             let bits = (world.tally.frame_bytes - bytes) as f64 * 8.0 / 3_600.0 / links;
-            println!("{nodes} nodes: {bits:.0} bit/s of frames per idle metered link, both directions combined");
+            println!(
+                "{nodes} nodes: {bits:.0} bit/s of frames per idle metered link, both directions combined"
+            );
             assert!(bits <= 200.0, "seed {seed}, {nodes} nodes: {bits} bit/s");
         }
     }

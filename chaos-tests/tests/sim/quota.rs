@@ -14,7 +14,12 @@ const SHARE: u64 = Quota::BYTES_MIN;
 
 fn with_small_quota(seed: u64) -> World {
     let mut world = World::new(Setup::new(seed, 3));
-    world.amend_charter(0, |epoch| epoch.quota = Quota { member_bytes: 2 * SHARE, node_bytes: SHARE });
+    world.amend_charter(0, |epoch| {
+        epoch.quota = Quota {
+            member_bytes: 2 * SHARE,
+            node_bytes: SHARE,
+        }
+    });
     world.run_for(2_000);
     world
 }
@@ -44,22 +49,41 @@ fn fill(world: &mut World, node: usize, severity: &str) -> Vec<RecordId> {
 }
 
 fn end(world: &mut World, record: RecordId, status: AlertStatus) -> LocalResult {
-    world.call(0, vec![LocalOp::PatchAlert { record, patch: Box::new(AlertPatch::status(status)) }]).remove(0)
+    world
+        .call(
+            0,
+            vec![LocalOp::PatchAlert {
+                record,
+                patch: Box::new(AlertPatch::status(status)),
+            }],
+        )
+        .remove(0)
 }
 
 /// Makes `node` sign an alert without checking its quota, as a modified program would.
 fn force(world: &mut World, node: usize, class: Class) -> RecordId {
-    let LocalOp::Create { create, .. } = large_alert(world, node, "minor") else { unreachable!("a create") };
+    let LocalOp::Create { create, .. } = large_alert(world, node, "minor") else {
+        unreachable!("a create")
+    };
     let record = record_id(world.nodes[node].site.member, &create);
-    world
-        .feed(node, Input::Publish { token: 0, readers: None, class, changes: vec![Change::Create(*create).encode()] });
+    world.feed(
+        node,
+        Input::Publish {
+            token: 0,
+            readers: None,
+            class,
+            changes: vec![Change::Create(*create).encode()],
+        },
+    );
     world.run_for(20);
     record
 }
 
 fn used(world: &World, node: usize, origin: usize) -> u64 {
     let mut usage = world.core(node).replica().quota_usage();
-    usage.find(|usage| usage.node == world.nodes[origin].key()).map_or(0, |usage| usage.bytes)
+    usage
+        .find(|usage| usage.node == world.nodes[origin].key())
+        .map_or(0, |usage| usage.bytes)
 }
 
 #[test]
@@ -68,14 +92,34 @@ fn every_acknowledged_alert_replicates_to_a_node_that_was_partitioned() {
     world.isolate(&[2]);
     let routine = fill(&mut world, 0, "minor");
     world.restart(0);
-    assert_eq!(fill(&mut world, 0, "minor"), [], "a restart does not reset the usage");
+    assert_eq!(
+        fill(&mut world, 0, "minor"),
+        [],
+        "a restart does not reset the usage"
+    );
     let flash = fill(&mut world, 0, "extreme");
-    assert!(routine.len() > 60 && flash.len() >= 3, "{} and {} alerts", routine.len(), flash.len());
-    let receipt = end(&mut world, routine[0], AlertStatus::Cancelled).expect("a cancellation uses the reserve");
+    assert!(
+        routine.len() > 60 && flash.len() >= 3,
+        "{} and {} alerts",
+        routine.len(),
+        flash.len()
+    );
+    let receipt = end(&mut world, routine[0], AlertStatus::Cancelled)
+        .expect("a cancellation uses the reserve");
     world.heal_all();
     world.converge(60_000);
-    assert_eq!(world.nodes[2].disk.durable().entries[&(receipt.log, receipt.seq.0)].header().class, Class::Flash);
-    assert!(routine.iter().chain(&flash).all(|record| world.view(2, *record).is_some()));
+    assert_eq!(
+        world.nodes[2].disk.durable().entries[&(receipt.log, receipt.seq.0)]
+            .header()
+            .class,
+        Class::Flash
+    );
+    assert!(
+        routine
+            .iter()
+            .chain(&flash)
+            .all(|record| world.view(2, *record).is_some())
+    );
     assert!(r2_disk::is_reached(&world) && publish(&mut world, 1, "minor").is_ok());
     world.converge(60_000);
     world.assert_invariants();
@@ -90,11 +134,25 @@ fn flood_is_bounded_and_flash_alerts_pass_the_gap_until_the_quota_is_raised() {
     world.restart(2);
     world.heal_all();
     world.run_for(12_000);
-    assert!([1, 2].iter().all(|node| world.view(*node, flash).is_some() && world.view(*node, flood[99]).is_none()));
+    assert!(
+        [1, 2].iter().all(
+            |node| world.view(*node, flash).is_some() && world.view(*node, flood[99]).is_none()
+        )
+    );
     (0..10).for_each(|_| _ = force(&mut world, 0, Class::Flash));
     world.run_for(2_000);
-    assert!((SHARE..=SHARE + SHARE / 4).contains(&used(&world, 1, 0)), "{}", used(&world, 1, 0));
-    assert!(world.core(1).replica().quota_usage().any(|usage| usage.is_blocked));
+    assert!(
+        (SHARE..=SHARE + SHARE / 4).contains(&used(&world, 1, 0)),
+        "{}",
+        used(&world, 1, 0)
+    );
+    assert!(
+        world
+            .core(1)
+            .replica()
+            .quota_usage()
+            .any(|usage| usage.is_blocked)
+    );
     world.amend_charter(1, |epoch| epoch.quota.node_bytes = 2 * SHARE);
     world.converge(60_000);
     world.assert_invariants();
@@ -105,9 +163,21 @@ fn checker_detects_a_store_that_exceeds_the_quota() {
     let mut world = World::new(Setup::new(3, 2));
     (0..90).for_each(|_| _ = force(&mut world, 0, Class::Routine));
     world.converge(60_000);
-    world.amend_charter(1, |epoch| epoch.quota = Quota { member_bytes: SHARE, node_bytes: SHARE });
+    world.amend_charter(1, |epoch| {
+        epoch.quota = Quota {
+            member_bytes: SHARE,
+            node_bytes: SHARE,
+        }
+    });
     world.run_for(2_000);
-    assert!(world.violations.iter().any(|violation| violation.contains("(R2)")), "{:?}", world.violations);
+    assert!(
+        world
+            .violations
+            .iter()
+            .any(|violation| violation.contains("(R2)")),
+        "{:?}",
+        world.violations
+    );
 }
 
 #[test]
@@ -140,11 +210,21 @@ fn erased_and_pruned_alerts_release_their_quota() {
         }
         world.converge(60_000);
     };
-    records[..3].iter().for_each(|record| world.erase(0, *record));
+    records[..3]
+        .iter()
+        .for_each(|record| world.erase(0, *record));
     pass_days(&mut world);
     assert!((2..=4).contains(&fill(&mut world, 0, "minor").len()));
-    records[3..13].iter().for_each(|record| drop(end(&mut world, *record, AlertStatus::Resolved).expect("an ending")));
-    world.set_retention(0, Some(Retention { seconds: 60, waived: Vec::new() }));
+    records[3..13].iter().for_each(|record| {
+        drop(end(&mut world, *record, AlertStatus::Resolved).expect("an ending"))
+    });
+    world.set_retention(
+        0,
+        Some(Retention {
+            seconds: 60,
+            waived: Vec::new(),
+        }),
+    );
     pass_days(&mut world);
     assert!((8..=11).contains(&fill(&mut world, 0, "minor").len()));
     world.converge(60_000);

@@ -14,27 +14,44 @@ use vatra_replica::{Event, Input, Reject};
 const SETTLE_MS: u64 = 10_000;
 
 fn epoch_of(world: &World, node: usize) -> u64 {
-    world.nodes[node].replica().expect("the node is running").trust().charter().current().epoch
+    world.nodes[node]
+        .replica()
+        .expect("the node is running")
+        .trust()
+        .charter()
+        .current()
+        .epoch
 }
 
 #[test]
 fn newer_charter_propagates_and_survives_restart() {
     for seed in seeds(400, 3) {
-        let mut world = World::new(Setup { topology: Topology::Line, ..Setup::new(seed, 4) });
+        let mut world = World::new(Setup {
+            topology: Topology::Line,
+            ..Setup::new(seed, 4)
+        });
         world.run_for(2_000);
-        world.federation.next_epoch(|epoch| epoch.members[1].name = "Renamed".into());
+        world
+            .federation
+            .next_epoch(|epoch| epoch.members[1].name = "Renamed".into());
         world.install_charter(0);
         world.run_for(3_000);
         let epochs: BTreeSet<u64> = (0..4).map(|node| epoch_of(&world, node)).collect();
         assert_eq!(epochs, BTreeSet::from([2]), "seed {seed}");
         world.crash_randomly(3);
         world.start(3);
-        assert_eq!(epoch_of(&world, 3), 2, "seed {seed}: the charter was not durable");
+        assert_eq!(
+            epoch_of(&world, 3),
+            2,
+            "seed {seed}: the charter was not durable"
+        );
 
         // A partitioned node receives the charter when it reconnects.
         world.isolate(&[3]);
         world.run_for(4_000);
-        world.federation.next_epoch(|epoch| epoch.members[1].name = "Renamed again".into());
+        world
+            .federation
+            .next_epoch(|epoch| epoch.members[1].name = "Renamed again".into());
         world.install_charter(1);
         world.run_for(3_000);
         assert_eq!(epoch_of(&world, 3), 2, "seed {seed}");
@@ -55,20 +72,28 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
         world.publish(3, Class::Routine);
         world.converge(SETTLE_MS);
         let revoked = world.nodes[3].key();
-        let log = world.nodes[3].replica().expect("the node is running").own_log();
+        let log = world.nodes[3]
+            .replica()
+            .expect("the node is running")
+            .own_log();
         let head = world.nodes[0].disk.durable().logs[&log].head;
         world.federation.next_epoch(|epoch| {
             epoch.revocations = vec![Revocation {
                 name: String::new(),
                 only_of: None,
                 key: revoked,
-                cut: [(log, Seq(head.height - 1), head.head)].into_iter().collect(),
+                cut: [(log, Seq(head.height - 1), head.head)]
+                    .into_iter()
+                    .collect(),
             }];
         });
         world.install_charter(0);
         world.run_for(4_000);
         for peer in 0..3 {
-            assert!(!world.is_up(peer, 3), "seed {seed}: node {peer} is connected to a revoked node");
+            assert!(
+                !world.is_up(peer, 3),
+                "seed {seed}: node {peer} is connected to a revoked node"
+            );
         }
         let rejected_before = world.tally.rejection;
         world.install_charter(3);
@@ -96,7 +121,14 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
 /// orders, and then connect. The key is revoked either by the federation or by its own member.
 #[test]
 fn revocation_converges_in_every_arrival_order() {
-    let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+    let orders = [
+        [0, 1, 2],
+        [0, 2, 1],
+        [1, 0, 2],
+        [1, 2, 0],
+        [2, 0, 1],
+        [2, 1, 0],
+    ];
     let (mut past, mut visible_counts) = (0, BTreeSet::new());
     for number in 0..2 * orders.len().pow(3) {
         let of_node = [number % 6, number / 6 % 6, number / 36 % 6].map(|order| orders[order]);
@@ -110,20 +142,35 @@ fn revocation_converges_in_every_arrival_order() {
         world.run_for(100);
         world.publish(3, Class::Flash);
         world.run_for(100);
-        let log = world.nodes[3].replica().expect("the node is running").own_log();
+        let log = world.nodes[3]
+            .replica()
+            .expect("the node is running")
+            .own_log();
         let disk = world.nodes[3].disk.durable();
         let entries: Vec<_> = disk.entries.values().cloned().collect();
-        let [before, after] = entries.last_chunk().expect("the node wrote two entries").clone();
+        let [before, after] = entries
+            .last_chunk()
+            .expect("the node wrote two entries")
+            .clone();
         let opening = entries[..entries.len() - 2].to_vec();
         let descriptor = disk.logs[&log].descriptor.clone();
-        let (key, last_valid) = (world.nodes[3].key(), vec![(log, before.header().seq, before.hash())]);
+        let (key, last_valid) = (
+            world.nodes[3].key(),
+            vec![(log, before.header().seq, before.hash())],
+        );
         world.crash_randomly(3);
         if is_by_member {
             world.federation.revoke_own_key(3, last_valid);
         } else {
-            let revocation =
-                Revocation { name: String::new(), only_of: None, key, cut: last_valid.into_iter().collect() };
-            world.federation.next_epoch(|epoch| epoch.revocations = vec![revocation]);
+            let revocation = Revocation {
+                name: String::new(),
+                only_of: None,
+                key,
+                cut: last_valid.into_iter().collect(),
+            };
+            world
+                .federation
+                .next_epoch(|epoch| epoch.revocations = vec![revocation]);
         }
         for (node, order) in of_node.into_iter().enumerate() {
             for step in order {
@@ -135,9 +182,24 @@ fn revocation_converges_in_every_arrival_order() {
                     1 => [&opening[..], std::slice::from_ref(&before)].concat(),
                     _ => vec![after.clone()],
                 };
-                let trust = world.nodes[node].replica().expect("the node is running").trust();
-                let logs = vec![trust.check_log(descriptor.clone()).expect("the log belongs to a member")];
-                world.feed(node, Input::Entries { peer: None, request: None, logs, entries });
+                let trust = world.nodes[node]
+                    .replica()
+                    .expect("the node is running")
+                    .trust();
+                let logs = vec![
+                    trust
+                        .check_log(descriptor.clone())
+                        .expect("the log belongs to a member"),
+                ];
+                world.feed(
+                    node,
+                    Input::Entries {
+                        peer: None,
+                        request: None,
+                        logs,
+                        entries,
+                    },
+                );
                 world.run_for(20);
             }
             past += world.nodes[node].disk.durable().past_end().count();
@@ -145,12 +207,23 @@ fn revocation_converges_in_every_arrival_order() {
         world.heal_all();
         world.converge(SETTLE_MS);
         for node in 0..3 {
-            assert_eq!(world.nodes[node].disk.durable().height(&log), before.header().seq.0 + 1, "{of_node:?}");
+            assert_eq!(
+                world.nodes[node].disk.durable().height(&log),
+                before.header().seq.0 + 1,
+                "{of_node:?}"
+            );
             visible_counts.insert(world.nodes[node].oracle.visible().count());
         }
     }
-    assert!(past > 200, "only {past} entries past the end were stored before the revocation arrived");
-    assert_eq!(visible_counts, BTreeSet::from([1]), "exactly the alert written before the revocation must be visible");
+    assert!(
+        past > 200,
+        "only {past} entries past the end were stored before the revocation arrived"
+    );
+    assert_eq!(
+        visible_counts,
+        BTreeSet::from([1]),
+        "exactly the alert written before the revocation must be visible"
+    );
 }
 
 #[test]
@@ -162,7 +235,14 @@ fn new_member_entries_are_accepted_in_any_arrival_order() {
         let mut sites: Vec<Site> = federation.sites().to_vec();
         federation.next_epoch(|epoch| epoch.members = full.charter().current().members.clone());
         sites[3].charter = federation.charter().clone();
-        let mut world = World::with_sites(Setup { topology: Topology::Line, ..Setup::new(seed, 4) }, federation, sites);
+        let mut world = World::with_sites(
+            Setup {
+                topology: Topology::Line,
+                ..Setup::new(seed, 4)
+            },
+            federation,
+            sites,
+        );
         world.run_for(2_000);
         assert_eq!(epoch_of(&world, 0), 1, "seed {seed}");
         world.install_charter(1);
@@ -189,12 +269,27 @@ fn foreign_federation_node_is_rejected() {
         world.work_for(10, 100);
         world.run_for(5_000);
         for node in 0..3 {
-            assert!(!world.is_up(node, 3), "seed {seed}: node {node} is connected to a foreign node");
+            assert!(
+                !world.is_up(node, 3),
+                "seed {seed}: node {node} is connected to a foreign node"
+            );
         }
-        let own = world.nodes[3].replica().expect("the node is running").own_log();
+        let own = world.nodes[3]
+            .replica()
+            .expect("the node is running")
+            .own_log();
         for (index, node) in world.nodes.iter().enumerate() {
-            let foreign = node.disk.durable().entries.keys().filter(|(log, _)| (*log == own) != (index == 3)).count();
-            assert_eq!(foreign, 0, "seed {seed}: node {index} stores entries of another federation");
+            let foreign = node
+                .disk
+                .durable()
+                .entries
+                .keys()
+                .filter(|(log, _)| (*log == own) != (index == 3))
+                .count();
+            assert_eq!(
+                foreign, 0,
+                "seed {seed}: node {index} stores entries of another federation"
+            );
         }
         world.assert_invariants();
     }
@@ -208,7 +303,10 @@ fn node_survives_protocol_violations() {
         world.work_for(10, 20);
         world.converge(SETTLE_MS);
         let (peer, unknown_peer) = (world.nodes[1].key(), vatra_model::NodeKey([7; 32]));
-        let log = world.nodes[0].replica().expect("the node is running").own_log();
+        let log = world.nodes[0]
+            .replica()
+            .expect("the node is running")
+            .own_log();
         let hello = |version: u16, certificate: &SignedCertificate| Hello {
             version,
             version_min: version,
@@ -237,15 +335,32 @@ fn node_survives_protocol_violations() {
             Message::Want(want(5, 1)),
             Message::Want(want(0, u64::MAX)),
             Message::Want(want(u64::MAX, u64::MAX)),
-            Message::Want(Want { log: LogId([9; 16]), ..want(0, 10) }),
-            Message::Done { request: 77, more: true },
-            Message::Done { request: 0, more: false },
+            Message::Want(Want {
+                log: LogId([9; 16]),
+                ..want(0, 10)
+            }),
+            Message::Done {
+                request: 77,
+                more: true,
+            },
+            Message::Done {
+                request: 0,
+                more: false,
+            },
             Message::WantCharter { after: 0 },
             Message::WantCharter { after: u64::MAX },
-            Message::Charter { bytes: vec![0xff; 100] },
-            Message::Charter { bytes: world.federation.charter().encode() },
-            Message::Have { heights: vec![(log, 0), (LogId([8; 16]), u64::MAX)] },
-            Message::Have { heights: vec![(log, 1); 5_000] },
+            Message::Charter {
+                bytes: vec![0xff; 100],
+            },
+            Message::Charter {
+                bytes: world.federation.charter().encode(),
+            },
+            Message::Have {
+                heights: vec![(log, 0), (LogId([8; 16]), u64::MAX)],
+            },
+            Message::Have {
+                heights: vec![(log, 1); 5_000],
+            },
             Message::Frontier(vatra_model::wire::FrontierDigest {
                 complete: true,
                 heads: vec![(LogId([6; 16]), u64::MAX, vatra_model::EntryHash([1; 32]))],
@@ -253,17 +368,35 @@ fn node_survives_protocol_violations() {
         ];
         for message in messages {
             for from in [peer, unknown_peer] {
-                world.feed(0, Input::Message { peer: from, message: Box::new(message.clone()) });
+                world.feed(
+                    0,
+                    Input::Message {
+                        peer: from,
+                        message: Box::new(message.clone()),
+                    },
+                );
                 world.feed(0, Input::Shed { peer: from });
-                world.feed(0, Input::RoundTrip { peer: from, rtt_ms: u32::MAX });
+                world.feed(
+                    0,
+                    Input::RoundTrip {
+                        peer: from,
+                        rtt_ms: u32::MAX,
+                    },
+                );
             }
             world.run_for(100);
         }
         world.feed(0, Input::LinkDown { peer: unknown_peer });
         world.feed(0, Input::Persisted { batch: 999 });
-        let rejections =
-            world.replica_events.iter().filter(|(node, event)| *node == 0 && matches!(event, Event::Rejected { .. }));
-        assert!(rejections.count() >= 4, "seed {seed}: {:?}", world.replica_events);
+        let rejections = world
+            .replica_events
+            .iter()
+            .filter(|(node, event)| *node == 0 && matches!(event, Event::Rejected { .. }));
+        assert!(
+            rejections.count() >= 4,
+            "seed {seed}: {:?}",
+            world.replica_events
+        );
         world.work_for(20, 50);
         world.converge(30_000);
     }
@@ -286,8 +419,20 @@ fn incompatible_protocol_version_closes_link() {
         clock: WallMs(0),
         software: String::new(),
     };
-    world.feed(0, Input::LinkUp { peer, cost: vatra_replica::Cost::Wan });
-    world.feed(0, Input::Message { peer, message: Box::new(Message::Hello(hello)) });
+    world.feed(
+        0,
+        Input::LinkUp {
+            peer,
+            cost: vatra_replica::Cost::Wan,
+        },
+    );
+    world.feed(
+        0,
+        Input::Message {
+            peer,
+            message: Box::new(Message::Hello(hello)),
+        },
+    );
     assert!(!world.is_up(0, 1), "the connection is still up");
     world.run_for(40_000);
     world.work_for(5, 50);
@@ -300,14 +445,24 @@ fn observer_reads_but_cannot_write() {
         let mut federation = Federation::new("simulated", seed, 3);
         federation.next_epoch(|epoch| epoch.members[2].role = MemberRole::Observer);
         let charter = federation.charter().clone();
-        let sites: Vec<Site> =
-            federation.sites().iter().map(|site| Site { charter: charter.clone(), ..site.clone() }).collect();
+        let sites: Vec<Site> = federation
+            .sites()
+            .iter()
+            .map(|site| Site {
+                charter: charter.clone(),
+                ..site.clone()
+            })
+            .collect();
         let mut world = World::with_sites(Setup::new(seed, 3), federation, sites);
         world.run_for(2_000);
         world.publish(0, Class::Flash);
         world.publish(2, Class::Flash);
         world.converge(SETTLE_MS);
-        assert_eq!((world.tally.rejection, world.tally.acknowledged), (1, 1), "seed {seed}");
+        assert_eq!(
+            (world.tally.rejection, world.tally.acknowledged),
+            (1, 1),
+            "seed {seed}"
+        );
         assert_eq!(
             world.nodes[2].oracle.visible().count(),
             1,
@@ -328,33 +483,78 @@ fn duplicated_and_reordered_entries_converge() {
         fresh.isolate(&[1]);
         fresh.run_for(4_000);
         // Deliver the entries of the first world to the second one by one, in random order and with duplicates.
-        let mut entries: Vec<_> = world.nodes[0].disk.durable().entries.values().cloned().collect();
+        let mut entries: Vec<_> = world.nodes[0]
+            .disk
+            .durable()
+            .entries
+            .values()
+            .cloned()
+            .collect();
         entries.extend(entries.clone().into_iter().step_by(3));
         let mut rng = chaos_tests::sim::rng::SimRng::new(seed, "disorder");
         rng.shuffle(&mut entries);
-        let descriptors: Vec<_> =
-            world.nodes[0].disk.durable().logs.values().map(|row| row.descriptor.clone()).collect();
+        let descriptors: Vec<_> = world.nodes[0]
+            .disk
+            .durable()
+            .logs
+            .values()
+            .map(|row| row.descriptor.clone())
+            .collect();
         for (slot, signed) in &world.ledger {
             fresh.ledger.entry(*slot).or_default().extend(signed);
         }
         for entry in &entries {
-            let trust = fresh.nodes[1].replica().expect("the node is running").trust();
+            let trust = fresh.nodes[1]
+                .replica()
+                .expect("the node is running")
+                .trust();
             let logs = descriptors
                 .iter()
-                .map(|descriptor| trust.check_log(descriptor.clone()).expect("the logs belong to members"))
+                .map(|descriptor| {
+                    trust
+                        .check_log(descriptor.clone())
+                        .expect("the logs belong to members")
+                })
                 .collect();
             let entries = vec![entry.clone()];
-            fresh.feed(1, Input::Entries { peer: None, request: None, logs, entries });
+            fresh.feed(
+                1,
+                Input::Entries {
+                    peer: None,
+                    request: None,
+                    logs,
+                    entries,
+                },
+            );
             fresh.run_for(7);
         }
-        assert_eq!(fresh.nodes[1].disk.durable().frontier(), world.nodes[0].disk.durable().frontier(), "seed {seed}");
-        assert_eq!(fresh.nodes[1].oracle.digest(), world.nodes[0].oracle.digest(), "seed {seed}");
+        assert_eq!(
+            fresh.nodes[1].disk.durable().frontier(),
+            world.nodes[0].disk.durable().frontier(),
+            "seed {seed}"
+        );
+        assert_eq!(
+            fresh.nodes[1].oracle.digest(),
+            world.nodes[0].oracle.digest(),
+            "seed {seed}"
+        );
         // Entries imported out of band are relayed once the link returns.
         fresh.heal_all();
         fresh.converge(SETTLE_MS);
-        assert_eq!(fresh.nodes[0].disk.durable().frontier(), world.nodes[0].disk.durable().frontier(), "seed {seed}");
+        assert_eq!(
+            fresh.nodes[0].disk.durable().frontier(),
+            world.nodes[0].disk.durable().frontier(),
+            "seed {seed}"
+        );
         let refused = fresh.replica_events.iter().find(|(_, event)| {
-            matches!(event, Event::Forked { .. } | Event::Rejected { reject: Reject::NotEntitled { .. }, .. })
+            matches!(
+                event,
+                Event::Forked { .. }
+                    | Event::Rejected {
+                        reject: Reject::NotEntitled { .. },
+                        ..
+                    }
+            )
         });
         assert_eq!(refused, None, "seed {seed}");
     }

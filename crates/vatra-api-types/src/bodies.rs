@@ -7,7 +7,9 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, DraftError, ResponseDraft, json};
+use vatra_model::draft::{
+    AlertDraft, AlertPatch, ContactDraft, ContactPatch, DraftError, ResponseDraft, json,
+};
 
 use crate::limits::{BODY_BYTES_MAX, JSON_DEPTH_MAX};
 use crate::*;
@@ -72,13 +74,24 @@ json_bodies! {
 
 fn describe<T: JsonSchema>(is_required: bool, examples: &[Value], spec: &mut OperationSpec<'_>) {
     let schema = spec.schemas.request::<T>();
-    let content = spec.body(is_required, &format!("At most {BODY_BYTES_MAX} bytes."), JSON, schema);
-    examples.iter().for_each(|example| content["example"] = example.clone());
+    let content = spec.body(
+        is_required,
+        &format!("At most {BODY_BYTES_MAX} bytes."),
+        JSON,
+        schema,
+    );
+    examples
+        .iter()
+        .for_each(|example| content["example"] = example.clone());
 }
 
 fn encode(body: &impl Serialize, request: &mut RawRequest) -> Result<(), Problem> {
-    request.body = serde_json::to_vec(body).map_err(|error| Problem::bad_request(error.to_string()))?.into();
-    request.headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+    request.body = serde_json::to_vec(body)
+        .map_err(|error| Problem::bad_request(error.to_string()))?
+        .into();
+    request
+        .headers
+        .insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
     Ok(())
 }
 
@@ -90,7 +103,8 @@ fn parse<T: DeserializeOwned + JsonSchema>(bytes: &[u8]) -> Result<T, DraftError
 fn required(request: &mut RawRequest) -> Result<Bytes, Problem> {
     check_content_type(&request.headers, &[JSON])?;
     if exceeds_depth(&request.body, JSON_DEPTH_MAX) {
-        let detail = format!("request body exceeds the maximum JSON nesting depth of {JSON_DEPTH_MAX}");
+        let detail =
+            format!("request body exceeds the maximum JSON nesting depth of {JSON_DEPTH_MAX}");
         return Err(Problem::bad_request(detail).with_limit(JSON_DEPTH_MAX as u64));
     }
     Ok(std::mem::take(&mut request.body))
@@ -98,7 +112,11 @@ fn required(request: &mut RawRequest) -> Result<Bytes, Problem> {
 
 /// Like [`required`], but an empty body counts as `{}`.
 fn optional(request: &mut RawRequest) -> Result<Bytes, Problem> {
-    if request.body.is_empty() { Ok(Bytes::from_static(b"{}")) } else { required(request) }
+    if request.body.is_empty() {
+        Ok(Bytes::from_static(b"{}"))
+    } else {
+        required(request)
+    }
 }
 
 /// Rejects any body other than an empty one or `{}`.
@@ -125,7 +143,9 @@ impl Part for Option<ReceiptFile> {
     fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
         if let Some(ReceiptFile(bytes)) = self {
             request.body = bytes.clone();
-            request.headers.insert(CONTENT_TYPE, HeaderValue::from_static(RECEIPT_TYPE));
+            request
+                .headers
+                .insert(CONTENT_TYPE, HeaderValue::from_static(RECEIPT_TYPE));
         }
         Ok(())
     }
@@ -146,10 +166,13 @@ pub fn patch_problem(error: DraftError) -> Problem {
     if error.field != "audience" {
         return error.into();
     }
-    ServiceError::new(ServiceErrorKind::Conflict, "the audience of a record cannot be changed")
-        .with_field(error.field)
-        .with_remedy(error.remedy)
-        .into()
+    ServiceError::new(
+        ServiceErrorKind::Conflict,
+        "the audience of a record cannot be changed",
+    )
+    .with_field(error.field)
+    .with_remedy(error.remedy)
+    .into()
 }
 
 /// Rejects a request whose `Content-Type` is not in `allowed`. Media type parameters are ignored.
@@ -157,22 +180,41 @@ pub fn patch_problem(error: DraftError) -> Problem {
 /// # Errors
 /// The error has status 415 and names the allowed types.
 pub fn check_content_type(headers: &HeaderMap, allowed: &[&str]) -> Result<(), Problem> {
-    let actual = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let actual = headers
+        .get(CONTENT_TYPE)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
     let essence = actual.split(';').next().unwrap_or_default().trim();
-    if allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(essence)) {
+    if allowed
+        .iter()
+        .any(|allowed| allowed.eq_ignore_ascii_case(essence))
+    {
         return Ok(());
     }
     let actual: String = actual.chars().take(80).collect();
-    let detail = format!("Content-Type must be {}, not {actual:?}", allowed.join(" or "));
-    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported", "Unsupported media type", detail)
-        .with_field("Content-Type"))
+    let detail = format!(
+        "Content-Type must be {}, not {actual:?}",
+        allowed.join(" or ")
+    );
+    Err(Problem::new(
+        StatusCode::UNSUPPORTED_MEDIA_TYPE,
+        "unsupported",
+        "Unsupported media type",
+        detail,
+    )
+    .with_field("Content-Type"))
 }
 
 /// Returns whether `json` nests deeper than `depth_max`. The result is unspecified for invalid JSON.
 #[must_use]
 pub fn exceeds_depth(json: &[u8], depth_max: usize) -> bool {
     // Fast path: most bodies have too few brackets to reach the limit, and counting them vectorises well.
-    if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() <= depth_max {
+    if json
+        .iter()
+        .filter(|byte| matches!(byte, b'{' | b'['))
+        .count()
+        <= depth_max
+    {
         return false;
     }
     let (mut depth, mut in_string, mut is_escaped) = (0_usize, false, false);

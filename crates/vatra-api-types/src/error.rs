@@ -56,7 +56,13 @@ impl ServiceError {
     /// Creates an error with no field, limit or remedy.
     #[must_use]
     pub fn new(kind: ServiceErrorKind, detail: impl Into<String>) -> ServiceError {
-        ServiceError { kind, field: None, detail: detail.into(), limit: None, remedy: None }
+        ServiceError {
+            kind,
+            field: None,
+            detail: detail.into(),
+            limit: None,
+            remedy: None,
+        }
     }
 
     /// Sets the request field that caused the error.

@@ -15,9 +15,13 @@ use vatra_model::schema::string_schemas::Token;
 use vatra_model::{Class, LogId, MemberCode, NodeKey, Position, RecordId, RecordPrefix, WallMs};
 
 use crate::endpoint::field_name;
-use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, SUBSCRIPTION_NAME_BYTES_MAX};
+use crate::limits::{
+    IDEMPOTENCY_KEY_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, SUBSCRIPTION_NAME_BYTES_MAX,
+};
 use crate::request::excerpt;
-use crate::{IndicatorCursor, IndicatorCursorText, OperationSpec, Part, Problem, RawRequest, Scalar, Schemas};
+use crate::{
+    IndicatorCursor, IndicatorCursorText, OperationSpec, Part, Problem, RawRequest, Scalar, Schemas,
+};
 
 /// Maximum number of entity tags in an `If-Match` header.
 const VERSIONS_MAX: usize = 16;
@@ -140,7 +144,9 @@ macro_rules! text_scalars {
 /// A position in this node's store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
-pub struct CursorText(#[schemars(regex(pattern = "^[0-9a-f]{32}\\.(0|[1-9][0-9]{0,18})$"))] pub String);
+pub struct CursorText(
+    #[schemars(regex(pattern = "^[0-9a-f]{32}\\.(0|[1-9][0-9]{0,18})$"))] pub String,
+);
 
 /// The id of an alert at its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -182,11 +188,19 @@ impl SourceName {
     /// # Errors
     /// Fails unless it has 1 to 48 letters, digits, hyphens, underscores or dots, and starts with a letter or digit.
     pub fn checked(self) -> Result<String, Problem> {
-        let is_valid = self.0.len() <= SOURCE_NAME_BYTES_MAX && self.0.starts_with(|c: char| c.is_ascii_alphanumeric());
-        SubscriptionName(self.0).checked().ok().filter(|_| is_valid).ok_or_else(|| {
-            let rule = "letters, digits, '-', '_' or '.', and start with a letter or digit";
-            Problem::parameter("name", format!("source name must be 1 to {SOURCE_NAME_BYTES_MAX} {rule}"))
-        })
+        let is_valid = self.0.len() <= SOURCE_NAME_BYTES_MAX
+            && self.0.starts_with(|c: char| c.is_ascii_alphanumeric());
+        SubscriptionName(self.0)
+            .checked()
+            .ok()
+            .filter(|_| is_valid)
+            .ok_or_else(|| {
+                let rule = "letters, digits, '-', '_' or '.', and start with a letter or digit";
+                Problem::parameter(
+                    "name",
+                    format!("source name must be 1 to {SOURCE_NAME_BYTES_MAX} {rule}"),
+                )
+            })
     }
 }
 
@@ -199,13 +213,18 @@ impl SubscriptionName {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         // HTTP clients remove these segments from a path.
         if matches!(self.0.as_str(), "." | "..") {
-            return Err(Problem::parameter("name", "subscription name must not be . or .."));
+            return Err(Problem::parameter(
+                "name",
+                "subscription name must not be . or ..",
+            ));
         }
-        if (1..=SUBSCRIPTION_NAME_BYTES_MAX).contains(&self.0.len()) && self.0.bytes().all(is_plain) {
+        if (1..=SUBSCRIPTION_NAME_BYTES_MAX).contains(&self.0.len()) && self.0.bytes().all(is_plain)
+        {
             return Ok(self.0);
         }
-        let detail =
-            format!("subscription name must be 1 to {SUBSCRIPTION_NAME_BYTES_MAX} letters, digits, '-', '_' or '.'");
+        let detail = format!(
+            "subscription name must be 1 to {SUBSCRIPTION_NAME_BYTES_MAX} letters, digits, '-', '_' or '.'"
+        );
         Err(Problem::parameter("name", detail).with_limit(SUBSCRIPTION_NAME_BYTES_MAX as u64))
     }
 }
@@ -217,9 +236,18 @@ impl Scalar for u64 {
     }
 
     fn parse(name: &str, text: &str) -> Result<u64, Problem> {
-        let number = text.parse().ok().filter(|number| *number <= i64::MAX as u64);
+        let number = text
+            .parse()
+            .ok()
+            .filter(|number| *number <= i64::MAX as u64);
         number.ok_or_else(|| {
-            Problem::parameter(name, format!("{name} must be a non-negative integer, not {:?}", excerpt(text)))
+            Problem::parameter(
+                name,
+                format!(
+                    "{name} must be a non-negative integer, not {:?}",
+                    excerpt(text)
+                ),
+            )
         })
     }
 }
@@ -230,7 +258,12 @@ impl Scalar for WallMs {
     }
 
     fn parse(name: &str, text: &str) -> Result<WallMs, Problem> {
-        let invalid = || Problem::parameter(name, format!("{name} must be a timestamp such as 2026-12-17T22:00:00Z"));
+        let invalid = || {
+            Problem::parameter(
+                name,
+                format!("{name} must be a timestamp such as 2026-12-17T22:00:00Z"),
+            )
+        };
         WallMs::parse(text).ok_or_else(invalid)
     }
 }
@@ -261,7 +294,11 @@ impl Scalar for PageLimit {
     fn parse(name: &str, text: &str) -> Result<PageLimit, Problem> {
         let (limit, max) = (u64::parse(name, text)?, PAGE_ITEMS_MAX as u64);
         if !(1..=max).contains(&limit) {
-            return Err(Problem::parameter(name, format!("{name} must be 1 to {max}, not {limit}")).with_limit(max));
+            return Err(Problem::parameter(
+                name,
+                format!("{name} must be 1 to {max}, not {limit}"),
+            )
+            .with_limit(max));
         }
         Ok(PageLimit(limit as usize))
     }
@@ -302,7 +339,9 @@ impl Scalar for Since {
     }
 
     fn parse(name: &str, text: &str) -> Result<Since, Problem> {
-        let position = u64::parse(name, text).ok().map(|position| Since::Position(Position(position)));
+        let position = u64::parse(name, text)
+            .ok()
+            .map(|position| Since::Position(Position(position)));
         let expected = "must be a position (a non-negative integer) or a timestamp such as 2026-12-17T22:00:00Z";
         let since = position.or_else(|| WallMs::parse(text).map(Since::Time));
         since.ok_or_else(|| Problem::parameter(name, format!("{name} {expected}")))
@@ -320,7 +359,11 @@ pub enum StreamStart {
 
 impl fmt::Display for StreamStart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(if *self == StreamStart::Now { "now" } else { "start" })
+        f.pad(if *self == StreamStart::Now {
+            "now"
+        } else {
+            "start"
+        })
     }
 }
 
@@ -333,7 +376,10 @@ impl Scalar for StreamStart {
         match text {
             "start" => Ok(StreamStart::Beginning),
             "now" => Ok(StreamStart::Now),
-            _ => Err(Problem::parameter(name, format!("{name} must be start or now, not {:?}", excerpt(text)))),
+            _ => Err(Problem::parameter(
+                name,
+                format!("{name} must be start or now, not {:?}", excerpt(text)),
+            )),
         }
     }
 }
@@ -355,7 +401,9 @@ impl Part for Filters {
     fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
         for name in FILTER_KEYS {
             let description = match name {
-                "realm" => "Realms to include. Without `realm` or `exercise`, only operational records match",
+                "realm" => {
+                    "Realms to include. Without `realm` or `exercise`, only operational records match"
+                }
                 "exercise" => "Match alerts of the exercise with this name",
                 "min_severity" => "Minimum severity",
                 "external_id" => "Id of the alert at its source. A trailing `*` matches by prefix",
@@ -370,7 +418,11 @@ impl Part for Filters {
                     "Comma-separated values, any of which may match. Repeat the parameter to require several conditions"
                 }
             };
-            let schema = if name == "min_severity" { spec.schemas.request::<Severity>() } else { filter_schema(name) };
+            let schema = if name == "min_severity" {
+                spec.schemas.request::<Severity>()
+            } else {
+                filter_schema(name)
+            };
             spec.parameter("query", name, description, schema);
         }
     }
@@ -394,22 +446,32 @@ fn filter_schema(name: &str) -> Value {
         "severity" => to_strings(Severity::ALL),
         "sector" => to_strings(Sector::ALL),
         "kind" => to_strings(AlertKind::ALL),
-        "status" => [to_strings(AlertStatus::ALL), to_strings(&["expired", "left"])].concat(),
+        "status" => [
+            to_strings(AlertStatus::ALL),
+            to_strings(&["expired", "left"]),
+        ]
+        .concat(),
         "class" => to_strings(&Class::ALL),
         "tlp" => to_strings(Tlp::ALL),
         "record" => to_strings(&["alert", "contact"]),
         "realm" => to_strings(&["ops", "exercise"]),
         "exercise" => return json!({"type": "string", "pattern": NAME_PATTERN}),
         "owner" | "awaiting" => to_strings(&["[A-Z][A-Z0-9]{1,7}"]),
-        _ => return json!({"type": "string", "minLength": 1, "x-max-bytes": FILTER_VALUE_BYTES_MAX}),
+        _ => {
+            return json!({"type": "string", "minLength": 1, "x-max-bytes": FILTER_VALUE_BYTES_MAX});
+        }
     };
     let alternatives = values.join("|").replace('+', "\\+");
     json!({"type": "string", "pattern": format!("^({alternatives})(,({alternatives}))*$"), "maxLength": FILTER_VALUE_BYTES_MAX})
 }
 
 fn add_header(request: &mut RawRequest, name: &str, value: &str) -> Result<(), Problem> {
-    let invalid = || Problem::parameter(name, format!("{name} must not contain control characters"));
-    let header = HeaderName::try_from(name).ok().zip(HeaderValue::from_str(value).ok()).ok_or_else(invalid)?;
+    let invalid =
+        || Problem::parameter(name, format!("{name} must not contain control characters"));
+    let header = HeaderName::try_from(name)
+        .ok()
+        .zip(HeaderValue::from_str(value).ok())
+        .ok_or_else(invalid)?;
     request.headers.append(header.0, header.1);
     Ok(())
 }
@@ -426,25 +488,35 @@ impl IdempotencyKey {
 
 impl Part for Option<IdempotencyKey> {
     fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
-        let schema =
-            json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX, "pattern": "^[!-~]+$"});
-        let description =
-            "Makes retries safe: the same key from the same token creates the record only once, even across restarts.";
+        let schema = json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX, "pattern": "^[!-~]+$"});
+        let description = "Makes retries safe: the same key from the same token creates the record only once, even across restarts.";
         spec.parameter("header", IdempotencyKey::HEADER, description, schema);
     }
 
     fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
-        self.iter().try_for_each(|key| add_header(request, IdempotencyKey::HEADER, &key.0))
+        self.iter()
+            .try_for_each(|key| add_header(request, IdempotencyKey::HEADER, &key.0))
     }
 
     fn decode(_: &'static str, request: &mut RawRequest) -> Result<Self, Problem> {
         let (name, max) = (IdempotencyKey::HEADER, IDEMPOTENCY_KEY_BYTES_MAX);
         let mut values = request.headers.get_all(name).iter();
-        let Some(value) = values.next() else { return Ok(None) };
-        match (value.to_str().ok().filter(|key| key.bytes().all(|byte| byte.is_ascii_graphic())), values.next()) {
-            (Some(key), None) if (1..=max).contains(&key.len()) => Ok(Some(IdempotencyKey(key.to_owned()))),
+        let Some(value) = values.next() else {
+            return Ok(None);
+        };
+        match (
+            value
+                .to_str()
+                .ok()
+                .filter(|key| key.bytes().all(|byte| byte.is_ascii_graphic())),
+            values.next(),
+        ) {
+            (Some(key), None) if (1..=max).contains(&key.len()) => {
+                Ok(Some(IdempotencyKey(key.to_owned())))
+            }
             _ => {
-                let detail = format!("expected one {name} header of 1 to {max} visible ASCII characters");
+                let detail =
+                    format!("expected one {name} header of 1 to {max} visible ASCII characters");
                 Err(Problem::parameter(name, detail).with_limit(max as u64))
             }
         }
@@ -464,9 +536,13 @@ impl Part for IfMatch {
     }
 
     fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
-        self.0
-            .iter()
-            .try_for_each(|versions| add_header(request, "If-Match", &format!("\"{}\"", versions.join("\", \""))))
+        self.0.iter().try_for_each(|versions| {
+            add_header(
+                request,
+                "If-Match",
+                &format!("\"{}\"", versions.join("\", \"")),
+            )
+        })
     }
 
     fn decode(_: &'static str, request: &mut RawRequest) -> Result<IfMatch, Problem> {
@@ -506,11 +582,15 @@ impl Part for Option<LastEventId> {
     }
 
     fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
-        self.iter().try_for_each(|cursor| add_header(request, LastEventId::HEADER, &cursor.0))
+        self.iter()
+            .try_for_each(|cursor| add_header(request, LastEventId::HEADER, &cursor.0))
     }
 
     fn decode(_: &'static str, request: &mut RawRequest) -> Result<Self, Problem> {
-        let last = request.headers.get(LastEventId::HEADER).filter(|last| !last.is_empty());
+        let last = request
+            .headers
+            .get(LastEventId::HEADER)
+            .filter(|last| !last.is_empty());
         Ok(last.map(|last| LastEventId(String::from_utf8_lossy(last.as_bytes()).into_owned())))
     }
 }

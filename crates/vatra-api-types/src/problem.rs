@@ -27,7 +27,11 @@ pub struct Problem(Box<ProblemDetails>);
 #[schemars(rename = "Problem")]
 #[expect(missing_docs, reason = "`describe_kinds` documents `kind`")]
 pub struct ProblemDetails {
-    #[serde(rename = "type", serialize_with = "write_type", deserialize_with = "read_type")]
+    #[serde(
+        rename = "type",
+        serialize_with = "write_type",
+        deserialize_with = "read_type"
+    )]
     #[schemars(transform = describe_kinds)]
     pub kind: Cow<'static, str>,
     /// Human-readable summary of the problem type.
@@ -60,7 +64,12 @@ impl Problem {
     /// Creates a problem. `slug` is the last segment of the machine-readable `type` URI, and `title` is its
     /// human-readable summary.
     #[must_use]
-    pub fn new(status: StatusCode, slug: &'static str, title: &'static str, detail: impl Into<String>) -> Problem {
+    pub fn new(
+        status: StatusCode,
+        slug: &'static str,
+        title: &'static str,
+        detail: impl Into<String>,
+    ) -> Problem {
         Problem(Box::new(ProblemDetails {
             status,
             kind: slug.into(),
@@ -77,19 +86,36 @@ impl Problem {
     /// Creates a 400 problem for a malformed request.
     #[must_use]
     pub fn bad_request(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::BAD_REQUEST, "bad-request", "Malformed request", detail)
+        Problem::new(
+            StatusCode::BAD_REQUEST,
+            "bad-request",
+            "Malformed request",
+            detail,
+        )
     }
 
     /// Creates a 400 problem for an invalid query parameter, path parameter or header.
     #[must_use]
     pub fn parameter(name: &str, detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::BAD_REQUEST, "bad-parameter", "Invalid parameter", detail).with_field(name)
+        Problem::new(
+            StatusCode::BAD_REQUEST,
+            "bad-parameter",
+            "Invalid parameter",
+            detail,
+        )
+        .with_field(name)
     }
 
     /// Creates a 422 problem for an invalid field in the request body.
     #[must_use]
     pub fn field(name: &str, detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Invalid request content", detail).with_field(name)
+        Problem::new(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "invalid",
+            "Invalid request content",
+            detail,
+        )
+        .with_field(name)
     }
 
     /// Creates a 404 problem.
@@ -102,15 +128,26 @@ impl Problem {
     #[must_use]
     pub fn too_large(subject: &str, limit: u64) -> Problem {
         let detail = format!("{subject} is larger than {limit} bytes");
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Request too large", detail).with_limit(limit)
+        Problem::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "too-large",
+            "Request too large",
+            detail,
+        )
+        .with_limit(limit)
     }
 
     /// Creates a 401 problem with a `Bearer` challenge.
     #[must_use]
     pub fn unauthorized(detail: impl Into<String>) -> Problem {
         let challenge = HeaderValue::from_static("Bearer realm=\"vatra\"");
-        Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", "Authentication required", detail)
-            .with_header(WWW_AUTHENTICATE, challenge)
+        Problem::new(
+            StatusCode::UNAUTHORIZED,
+            "unauthorized",
+            "Authentication required",
+            detail,
+        )
+        .with_header(WWW_AUTHENTICATE, challenge)
     }
 
     /// Creates a 403 problem.
@@ -122,7 +159,8 @@ impl Problem {
     /// Creates a 503 problem for temporary overload, with `Retry-After: 1`.
     #[must_use]
     pub fn busy(detail: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", "Node busy", detail).with_retry_after(1)
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", "Node busy", detail)
+            .with_retry_after(1)
     }
 
     /// Creates a 500 problem for an internal error. A write may or may not have been committed.
@@ -136,7 +174,12 @@ impl Problem {
     #[must_use]
     pub fn method_not_allowed(allowed: &str) -> Problem {
         let detail = format!("allowed methods: {allowed}");
-        let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed", detail);
+        let problem = Problem::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method-not-allowed",
+            "Method not allowed",
+            detail,
+        );
         match HeaderValue::from_str(allowed) {
             Ok(value) => problem.with_header(ALLOW, value),
             Err(_) => problem,
@@ -210,27 +253,63 @@ impl fmt::Display for Problem {
 /// Problem types for the OpenAPI document: the last segment of `type`, and when it occurs.
 const KINDS: &[(&str, &str)] = &[
     ("bad-request", "400: the request is malformed"),
-    ("bad-parameter", "400: the parameter or header named in `field` is invalid"),
+    (
+        "bad-parameter",
+        "400: the parameter or header named in `field` is invalid",
+    ),
     ("unauthorized", "401: the token is missing or unknown"),
-    ("forbidden", "403: the token's role or clearance is insufficient"),
+    (
+        "forbidden",
+        "403: the token's role or clearance is insufficient",
+    ),
     ("not-owner", "403: the record is owned by another member"),
-    ("not-found", "404: the resource does not exist on this node, or the token may not read it"),
-    ("method-not-allowed", "405: the route does not support this method"),
+    (
+        "not-found",
+        "404: the resource does not exist on this node, or the token may not read it",
+    ),
+    (
+        "method-not-allowed",
+        "405: the route does not support this method",
+    ),
     ("timeout", "408: the request was not received in time"),
-    ("conflict", "409: the request conflicts with the current state"),
-    ("gone", "409: the record with this external id has ended or was erased"),
+    (
+        "conflict",
+        "409: the request conflicts with the current state",
+    ),
+    (
+        "gone",
+        "409: the record with this external id has ended or was erased",
+    ),
     ("cursor", "409: the cursor was issued by another store"),
-    ("stale", "412: the record was modified; `current` has its current state"),
-    ("too-large", "413, 414, 431: the request exceeds the size given in `limit`"),
+    (
+        "stale",
+        "412: the record was modified; `current` has its current state",
+    ),
+    (
+        "too-large",
+        "413, 414, 431: the request exceeds the size given in `limit`",
+    ),
     ("unsupported", "415: the media type is not supported"),
     ("invalid", "422: the value of `field` is invalid"),
-    ("too-many-requests", "429: the token exceeded its rate limit"),
-    ("fault", "500: internal error; a write may or may not have been committed"),
+    (
+        "too-many-requests",
+        "429: the token exceeded its rate limit",
+    ),
+    (
+        "fault",
+        "500: internal error; a write may or may not have been committed",
+    ),
     ("busy", "503: the node is overloaded; retry shortly"),
     ("unavailable", "503: the node requires operator action"),
-    ("not-ready", "503: the node is not ready (readiness probe only)"),
+    (
+        "not-ready",
+        "503: the node is not ready (readiness probe only)",
+    ),
     ("store-full", "507: the disk is full"),
-    ("quota-exceeded", "507: the member or node has reached its storage quota"),
+    (
+        "quota-exceeded",
+        "507: the member or node has reached its storage quota",
+    ),
 ];
 
 fn type_uri(kind: &str) -> String {
@@ -241,8 +320,13 @@ fn write_type<S: Serializer>(kind: &str, serializer: S) -> Result<S::Ok, S::Erro
     serializer.serialize_str(&type_uri(kind))
 }
 
-fn read_type<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Cow<'static, str>, D::Error> {
-    Ok(String::deserialize(deserializer)?.trim_start_matches(&type_uri("")).to_owned().into())
+fn read_type<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Cow<'static, str>, D::Error> {
+    Ok(String::deserialize(deserializer)?
+        .trim_start_matches(&type_uri(""))
+        .to_owned()
+        .into())
 }
 
 fn read_status<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<StatusCode, D::Error> {
@@ -256,30 +340,69 @@ fn write_status<S: Serializer>(status: &StatusCode, serializer: S) -> Result<S::
 /// Documents the `type` field. The types are listed as examples rather than as an enum, because newer versions may add
 /// more.
 fn describe_kinds(schema: &mut Schema) {
-    let kinds = KINDS.iter().map(|(kind, when)| format!("\n- `{}`: {when}", type_uri(kind)));
+    let kinds = KINDS
+        .iter()
+        .map(|(kind, when)| format!("\n- `{}`: {when}", type_uri(kind)));
     schema.insert(
         "description".to_owned(),
-        format!("Machine-readable problem type:{}", kinds.collect::<String>()).into(),
+        format!(
+            "Machine-readable problem type:{}",
+            kinds.collect::<String>()
+        )
+        .into(),
     );
     schema.insert("format".to_owned(), "uri".into());
-    schema.insert("examples".to_owned(), KINDS.iter().map(|(kind, _)| type_uri(kind)).collect());
+    schema.insert(
+        "examples".to_owned(),
+        KINDS.iter().map(|(kind, _)| type_uri(kind)).collect(),
+    );
 }
 
 impl From<ServiceError> for Problem {
     fn from(error: ServiceError) -> Problem {
         let (status, slug, title) = match error.kind {
-            ServiceErrorKind::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Invalid request content"),
+            ServiceErrorKind::Invalid => (
+                StatusCode::UNPROCESSABLE_ENTITY,
+                "invalid",
+                "Invalid request content",
+            ),
             ServiceErrorKind::NotFound => (StatusCode::NOT_FOUND, "not-found", "Not found"),
             ServiceErrorKind::NotCleared => (StatusCode::FORBIDDEN, "forbidden", "Forbidden"),
-            ServiceErrorKind::NotOwner => (StatusCode::FORBIDDEN, "not-owner", "Write not permitted"),
-            ServiceErrorKind::Conflict => (StatusCode::CONFLICT, "conflict", "Conflict with current state"),
-            ServiceErrorKind::Gone => (StatusCode::CONFLICT, "gone", "Record has ended or was erased"),
-            ServiceErrorKind::Stale => (StatusCode::PRECONDITION_FAILED, "stale", "Record was modified"),
-            ServiceErrorKind::StoreFull => (StatusCode::INSUFFICIENT_STORAGE, "store-full", "Disk full"),
-            ServiceErrorKind::QuotaExceeded => (StatusCode::INSUFFICIENT_STORAGE, "quota-exceeded", "Quota exceeded"),
+            ServiceErrorKind::NotOwner => {
+                (StatusCode::FORBIDDEN, "not-owner", "Write not permitted")
+            }
+            ServiceErrorKind::Conflict => (
+                StatusCode::CONFLICT,
+                "conflict",
+                "Conflict with current state",
+            ),
+            ServiceErrorKind::Gone => (
+                StatusCode::CONFLICT,
+                "gone",
+                "Record has ended or was erased",
+            ),
+            ServiceErrorKind::Stale => (
+                StatusCode::PRECONDITION_FAILED,
+                "stale",
+                "Record was modified",
+            ),
+            ServiceErrorKind::StoreFull => {
+                (StatusCode::INSUFFICIENT_STORAGE, "store-full", "Disk full")
+            }
+            ServiceErrorKind::QuotaExceeded => (
+                StatusCode::INSUFFICIENT_STORAGE,
+                "quota-exceeded",
+                "Quota exceeded",
+            ),
             ServiceErrorKind::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy", "Node busy"),
-            ServiceErrorKind::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable", "Service unavailable"),
-            ServiceErrorKind::Fault => (StatusCode::INTERNAL_SERVER_ERROR, "fault", "Internal error"),
+            ServiceErrorKind::Unavailable => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "unavailable",
+                "Service unavailable",
+            ),
+            ServiceErrorKind::Fault => {
+                (StatusCode::INTERNAL_SERVER_ERROR, "fault", "Internal error")
+            }
         };
         let mut problem = Problem::new(status, slug, title, error.detail);
         problem.0.field = error.field;

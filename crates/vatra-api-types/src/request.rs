@@ -29,20 +29,36 @@ impl RawRequest {
     /// Creates a request without any parts.
     #[must_use]
     pub fn new(route: &'static Route) -> RawRequest {
-        RawRequest { route, path: Vec::new(), query: Query::default(), headers: HeaderMap::new(), body: Bytes::new() }
+        RawRequest {
+            route,
+            path: Vec::new(),
+            query: Query::default(),
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
+        }
     }
 
     /// Returns the percent-encoded path and query string.
     #[must_use]
     pub fn target(&self) -> String {
         // A form encodes a space as a plus sign, which a path does not decode.
-        let encode =
-            |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20");
-        let fill =
-            |path: String, (name, value): &(String, String)| path.replace(&format!("{{{name}}}"), &encode(value));
+        let encode = |text: &str| {
+            form_urlencoded::byte_serialize(text.as_bytes())
+                .collect::<String>()
+                .replace('+', "%20")
+        };
+        let fill = |path: String, (name, value): &(String, String)| {
+            path.replace(&format!("{{{name}}}"), &encode(value))
+        };
         let path = self.path.iter().fold(self.route.path.to_owned(), fill);
-        let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(&self.query.pairs).finish();
-        if query.is_empty() { path } else { format!("{path}?{query}") }
+        let query = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs(&self.query.pairs)
+            .finish();
+        if query.is_empty() {
+            path
+        } else {
+            format!("{path}?{query}")
+        }
     }
 
     pub(crate) fn with(mut self, name: &str, part: &impl Part) -> Result<RawRequest, Problem> {
@@ -53,7 +69,11 @@ impl RawRequest {
     /// Rejects the query parameters that no part has consumed, and a `POST` body other than `{}` that none has.
     pub(crate) fn finish(&mut self) -> Result<(), Problem> {
         self.query.finish()?;
-        if self.route.method == Method::POST { bodies::reject_fields(self) } else { Ok(()) }
+        if self.route.method == Method::POST {
+            bodies::reject_fields(self)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -71,12 +91,19 @@ impl Query {
     /// # Errors
     /// Fails if it has more than [`PARAMETERS_MAX`] parameters.
     pub fn parse(text: &str) -> Result<Query, Problem> {
-        let pairs = Vec::from_iter(form_urlencoded::parse(text.as_bytes()).into_owned().take(PARAMETERS_MAX + 1));
+        let pairs = Vec::from_iter(
+            form_urlencoded::parse(text.as_bytes())
+                .into_owned()
+                .take(PARAMETERS_MAX + 1),
+        );
         if pairs.len() > PARAMETERS_MAX {
             let detail = format!("query string has more than {PARAMETERS_MAX} parameters");
             return Err(Problem::bad_request(detail).with_limit(PARAMETERS_MAX as u64));
         }
-        Ok(Query { pairs, known: Vec::new() })
+        Ok(Query {
+            pairs,
+            known: Vec::new(),
+        })
     }
 
     /// Removes and parses a parameter.
@@ -87,14 +114,19 @@ impl Query {
         match &self.take_all(&[name])[..] {
             [] => Ok(None),
             [(_, text)] => T::parse(name, text).map(Some),
-            _ => Err(Problem::parameter(name, format!("{name} must not be given more than once"))),
+            _ => Err(Problem::parameter(
+                name,
+                format!("{name} must not be given more than once"),
+            )),
         }
     }
 
     /// Removes and returns all parameters that have one of `names`.
     pub fn take_all(&mut self, names: &[&'static str]) -> Vec<(String, String)> {
         self.known.extend(names);
-        self.pairs.extract_if(.., |(name, _)| names.contains(&name.as_str())).collect()
+        self.pairs
+            .extract_if(.., |(name, _)| names.contains(&name.as_str()))
+            .collect()
     }
 
     /// Checks that all parameters have been taken.
@@ -102,7 +134,9 @@ impl Query {
     /// # Errors
     /// The error names the first remaining parameter, and lists the supported ones.
     pub fn finish(&self) -> Result<(), Problem> {
-        let Some((name, _)) = self.pairs.first() else { return Ok(()) };
+        let Some((name, _)) = self.pairs.first() else {
+            return Ok(());
+        };
         let remedy = if self.known.is_empty() {
             "this route takes no parameters".to_owned()
         } else {
@@ -152,13 +186,33 @@ pub trait Scalar: Display + Sized {
 }
 
 fn is_in_path(route: &Route, name: &str) -> bool {
-    route.path.split(['{', '}']).skip(1).step_by(2).any(|placeholder| placeholder == name)
+    route
+        .path
+        .split(['{', '}'])
+        .skip(1)
+        .step_by(2)
+        .any(|placeholder| placeholder == name)
 }
 
-fn describe_scalar<T: Scalar>(name: &str, description: &str, is_required: bool, spec: &mut OperationSpec<'_>) {
-    let location = if is_in_path(spec.route, name) { "path" } else { "query" };
-    let (description, schema) =
-        (if description.is_empty() { T::DESCRIPTION } else { description }, T::schema(spec.schemas));
+fn describe_scalar<T: Scalar>(
+    name: &str,
+    description: &str,
+    is_required: bool,
+    spec: &mut OperationSpec<'_>,
+) {
+    let location = if is_in_path(spec.route, name) {
+        "path"
+    } else {
+        "query"
+    };
+    let (description, schema) = (
+        if description.is_empty() {
+            T::DESCRIPTION
+        } else {
+            description
+        },
+        T::schema(spec.schemas),
+    );
     spec.parameter(location, name, description, schema)["required"] = is_required.into();
 }
 
@@ -169,15 +223,26 @@ impl<T: Scalar> Part for T {
     }
 
     fn encode(&self, name: &str, request: &mut RawRequest) -> Result<(), Problem> {
-        let pairs = if is_in_path(request.route, name) { &mut request.path } else { &mut request.query.pairs };
+        let pairs = if is_in_path(request.route, name) {
+            &mut request.path
+        } else {
+            &mut request.query.pairs
+        };
         pairs.push((name.to_owned(), self.to_string()));
         Ok(())
     }
 
     fn decode(name: &'static str, request: &mut RawRequest) -> Result<T, Problem> {
-        match request.path.iter().find(|(placeholder, _)| placeholder == name) {
+        match request
+            .path
+            .iter()
+            .find(|(placeholder, _)| placeholder == name)
+        {
             Some((_, text)) => T::parse(name, text),
-            None => request.query.take(name)?.ok_or_else(|| Problem::parameter(name, format!("{name} is required"))),
+            None => request
+                .query
+                .take(name)?
+                .ok_or_else(|| Problem::parameter(name, format!("{name} is required"))),
         }
     }
 }
@@ -189,7 +254,8 @@ impl<T: Scalar> Part for Option<T> {
     }
 
     fn encode(&self, name: &str, request: &mut RawRequest) -> Result<(), Problem> {
-        self.iter().try_for_each(|value| value.encode(name, request))
+        self.iter()
+            .try_for_each(|value| value.encode(name, request))
     }
 
     fn decode(name: &'static str, request: &mut RawRequest) -> Result<Option<T>, Problem> {
@@ -200,7 +266,12 @@ impl<T: Scalar> Part for Option<T> {
 /// A query parameter that defaults to `false`.
 impl Part for bool {
     fn describe(name: &'static str, description: &str, spec: &mut OperationSpec<'_>) {
-        spec.parameter("query", name, description, json!({"type": "boolean", "default": false}));
+        spec.parameter(
+            "query",
+            name,
+            description,
+            json!({"type": "boolean", "default": false}),
+        );
     }
 
     fn encode(&self, name: &str, request: &mut RawRequest) -> Result<(), Problem> {
@@ -208,8 +279,10 @@ impl Part for bool {
     }
 
     fn decode(name: &'static str, request: &mut RawRequest) -> Result<bool, Problem> {
-        let parse =
-            |text: String| text.parse().map_err(|_| Problem::parameter(name, format!("{name} must be true or false")));
+        let parse = |text: String| {
+            text.parse()
+                .map_err(|_| Problem::parameter(name, format!("{name} must be true or false")))
+        };
         request.query.take(name)?.map_or(Ok(false), parse)
     }
 }
@@ -223,34 +296,78 @@ mod tests {
     use crate::{Endpoint, Filters, ListParameters, PageLimit, Since, SubscriptionName};
 
     fn decode(query: &str) -> Result<ListParameters, Problem> {
-        let mut request = RawRequest { query: Query::parse(query)?, ..RawRequest::new(ListAlerts::ROUTE) };
+        let mut request = RawRequest {
+            query: Query::parse(query)?,
+            ..RawRequest::new(ListAlerts::ROUTE)
+        };
         Ok(ListAlerts::decode(&mut request)?.query)
     }
 
     #[test]
     fn invalid_repeated_and_unknown_parameters_are_rejected_by_name() {
-        let invalid = ["limit=0", "limit=1001", "limit=-1", "limit=", "limit=1&limit=2", "grouped=yes", "colour=red"];
-        for query in invalid.into_iter().chain(["since=", "since=-1", "since=yesterday", "since=99999999999999999999"])
-        {
+        let invalid = [
+            "limit=0",
+            "limit=1001",
+            "limit=-1",
+            "limit=",
+            "limit=1&limit=2",
+            "grouped=yes",
+            "colour=red",
+        ];
+        for query in invalid.into_iter().chain([
+            "since=",
+            "since=-1",
+            "since=yesterday",
+            "since=99999999999999999999",
+        ]) {
             let problem = decode(query).unwrap_err();
-            assert_eq!((problem.status.as_u16(), problem.field.as_deref()), (400, query.split('=').next()), "{query}");
+            assert_eq!(
+                (problem.status.as_u16(), problem.field.as_deref()),
+                (400, query.split('=').next()),
+                "{query}"
+            );
         }
-        assert!(decode("colour=red").unwrap_err().remedy.as_ref().unwrap().contains("limit, cursor, since"));
-        let mut request =
-            RawRequest { path: vec![("id".into(), "0".repeat(32))], ..RawRequest::new(ReleaseAlert::ROUTE) };
-        assert_eq!(ReleaseAlert::decode(&mut request).unwrap_err().detail, "token is required");
+        assert!(
+            decode("colour=red")
+                .unwrap_err()
+                .remedy
+                .as_ref()
+                .unwrap()
+                .contains("limit, cursor, since")
+        );
+        let mut request = RawRequest {
+            path: vec![("id".into(), "0".repeat(32))],
+            ..RawRequest::new(ReleaseAlert::ROUTE)
+        };
+        assert_eq!(
+            ReleaseAlert::decode(&mut request).unwrap_err().detail,
+            "token is required"
+        );
     }
 
     #[test]
     fn since_accepts_position_or_timestamp() {
-        assert_eq!(decode("since=17").unwrap().since, Some(Since::Position(vatra_model::Position(17))));
-        assert_eq!(decode("since=1970-01-01T00:00:01Z").unwrap().since, Some(Since::Time(vatra_model::WallMs(1000))));
+        assert_eq!(
+            decode("since=17").unwrap().since,
+            Some(Since::Position(vatra_model::Position(17)))
+        );
+        assert_eq!(
+            decode("since=1970-01-01T00:00:01Z").unwrap().since,
+            Some(Since::Time(vatra_model::WallMs(1000)))
+        );
     }
 
     #[test]
     fn path_parameter_cannot_leave_its_segment() {
-        let request = PauseSubscription { name: SubscriptionName("a b/ї?".to_owned()) }.encode().unwrap();
-        assert_eq!(request.target(), "/api/v1/subscriptions/a%20b%2F%D1%97%3F/pause");
+        let request = PauseSubscription {
+            name: SubscriptionName("a b/ї?".to_owned()),
+        }
+        .encode()
+        .unwrap();
+        assert_eq!(
+            request.target(),
+            "/api/v1/subscriptions/a%20b%2F%D1%97%3F/pause"
+        );
     }
 
     proptest! {

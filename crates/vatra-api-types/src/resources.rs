@@ -57,8 +57,10 @@ use crate::limits::REASON_CHARS_MAX;
 /// The error names the field `reason`.
 pub fn check_reason(reason: &str) -> Result<(), Problem> {
     let chars = reason.chars().count();
-    if reason.trim().is_empty() || chars > REASON_CHARS_MAX || reason.chars().any(char::is_control) {
-        let detail = format!("reason must be one line of 1 to {REASON_CHARS_MAX} characters (got {chars})");
+    if reason.trim().is_empty() || chars > REASON_CHARS_MAX || reason.chars().any(char::is_control)
+    {
+        let detail =
+            format!("reason must be one line of 1 to {REASON_CHARS_MAX} characters (got {chars})");
         return Err(Problem::field("reason", detail).with_limit(REASON_CHARS_MAX as u64));
     }
     Ok(())
@@ -69,11 +71,18 @@ mod incarnation_hex {
     use serde::{Deserialize as _, Deserializer, Serializer, de};
     use vatra_model::Incarnation;
 
-    pub(super) fn serialize<S: Serializer>(incarnation: &Incarnation, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        incarnation: &Incarnation,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.collect_str(&format_args!("{:016x}", incarnation.0))
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Incarnation, D::Error> {
-        u64::from_str_radix(&String::deserialize(deserializer)?, 16).map(Incarnation).map_err(de::Error::custom)
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Incarnation, D::Error> {
+        u64::from_str_radix(&String::deserialize(deserializer)?, 16)
+            .map(Incarnation)
+            .map_err(de::Error::custom)
     }
 }

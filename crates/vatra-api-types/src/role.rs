@@ -18,7 +18,12 @@ pub enum Role {
 
 impl Role {
     /// All roles, in ascending order of privilege.
-    pub const ALL: [Role; 4] = [Role::Subscriber, Role::Contributor, Role::Operator, Role::Admin];
+    pub const ALL: [Role; 4] = [
+        Role::Subscriber,
+        Role::Contributor,
+        Role::Operator,
+        Role::Admin,
+    ];
 
     /// Returns the role's name as used in configuration and JSON.
     #[must_use]
@@ -42,7 +47,10 @@ impl FromStr for Role {
     type Err = ParseRoleError;
 
     fn from_str(text: &str) -> Result<Role, ParseRoleError> {
-        Role::ALL.into_iter().find(|role| role.as_str() == text).ok_or(ParseRoleError)
+        Role::ALL
+            .into_iter()
+            .find(|role| role.as_str() == text)
+            .ok_or(ParseRoleError)
     }
 }
 

@@ -419,7 +419,9 @@ impl Operation {
     pub fn id(self) -> String {
         let name = format!("{self:?}");
         let mut chars = name.chars();
-        chars.next().map_or_else(String::new, |first| first.to_lowercase().chain(chars).collect())
+        chars.next().map_or_else(String::new, |first| {
+            first.to_lowercase().chain(chars).collect()
+        })
     }
 }
 
@@ -432,9 +434,20 @@ mod tests {
     #[test]
     fn routes_are_unique_and_only_probes_and_login_are_open() {
         let mut seen = BTreeSet::new();
-        for Route { method, path, access, operation, .. } in ROUTES {
-            assert!(seen.insert((path, method.as_str())), "duplicate route {method} {path}");
-            let is_open = matches!(operation, Operation::Live | Operation::Ready) || path.starts_with("/login");
+        for Route {
+            method,
+            path,
+            access,
+            operation,
+            ..
+        } in ROUTES
+        {
+            assert!(
+                seen.insert((path, method.as_str())),
+                "duplicate route {method} {path}"
+            );
+            let is_open = matches!(operation, Operation::Live | Operation::Ready)
+                || path.starts_with("/login");
             assert_eq!(*access == Access::Open, is_open, "{path}");
             let is_allowed_for_subscribers = matches!(
                 operation,
@@ -446,7 +459,10 @@ mod tests {
                     | Operation::ExtractContacts
             );
             let writes = !method.is_safe() && !is_allowed_for_subscribers;
-            assert!(!writes || *access != READ, "{method} {path} writes but requires only the subscriber role");
+            assert!(
+                !writes || *access != READ,
+                "{method} {path} writes but requires only the subscriber role"
+            );
         }
     }
 
@@ -455,8 +471,16 @@ mod tests {
         for route in ROUTES {
             let mut schemas = Schemas::new();
             let spec = OperationSpec::of(route, &mut schemas);
-            let in_path = spec.parameters.iter().filter(|parameter| parameter["in"] == "path");
-            assert_eq!(in_path.count(), route.path.matches('{').count(), "{}", route.path);
+            let in_path = spec
+                .parameters
+                .iter()
+                .filter(|parameter| parameter["in"] == "path");
+            assert_eq!(
+                in_path.count(),
+                route.path.matches('{').count(),
+                "{}",
+                route.path
+            );
         }
     }
 }

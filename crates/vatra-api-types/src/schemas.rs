@@ -26,8 +26,12 @@ impl Schemas {
     pub fn new() -> Schemas {
         let settings = SchemaSettings::draft2020_12().with(|settings| {
             settings.definitions_path = "/components/schemas".into();
-            settings.transforms.push(Box::new(RecursiveTransform(rewrite_pattern_properties)));
-            settings.transforms.push(Box::new(RecursiveTransform(collapse_enum)));
+            settings
+                .transforms
+                .push(Box::new(RecursiveTransform(rewrite_pattern_properties)));
+            settings
+                .transforms
+                .push(Box::new(RecursiveTransform(collapse_enum)));
         });
         Schemas {
             requests: settings.clone().for_deserialize().into_generator(),
@@ -51,7 +55,10 @@ impl Schemas {
         let mut components = self.requests.take_definitions(true);
         for (name, schema) in self.responses.take_definitions(true) {
             let earlier = components.insert(name.clone(), schema.clone());
-            debug_assert!(earlier.is_none_or(|earlier| earlier == schema), "conflicting schemas are named {name}");
+            debug_assert!(
+                earlier.is_none_or(|earlier| earlier == schema),
+                "conflicting schemas are named {name}"
+            );
         }
         components
     }
@@ -69,12 +76,28 @@ fn transformed(generator: &mut SchemaGenerator, make: fn(&mut SchemaGenerator) -
 ///
 /// Many client generators would otherwise create a separate type for each value.
 fn collapse_enum(schema: &mut Schema) {
-    let Some(Value::Array(variants)) = schema.get("oneOf") else { return };
-    let values: Option<Vec<Value>> = variants.iter().map(|variant| variant.get("const").cloned()).collect();
+    let Some(Value::Array(variants)) = schema.get("oneOf") else {
+        return;
+    };
+    let values: Option<Vec<Value>> = variants
+        .iter()
+        .map(|variant| variant.get("const").cloned())
+        .collect();
     let Some(values) = values else { return };
-    let text = |schema: &Value| schema.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
-    let lines = variants.iter().zip(&values).map(|(variant, value)| format!("\n- `{}`: {}", value, text(variant)));
-    let description = lines.fold(text(schema.as_value()), |all, line| all + &line.replace('"', ""));
+    let text = |schema: &Value| {
+        schema
+            .get("description")
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let lines = variants
+        .iter()
+        .zip(&values)
+        .map(|(variant, value)| format!("\n- `{}`: {}", value, text(variant)));
+    let description = lines.fold(text(schema.as_value()), |all, line| {
+        all + &line.replace('"', "")
+    });
     schema.remove("oneOf");
     schema.insert("type".to_owned(), "string".into());
     schema.insert("enum".to_owned(), values.into());
@@ -84,8 +107,12 @@ fn collapse_enum(schema: &mut Schema) {
 /// Rewrites a single `patternProperties` entry as `propertyNames` and `additionalProperties`, which more client
 /// generators support.
 fn rewrite_pattern_properties(schema: &mut Schema) {
-    let Some(Value::Object(patterns)) = schema.get("patternProperties") else { return };
-    let Some((pattern, values)) = patterns.iter().next().filter(|_| patterns.len() == 1) else { return };
+    let Some(Value::Object(patterns)) = schema.get("patternProperties") else {
+        return;
+    };
+    let Some((pattern, values)) = patterns.iter().next().filter(|_| patterns.len() == 1) else {
+        return;
+    };
     let (names, values) = (json!({"pattern": pattern}), values.clone());
     schema.remove("patternProperties");
     schema.insert("propertyNames".to_owned(), names);

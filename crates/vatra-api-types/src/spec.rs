@@ -22,7 +22,13 @@ pub struct OperationSpec<'a> {
 impl<'a> OperationSpec<'a> {
     /// Describes `route`, and adds the schemas that it refers to to `schemas`.
     pub fn of(route: &'a Route, schemas: &'a mut Schemas) -> OperationSpec<'a> {
-        let mut spec = OperationSpec { route, schemas, parameters: Vec::new(), body: None, responses: Map::new() };
+        let mut spec = OperationSpec {
+            route,
+            schemas,
+            parameters: Vec::new(),
+            body: None,
+            responses: Map::new(),
+        };
         (route.describe)(&mut spec);
         spec
     }
@@ -32,7 +38,13 @@ impl<'a> OperationSpec<'a> {
     }
 
     /// Adds an optional parameter and returns it.
-    pub(crate) fn parameter(&mut self, location: &str, name: &str, description: &str, schema: Value) -> &mut Value {
+    pub(crate) fn parameter(
+        &mut self,
+        location: &str,
+        name: &str,
+        description: &str,
+        schema: Value,
+    ) -> &mut Value {
         let index = self.parameters.len();
         self.parameters.push(
             json!({"name": name, "in": location, "description": description, "required": false, "schema": schema}),
@@ -41,15 +53,21 @@ impl<'a> OperationSpec<'a> {
     }
 
     /// Sets the request body and returns its media type object.
-    pub(crate) fn body(&mut self, is_required: bool, description: &str, media_type: &str, schema: Value) -> &mut Value {
-        let body =
-            json!({"required": is_required, "description": description, "content": {media_type: {"schema": schema}}});
+    pub(crate) fn body(
+        &mut self,
+        is_required: bool,
+        description: &str,
+        media_type: &str,
+        schema: Value,
+    ) -> &mut Value {
+        let body = json!({"required": is_required, "description": description, "content": {media_type: {"schema": schema}}});
         &mut self.body.insert(body)["content"][media_type]
     }
 
     /// Sets the response with status 200.
     pub(crate) fn ok(&mut self, description: &str, media_type: &str, schema: Value) {
-        let response = json!({"description": description, "content": {media_type: {"schema": schema}}});
+        let response =
+            json!({"description": description, "content": {media_type: {"schema": schema}}});
         self.responses.insert("200".to_owned(), response);
     }
 
@@ -79,6 +97,7 @@ impl<'a> OperationSpec<'a> {
 
     pub(crate) fn etag(&mut self) {
         let description = "Version for use in `If-Match`. Member responses do not change it";
-        self.responses["200"]["headers"] = json!({"ETag": {"description": description, "schema": {"type": "string"}}});
+        self.responses["200"]["headers"] =
+            json!({"ETag": {"description": description, "schema": {"type": "string"}}});
     }
 }

@@ -104,7 +104,9 @@ pub struct Api<S> {
 
 impl<S> Clone for Api<S> {
     fn clone(&self) -> Api<S> {
-        Api { shared: Arc::clone(&self.shared) }
+        Api {
+            shared: Arc::clone(&self.shared),
+        }
     }
 }
 
@@ -114,12 +116,27 @@ impl<S: Service> Api<S> {
     /// `metrics` must have been registered in `registry`, which also holds the node's metrics and is served at
     /// `/metrics`.
     #[must_use]
-    pub fn new(service: S, hub: Hub, config: ApiConfig, metrics: ApiMetrics, registry: Arc<Registry>) -> Api<S> {
-        let saved = config.access_file.as_deref().map(AccessState::read).transpose();
-        let saved =
-            saved.inspect_err(|error| tracing::warn!(%error, "failed to read the sessions; users must sign in again"));
+    pub fn new(
+        service: S,
+        hub: Hub,
+        config: ApiConfig,
+        metrics: ApiMetrics,
+        registry: Arc<Registry>,
+    ) -> Api<S> {
+        let saved = config
+            .access_file
+            .as_deref()
+            .map(AccessState::read)
+            .transpose();
+        let saved = saved.inspect_err(
+            |error| tracing::warn!(%error, "failed to read the sessions; users must sign in again"),
+        );
         let (access, origins) = (config.access, config.origins);
-        let config = ApiConfig { access: AccessConfig::default(), origins: Vec::new(), ..config };
+        let config = ApiConfig {
+            access: AccessConfig::default(),
+            origins: Vec::new(),
+            ..config
+        };
         let rate = Rate {
             per_second: config.token_requests_per_second.into(),
             burst: config.token_requests_burst.max(1).into(),
@@ -131,13 +148,20 @@ impl<S: Service> Api<S> {
             searches: Pool::new("concurrent searches", config.searches_max),
             bulk: Pool::new("concurrent bulk requests", config.bulk_max),
             bundles: Pool::new("concurrent bundle transfers", config.bundles_max),
-            memory: Pool::new("bytes of buffered requests and responses", config.memory_max),
+            memory: Pool::new(
+                "bytes of buffered requests and responses",
+                config.memory_max,
+            ),
         };
         Api {
             shared: Arc::new(ApiState {
                 service,
                 hub,
-                authenticator: Authenticator::new(access, saved.ok().flatten().unwrap_or_default(), rate),
+                authenticator: Authenticator::new(
+                    access,
+                    saved.ok().flatten().unwrap_or_default(),
+                    rate,
+                ),
                 provider: Provider::new(),
                 saving: Arc::default(),
                 origins: AllowedOrigins::new(origins),
@@ -169,8 +193,13 @@ impl<S: Service> Api<S> {
         if allowlist.1 != config.allowlist {
             *allowlist = (allowlist.0 + 1, config.allowlist);
         }
-        shared.bundle_bytes_max.store(config.bundle_bytes_max, Ordering::Relaxed);
-        shared.pools.subscribers.set_max(shared.hub.subscribers_max());
+        shared
+            .bundle_bytes_max
+            .store(config.bundle_bytes_max, Ordering::Relaxed);
+        shared
+            .pools
+            .subscribers
+            .set_max(shared.hub.subscribers_max());
     }
 
     /// Closes the streams of expired tokens and sessions, and saves the [`AccessState`], every second. Never returns.
@@ -190,7 +219,9 @@ impl<S: Service> Api<S> {
             Some((at, check)) if at.elapsed() < READINESS_CACHE_TTL => check.clone(),
             _ => {
                 let api = self.clone();
-                let check = async move { api.shared.service.readiness().await }.boxed().shared();
+                let check = async move { api.shared.service.readiness().await }
+                    .boxed()
+                    .shared();
                 latest.insert((Instant::now(), check)).1.clone()
             }
         }
@@ -232,14 +263,17 @@ impl<S> ApiState<S> {
     /// Writes the access file if its content has changed. Waits at most a second, so that a stalled disk does not prevent
     /// a sign-in.
     pub(crate) async fn save_access_state(&self) {
-        let Some(path) = self.config.access_file.clone() else { return };
+        let Some(path) = self.config.access_file.clone() else {
+            return;
+        };
         let save = async {
             let guard = self.saving.clone().lock_owned().await;
             let state = self.authenticator.take_changed_state()?;
             let write = move || {
                 let _guard = guard;
                 let bytes = serde_json::to_vec(&state).map_err(std::io::Error::from);
-                if let Err(error) = bytes.and_then(|bytes| vatra_store::replace_file(&path, &bytes)) {
+                if let Err(error) = bytes.and_then(|bytes| vatra_store::replace_file(&path, &bytes))
+                {
                     // An outdated file would revive the sessions that have ended since.
                     let is_removed = std::fs::remove_file(&path).is_ok();
                     tracing::warn!(%error, is_removed, "failed to save the sessions");
@@ -281,7 +315,10 @@ impl<S: Service> Call<S> {
     /// Returns the value of a path parameter, or an empty string if the route has no such parameter.
     pub(crate) fn path_parameter(&self, name: &str) -> &str {
         // The router has matched the route's path, so all of its parameters are present.
-        self.params.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
+        self.params
+            .iter()
+            .find(|(key, _)| key == name)
+            .map_or("", |(_, value)| value)
     }
 
     /// Parses the query string.
@@ -296,7 +333,11 @@ impl<S: Service> Call<S> {
             query: self.query()?,
             path: std::mem::take(&mut self.params),
             headers: std::mem::take(self.request.headers_mut()),
-            body: self.body.as_ref().map(|(bytes, _memory)| bytes.clone()).unwrap_or_default(),
+            body: self
+                .body
+                .as_ref()
+                .map(|(bytes, _memory)| bytes.clone())
+                .unwrap_or_default(),
         };
         let decoded = E::decode(&mut request);
         *self.request.headers_mut() = request.headers;
@@ -306,7 +347,11 @@ impl<S: Service> Call<S> {
     /// Returns the request body without checking its content type.
     pub(crate) async fn raw_body(&mut self) -> Result<Bytes, Problem> {
         self.receive_body().await?;
-        Ok(self.body.as_ref().map(|(bytes, _memory)| bytes.clone()).unwrap_or_default())
+        Ok(self
+            .body
+            .as_ref()
+            .map(|(bytes, _memory)| bytes.clone())
+            .unwrap_or_default())
     }
 
     /// Buffers the whole request body. Does nothing if it is already buffered.
@@ -324,10 +369,21 @@ impl<S: Service> Call<S> {
         let body = std::mem::take(self.request.body_mut());
         let memory = self.api.shared.pools.memory.acquire(&self.caller, 0)?;
         // A larger body gets proportionally more time.
-        let timeout = self.api.shared.config.body_timeout * bytes_max.div_ceil(BODY_BYTES_MAX) as u32;
-        let Ok(collected) = tokio::time::timeout(timeout, collect_body(body, bytes_max, memory)).await else {
-            let detail = format!("request body was not received within {} s", timeout.as_secs());
-            return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Request timeout", detail));
+        let timeout =
+            self.api.shared.config.body_timeout * bytes_max.div_ceil(BODY_BYTES_MAX) as u32;
+        let Ok(collected) =
+            tokio::time::timeout(timeout, collect_body(body, bytes_max, memory)).await
+        else {
+            let detail = format!(
+                "request body was not received within {} s",
+                timeout.as_secs()
+            );
+            return Err(Problem::new(
+                StatusCode::REQUEST_TIMEOUT,
+                "timeout",
+                "Request timeout",
+                detail,
+            ));
         };
         self.body = Some(collected?);
         Ok(())

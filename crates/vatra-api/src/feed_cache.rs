@@ -50,7 +50,11 @@ pub(crate) struct FeedCache {
 
 impl FeedCache {
     pub(crate) fn get(&self, key: &str) -> Option<CachedFile> {
-        self.files.lock().iter().find(|(known, _)| known == key).map(|(_, file)| file.clone())
+        self.files
+            .lock()
+            .iter()
+            .find(|(known, _)| known == key)
+            .map(|(_, file)| file.clone())
     }
 
     /// Adds or replaces a file, and drops the bodies that exceed [`BYTES_MAX`], except for the newest of them.
@@ -63,7 +67,11 @@ impl FeedCache {
         files.truncate(FILES_MAX);
         let (mut bytes_left, mut is_exceeded) = (BYTES_MAX, false);
         for (_, file) in files.iter_mut() {
-            match bytes_left.checked_sub(file.content.as_ref().map_or(0, |content| content.body.len())) {
+            match bytes_left.checked_sub(
+                file.content
+                    .as_ref()
+                    .map_or(0, |content| content.body.len()),
+            ) {
                 Some(left) => bytes_left = left,
                 None if is_exceeded => file.content = None,
                 None => is_exceeded = true,
@@ -80,17 +88,36 @@ mod tests {
     fn newest_oversized_list_stays_cached() {
         let cache = FeedCache::default();
         let insert = |key: &str, bytes: usize| {
-            let content = Some(CachedContent { body: vec![0; bytes].into(), sources: Arc::default() });
+            let content = Some(CachedContent {
+                body: vec![0; bytes].into(),
+                sources: Arc::default(),
+            });
             let (etag, tlp) = (String::new(), Tlp::Clear);
-            cache.insert(key.into(), CachedFile { generation: 0, inputs: 0, valid_until: None, etag, tlp, content });
+            cache.insert(
+                key.into(),
+                CachedFile {
+                    generation: 0,
+                    inputs: 0,
+                    valid_until: None,
+                    etag,
+                    tlp,
+                    content,
+                },
+            );
         };
         let has_body = |key| cache.get(key).is_some_and(|file| file.content.is_some());
 
         insert("older", 10);
         insert("large", BYTES_MAX + 1);
         insert("newer", 10);
-        assert_eq!(["older", "large", "newer"].map(has_body), [true, true, true]);
+        assert_eq!(
+            ["older", "large", "newer"].map(has_body),
+            [true, true, true]
+        );
         insert("second large", BYTES_MAX + 1);
-        assert_eq!(["older", "large", "newer", "second large"].map(has_body), [true, false, true, true]);
+        assert_eq!(
+            ["older", "large", "newer", "second large"].map(has_body),
+            [true, false, true, true]
+        );
     }
 }

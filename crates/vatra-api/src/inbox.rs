@@ -40,7 +40,9 @@ pub(crate) struct Parsed {
 }
 
 pub(crate) fn now() -> WallMs {
-    WallMs(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))
+    WallMs(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| {
+        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    }))
 }
 
 /// Parses an envelope into drafts without an audience, or only into the one with the external id `only`.
@@ -61,24 +63,44 @@ fn parse_envelope(
         ..ImportDefaults::default()
     };
     let (mut importer, mut items) = (import(envelope, Format::Stix, &defaults), Vec::new());
-    for Imported { location, external_id, result, .. } in &mut importer {
+    for Imported {
+        location,
+        external_id,
+        result,
+        ..
+    } in &mut importer
+    {
         let draft = match result {
             _ if only.is_some_and(|only| only != external_id) => continue,
             // The draft is reviewed, so its class follows from its severity instead of being `bulk`.
-            Ok(ImportedItem::Alert(draft)) => Some(AlertDraft { audience: None, class: None, ..*draft }),
+            Ok(ImportedItem::Alert(draft)) => Some(AlertDraft {
+                audience: None,
+                class: None,
+                ..*draft
+            }),
             Ok(ImportedItem::Withdrawn { .. }) => None,
             Err(problem) => {
                 return Err(Problem::field("objects", format!("{location}: {problem}"))
-                    .with_remedy(problem.remedy.unwrap_or("correct the object and submit it again".to_owned())));
+                    .with_remedy(
+                        problem
+                            .remedy
+                            .unwrap_or("correct the object and submit it again".to_owned()),
+                    ));
             }
         };
         if items.len() == DRAFTS_MAX {
-            return Err(Problem::field("objects", format!("objects must yield at most {DRAFTS_MAX} alerts"))
-                .with_remedy("send them in several requests"));
+            return Err(Problem::field(
+                "objects",
+                format!("objects must yield at most {DRAFTS_MAX} alerts"),
+            )
+            .with_remedy("send them in several requests"));
         }
         items.push((external_id, draft));
     }
-    Ok(Parsed { items, left_out: importer.skipped().clone() })
+    Ok(Parsed {
+        items,
+        left_out: importer.skipped().clone(),
+    })
 }
 
 /// Reads the content of a pending submission. `unlabelled_tlp` applies to STIX objects without a label.
@@ -88,16 +110,26 @@ pub(crate) fn read_items(
     federation: &str,
     unlabelled_tlp: Option<Tlp>,
 ) -> Result<Parsed, Problem> {
-    let (envelope, only) = (storage.envelope_of(&submission.id)?, submission.external_id.as_deref());
+    let (envelope, only) = (
+        storage.envelope_of(&submission.id)?,
+        submission.external_id.as_deref(),
+    );
     if !submission.from_source {
         return parse_envelope(&envelope, federation, unlabelled_tlp, only);
     }
     let read = || {
         let all: BTreeMap<String, &RawValue> = serde_json::from_slice(&envelope).ok()?;
-        Some(vec![(only?.to_owned(), serde_json::from_str(all.get(only?)?.get()).ok()?)])
+        Some(vec![(
+            only?.to_owned(),
+            serde_json::from_str(all.get(only?)?.get()).ok()?,
+        )])
     };
-    let items = read().ok_or_else(|| Problem::fault("the stored draft is corrupt").with_remedy("reject it"))?;
-    Ok(Parsed { items, left_out: BTreeMap::new() })
+    let items = read()
+        .ok_or_else(|| Problem::fault("the stored draft is corrupt").with_remedy("reject it"))?;
+    Ok(Parsed {
+        items,
+        left_out: BTreeMap::new(),
+    })
 }
 
 /// Returns a pending submission for each item. The first has the id of the request.
@@ -122,7 +154,10 @@ fn entries<'a>(
             bytes,
             external_id: Some(external_id.clone()),
             tlp: draft.as_ref().map_or(Tlp::Green, |draft| draft.tlp),
-            title: draft.as_ref().map_or("A withdrawal", |draft| &draft.title).to_owned(),
+            title: draft
+                .as_ref()
+                .map_or("A withdrawal", |draft| &draft.title)
+                .to_owned(),
             drafts: 1,
             state: SubmissionState::Pending,
             decided_at: None,
@@ -132,7 +167,9 @@ fn entries<'a>(
         },
         digest: digest(draft.as_ref()),
         modified: draft.as_ref().and_then(|draft| draft.source_modified),
-        has_indicators: draft.as_ref().is_some_and(|draft| !draft.indicators.is_empty()),
+        has_indicators: draft
+            .as_ref()
+            .is_some_and(|draft| !draft.indicators.is_empty()),
         is_partial: draft.as_ref().is_some_and(|draft| draft.source_partial),
         is_update_only: draft.as_ref().is_some_and(|draft| draft.update_only),
     };
@@ -145,28 +182,68 @@ fn digest(draft: Option<&AlertDraft>) -> String {
 
 /// Stores the drafts of a TAXII request, together with related objects that the token sent before, and returns the
 /// request's status resource. Resubmitting the same bytes with the same token is idempotent.
-pub(crate) fn submit(storage: &InboxStorage, caller: &Caller, federation: &str, body: &[u8]) -> Result<Value, Problem> {
+pub(crate) fn submit(
+    storage: &InboxStorage,
+    caller: &Caller,
+    federation: &str,
+    body: &[u8],
+) -> Result<Value, Problem> {
     let (by, at) = (caller.name(), now());
     let hash = |bytes: &[u8]| named_uuid(&[by.as_bytes(), bytes]).to_string();
     let ((group, versions), body_hash) = (Group::parse(body, at)?, hash(body));
     let mut collections = storage.collections.lock();
     collections.retain(|_, collection| collection.expire(at));
     let collection = collections.entry(by.to_owned()).or_default();
-    if let Some(repeated) = collection.requests().find(|request| request.body_hash == body_hash) {
-        return Ok(status_of(&repeated.id, repeated.at, &repeated.versions, &storage.request(&repeated.id)?));
+    if let Some(repeated) = collection
+        .requests()
+        .find(|request| request.body_hash == body_hash)
+    {
+        return Ok(status_of(
+            &repeated.id,
+            repeated.at,
+            &repeated.versions,
+            &storage.request(&repeated.id)?,
+        ));
     }
     let (mut group, combined) = collection.combine(group);
     let envelope = combined.as_ref().map_or(body, String::as_bytes);
-    let (id, items) = (hash(envelope), parse_envelope(envelope, federation, Some(Tlp::Green), None)?.items);
-    let new = entries(&id, caller, envelope.len(), items.iter().map(|(external_id, draft)| (external_id, draft)));
-    let drafts = new.iter().zip(&items).map(|(entry, (_, draft))| CollectedDraft::new(entry, draft.as_ref()));
+    let (id, items) = (
+        hash(envelope),
+        parse_envelope(envelope, federation, Some(Tlp::Green), None)?.items,
+    );
+    let new = entries(
+        &id,
+        caller,
+        envelope.len(),
+        items
+            .iter()
+            .map(|(external_id, draft)| (external_id, draft)),
+    );
+    let drafts = new
+        .iter()
+        .zip(&items)
+        .map(|(entry, (_, draft))| CollectedDraft::new(entry, draft.as_ref()));
     let absorbed = group.replace_drafts(drafts.collect());
     if storage.request(&id)?.is_empty() {
         let superseded = storage.superseded_by(&new)?;
-        storage.add(&id, new, envelope, versions.as_bytes(), &(&absorbed | &superseded))?;
+        storage.add(
+            &id,
+            new,
+            envelope,
+            versions.as_bytes(),
+            &(&absorbed | &superseded),
+        )?;
     }
     let status = status_of(&id, at, &versions, &storage.request(&id)?);
-    collection.insert(group, Request { id, body_hash, at, versions });
+    collection.insert(
+        group,
+        Request {
+            id,
+            body_hash,
+            at,
+            versions,
+        },
+    );
     Ok(status)
 }
 
@@ -180,36 +257,67 @@ pub(crate) fn submit_from_source(
     published: &BTreeSet<String>,
 ) -> Result<(), Problem> {
     let (mut latest, mut obsolete) = (BTreeMap::new(), BTreeSet::new());
-    let is_moot = |id: &String, draft: &Option<AlertDraft>| draft.is_none() && !published.contains(id);
-    for Entry { submission, digest, .. } in storage.entries(|it| it.from_source && it.by == source)? {
-        let Some(external_id) = submission.external_id else { continue };
-        if items.get(&external_id).is_some_and(|draft| is_moot(&external_id, draft)) {
+    let is_moot =
+        |id: &String, draft: &Option<AlertDraft>| draft.is_none() && !published.contains(id);
+    for Entry {
+        submission, digest, ..
+    } in storage.entries(|it| it.from_source && it.by == source)?
+    {
+        let Some(external_id) = submission.external_id else {
+            continue;
+        };
+        if items
+            .get(&external_id)
+            .is_some_and(|draft| is_moot(&external_id, draft))
+        {
             obsolete.insert(submission.id);
         }
         latest.insert(external_id, digest);
     }
-    items.retain(|id, draft| !is_moot(id, draft) && latest.get(id) != Some(&digest(draft.as_ref())));
+    items
+        .retain(|id, draft| !is_moot(id, draft) && latest.get(id) != Some(&digest(draft.as_ref())));
     let envelope = serde_json::to_vec(&items).map_err(|error| Problem::fault(error.to_string()))?;
     let request = named_uuid(&[source.as_bytes(), &now().0.to_be_bytes(), &envelope]).to_string();
     // Only an administrator can configure a source, so only the reviewer's permissions limit its release.
-    let mut new = entries(&request, &Caller::new(source, Role::Admin, Tlp::Red), envelope.len(), items.iter());
-    new.iter_mut().for_each(|entry| entry.submission.from_source = true);
+    let mut new = entries(
+        &request,
+        &Caller::new(source, Role::Admin, Tlp::Red),
+        envelope.len(),
+        items.iter(),
+    );
+    new.iter_mut()
+        .for_each(|entry| entry.submission.from_source = true);
     obsolete.extend(storage.superseded_by(&new)?);
     storage.add(&request, new, &envelope, b"[]", &obsolete)
 }
 
 /// Returns the status resource of one of the caller's TAXII requests.
-pub(crate) async fn status(storage: &Arc<InboxStorage>, caller: &Caller, id: &str) -> Result<Value, Problem> {
+pub(crate) async fn status(
+    storage: &Arc<InboxStorage>,
+    caller: &Caller,
+    id: &str,
+) -> Result<Value, Problem> {
     let (by, id) = (caller.shared_name(), id.to_owned());
     blocking(storage.clone(), move |storage| {
         let submissions = storage.request(&id)?;
-        if let Some(first) = submissions.first().filter(|first| *first.by == *by && !first.from_source) {
+        if let Some(first) = submissions
+            .first()
+            .filter(|first| *first.by == *by && !first.from_source)
+        {
             let versions = storage.read(&id, "versions")?;
-            return Ok(status_of(&id, first.at, &String::from_utf8_lossy(&versions), &submissions));
+            return Ok(status_of(
+                &id,
+                first.at,
+                &String::from_utf8_lossy(&versions),
+                &submissions,
+            ));
         }
         let collections = storage.collections.lock();
-        let found = collections.get(&*by).and_then(|collection| collection.requests().find(|it| it.id == id));
-        let request = found.ok_or_else(|| Problem::not_found("status resource not found for this token"))?;
+        let found = collections
+            .get(&*by)
+            .and_then(|collection| collection.requests().find(|it| it.id == id));
+        let request =
+            found.ok_or_else(|| Problem::not_found("status resource not found for this token"))?;
         Ok(status_of(&id, request.at, &request.versions, &[]))
     })
     .await
@@ -218,10 +326,20 @@ pub(crate) async fn status(storage: &Arc<InboxStorage>, caller: &Caller, id: &st
 /// Builds the status resource of a request from the state of its submissions (TAXII 2.1, section 4.3.1).
 fn status_of(id: &str, at: WallMs, versions: &str, submissions: &[Submission]) -> Value {
     let objects: Vec<Value> = serde_json::from_str(versions).unwrap_or_default();
-    let by_object = BTreeMap::from_iter(submissions.iter().filter_map(|it| Some((it.external_id.as_deref()?, it))));
+    let by_object = BTreeMap::from_iter(
+        submissions
+            .iter()
+            .filter_map(|it| Some((it.external_id.as_deref()?, it))),
+    );
     // An object that is only a part of a draft counts as rejected only if all drafts were.
-    let states = [SubmissionState::Pending, SubmissionState::Released, SubmissionState::Rejected];
-    let overall = states.into_iter().find_map(|state| submissions.iter().find(|it| it.state == state));
+    let states = [
+        SubmissionState::Pending,
+        SubmissionState::Released,
+        SubmissionState::Rejected,
+    ];
+    let overall = states
+        .into_iter()
+        .find_map(|state| submissions.iter().find(|it| it.state == state));
     let is_pending = overall.is_some_and(|it| it.state == SubmissionState::Pending);
     let mut status = json!({
         "id": id, "status": if is_pending { "pending" } else { "complete" }, "request_timestamp": WallUs::new(at, 0),
@@ -229,14 +347,20 @@ fn status_of(id: &str, at: WallMs, versions: &str, submissions: &[Submission]) -
     });
     let mut lists = BTreeMap::<_, Vec<Value>>::new();
     for mut object in objects {
-        let submission = by_object.get(object["id"].as_str().unwrap_or_default()).copied().or(overall);
+        let submission = by_object
+            .get(object["id"].as_str().unwrap_or_default())
+            .copied()
+            .or(overall);
         let names = match submission.map(|it| it.state) {
             Some(SubmissionState::Pending) => ("pending_count", "pendings"),
             Some(SubmissionState::Released) | None => ("success_count", "successes"),
             Some(SubmissionState::Rejected) => ("failure_count", "failures"),
         };
-        let decision = submission.map(|it| it.decision.as_deref().unwrap_or("awaiting manual review"));
-        object["message"] = decision.unwrap_or("accepted; it has no draft of its own").into();
+        let decision =
+            submission.map(|it| it.decision.as_deref().unwrap_or("awaiting manual review"));
+        object["message"] = decision
+            .unwrap_or("accepted; it has no draft of its own")
+            .into();
         lists.entry(names).or_default().push(object);
     }
     for ((count, list), objects) in lists {
@@ -251,13 +375,27 @@ pub(crate) async fn waiting(storage: &Arc<InboxStorage>, caller: &Caller) -> Vec
         return Vec::new();
     }
     let clearance = caller.clearance();
-    let is_waiting = move |it: &Submission| it.state == SubmissionState::Pending && it.tlp <= clearance;
+    let is_waiting =
+        move |it: &Submission| it.state == SubmissionState::Pending && it.tlp <= clearance;
     let pending = blocking(storage.clone(), move |storage| storage.entries(is_waiting)).await;
     // An unreadable inbox must not hide the other attention items.
-    let pending = pending.inspect_err(|error| tracing::warn!(?error, "failed to read the inbox")).unwrap_or_default();
+    let pending = pending
+        .inspect_err(|error| tracing::warn!(?error, "failed to read the inbox"))
+        .unwrap_or_default();
     let mut counts = BTreeMap::new();
-    for Entry { submission: Submission { by, at, drafts, .. }, .. } in pending {
-        counts.entry(by.clone()).or_insert(WaitingDrafts { by, drafts: 0, since: at }).drafts += drafts;
+    for Entry {
+        submission: Submission { by, at, drafts, .. },
+        ..
+    } in pending
+    {
+        counts
+            .entry(by.clone())
+            .or_insert(WaitingDrafts {
+                by,
+                drafts: 0,
+                since: at,
+            })
+            .drafts += drafts;
     }
     counts.into_values().collect()
 }
@@ -265,7 +403,11 @@ pub(crate) async fn waiting(storage: &Arc<InboxStorage>, caller: &Caller) -> Vec
 /// Returns the label of a submission, or `None` if it does not exist or the inbox cannot be read.
 pub(crate) async fn label_of(storage: &Arc<InboxStorage>, id: &str) -> Option<Tlp> {
     let id = id.to_owned();
-    let found = blocking(storage.clone(), move |storage| storage.entries(|it| it.id == id)).await.ok()?;
+    let found = blocking(storage.clone(), move |storage| {
+        storage.entries(|it| it.id == id)
+    })
+    .await
+    .ok()?;
     found.first().map(|entry| entry.submission.tlp)
 }
 

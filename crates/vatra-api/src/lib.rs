@@ -75,7 +75,9 @@ mod server;
 
 pub use context::{Api, ApiConfig};
 pub use middleware::audit::request_source;
-pub use middleware::auth::{AccessConfig, AccessState, NAME_CHARS_MAX, Session, Token, is_valid_name};
+pub use middleware::auth::{
+    AccessConfig, AccessState, NAME_CHARS_MAX, Session, Token, is_valid_name,
+};
 pub use middleware::metrics::ApiMetrics;
 pub use middleware::oidc::{GroupRule, OidcConfig};
 pub use openapi::document as openapi_document;

@@ -54,8 +54,16 @@ pub fn document() -> Value {
 }
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Value {
-    let OperationSpec { parameters, body, mut responses, .. } = OperationSpec::of(route, schemas);
-    responses.insert("default".to_owned(), json!({"$ref": "#/components/responses/Problem"}));
+    let OperationSpec {
+        parameters,
+        body,
+        mut responses,
+        ..
+    } = OperationSpec::of(route, schemas);
+    responses.insert(
+        "default".to_owned(),
+        json!({"$ref": "#/components/responses/Problem"}),
+    );
     let mut operation = json!({
         "operationId": route.operation.id(),
         "summary": route.summary,
@@ -76,7 +84,13 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
 }
 
 fn tag(path: &str) -> &str {
-    match path.strip_prefix("/api/v1/").unwrap_or(path).trim_start_matches('/').split(['/', '.']).next() {
+    match path
+        .strip_prefix("/api/v1/")
+        .unwrap_or(path)
+        .trim_start_matches('/')
+        .split(['/', '.'])
+        .next()
+    {
         Some("alerts" | "inbox" | "sources") => "alerts",
         Some("contacts" | "roster") => "contacts",
         Some("stream" | "subscriptions") => "stream",

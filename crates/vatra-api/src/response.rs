@@ -29,26 +29,46 @@ impl<T> Reply<T> {
     {
         Reply::encoded(
             JSON,
-            serde_json::to_vec(value).expect("responses have string keys, so serialisation cannot fail"),
+            serde_json::to_vec(value)
+                .expect("responses have string keys, so serialisation cannot fail"),
         )
     }
 
     /// Creates an uncacheable response from a body that is serialised already, or is streamed.
     pub(crate) fn encoded(media_type: &'static str, body: impl Into<Body>) -> Reply<T> {
-        Reply(([(CONTENT_TYPE, media_type), (CACHE_CONTROL, "no-store")], body.into()).into_response(), PhantomData)
+        Reply(
+            (
+                [(CONTENT_TYPE, media_type), (CACHE_CONTROL, "no-store")],
+                body.into(),
+            )
+                .into_response(),
+            PhantomData,
+        )
     }
 
     /// Sets the status to 201 if `is_created`.
     pub(crate) fn created(mut self, is_created: bool) -> Reply<T> {
-        *self.0.status_mut() = if is_created { StatusCode::CREATED } else { StatusCode::OK };
+        *self.0.status_mut() = if is_created {
+            StatusCode::CREATED
+        } else {
+            StatusCode::OK
+        };
         self
     }
 
-    pub(crate) fn with_header(mut self, name: HeaderName, value: impl TryInto<HeaderValue>) -> Reply<T> {
+    pub(crate) fn with_header(
+        mut self,
+        name: HeaderName,
+        value: impl TryInto<HeaderValue>,
+    ) -> Reply<T> {
         if let Ok(value) = value.try_into() {
             // Unlike other headers, each cookie needs a line of its own.
             let headers = self.0.headers_mut();
-            if name == SET_COOKIE { _ = headers.append(name, value) } else { _ = headers.insert(name, value) }
+            if name == SET_COOKIE {
+                _ = headers.append(name, value)
+            } else {
+                _ = headers.insert(name, value)
+            }
         }
         self
     }
@@ -65,7 +85,9 @@ pub(crate) const JSON: &str = "application/json";
 pub(crate) fn problem_response(problem: &Problem) -> Response {
     let mut response = Reply::<Problem>::encoded(PROBLEM_TYPE, problem_json(problem)).0;
     *response.status_mut() = problem.status;
-    response.headers_mut().extend(problem.headers.iter().cloned());
+    response
+        .headers_mut()
+        .extend(problem.headers.iter().cloned());
     response
 }
 
@@ -83,7 +105,9 @@ fn problem_json(problem: &Problem) -> String {
 pub(crate) fn filter_problem(error: FilterError) -> Problem {
     let problem = Problem::parameter(error.field().unwrap_or("filter"), error.to_string());
     match error {
-        FilterError::BadLength { .. } => problem.with_limit(vatra_stream::FILTER_VALUE_BYTES_MAX as u64),
+        FilterError::BadLength { .. } => {
+            problem.with_limit(vatra_stream::FILTER_VALUE_BYTES_MAX as u64)
+        }
         FilterError::TooMany => problem.with_limit(vatra_stream::FILTER_CONDITIONS_MAX as u64),
         _ => problem,
     }
@@ -92,14 +116,17 @@ pub(crate) fn filter_problem(error: FilterError) -> Problem {
 pub(crate) fn cursor_problem(error: CursorError) -> Problem {
     let remedy = match &error {
         CursorError::Malformed { .. } => "send the cursor exactly as received, or use from=start",
-        CursorError::ForeignStore { .. } => "connect to the node that issued the cursor, or restart with from=start",
+        CursorError::ForeignStore { .. } => {
+            "connect to the node that issued the cursor, or restart with from=start"
+        }
         CursorError::BeyondEnd { .. } => "restart with from=start",
     };
     let problem = match error {
         CursorError::Malformed { .. } => Problem::parameter("cursor", error.to_string()),
         _ => {
             let title = "Cursor not valid on this node";
-            Problem::new(StatusCode::CONFLICT, "cursor", title, error.to_string()).with_field("cursor")
+            Problem::new(StatusCode::CONFLICT, "cursor", title, error.to_string())
+                .with_field("cursor")
         }
     };
     problem.with_remedy(remedy)

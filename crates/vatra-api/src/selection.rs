@@ -14,8 +14,17 @@ use crate::response::filter_problem;
 /// The conditions of the MISP feed. The other feeds lack the last, and TAXII the last two.
 ///
 /// There is none for the status, because a consumer must learn that an alert has ended.
-pub(crate) const MISP_KEYS: &[&str] =
-    &["severity", "min_severity", "sector", "owner", "kind", "class", "tlp", "days", "skip_imports_of"];
+pub(crate) const MISP_KEYS: &[&str] = &[
+    "severity",
+    "min_severity",
+    "sector",
+    "owner",
+    "kind",
+    "class",
+    "tlp",
+    "days",
+    "skip_imports_of",
+];
 pub(crate) const FEED_KEYS: &[&str] = MISP_KEYS.split_at(8).0;
 pub(crate) const TAXII_KEYS: &[&str] = MISP_KEYS.split_at(7).0;
 
@@ -50,9 +59,14 @@ impl Selection {
     ) -> Result<Selection, Problem> {
         let mut selection = Selection::default();
         let path = percent_decode_str(path).decode_utf8_lossy();
-        let in_path = path.split(['/', '&']).filter_map(|segment| segment.split_once('='));
-        for (name, value) in in_path.chain(parameters.iter().map(|(name, value)| (&**name, &**value))) {
-            let invalid = |expected: &str| Problem::parameter(name, format!("{name} must be {expected}"));
+        let in_path = path
+            .split(['/', '&'])
+            .filter_map(|segment| segment.split_once('='));
+        for (name, value) in
+            in_path.chain(parameters.iter().map(|(name, value)| (&**name, &**value)))
+        {
+            let invalid =
+                |expected: &str| Problem::parameter(name, format!("{name} must be {expected}"));
             match name {
                 _ if !keys.contains(&name) => {
                     let name = String::from_iter(name.chars().take(80));
@@ -60,16 +74,24 @@ impl Selection {
                         [] => "this file has no filters".to_owned(),
                         _ => format!("supported filters: {}", keys.join(", ")),
                     };
-                    return Err(Problem::parameter(&name, format!("unknown filter {name:?}")).with_remedy(remedy));
+                    return Err(
+                        Problem::parameter(&name, format!("unknown filter {name:?}"))
+                            .with_remedy(remedy),
+                    );
                 }
                 "days" => {
                     let days = value.parse().ok().filter(|days| *days > 0);
                     selection.days = Some(days.ok_or_else(|| invalid("a number from 1 to 65535"))?);
                 }
                 "skip_imports_of" => {
-                    selection.skip_imports_of = Some(value.parse().map_err(|_| invalid("a member code"))?);
+                    selection.skip_imports_of =
+                        Some(value.parse().map_err(|_| invalid("a member code"))?);
                 }
-                _ => selection.filter.get_or_insert_default().add(name, value).map_err(filter_problem)?,
+                _ => selection
+                    .filter
+                    .get_or_insert_default()
+                    .add(name, value)
+                    .map_err(filter_problem)?,
             }
             selection.path += &format!("/{name}={value}");
         }
@@ -82,12 +104,16 @@ impl Selection {
     /// Lowers `clearance` to the strictest selected label. An alert stays in a filter after its label is raised, and
     /// must then become a stub.
     pub(crate) fn limit(&self, clearance: Tlp) -> Tlp {
-        self.filter.as_ref().map_or(clearance, |filter| clearance.min(filter.strictest_label()))
+        self.filter
+            .as_ref()
+            .map_or(clearance, |filter| clearance.min(filter.strictest_label()))
     }
 
     /// Returns the start of the time window. It advances once an hour, so that conditional requests stay cheap.
     pub(crate) fn window_start(&self, now: WallMs) -> WallMs {
-        WallMs(self.days.map_or(0, |days| (now.0 / HOUR_MS).saturating_sub(u64::from(days) * 24) * HOUR_MS))
+        WallMs(self.days.map_or(0, |days| {
+            (now.0 / HOUR_MS).saturating_sub(u64::from(days) * 24) * HOUR_MS
+        }))
     }
 }
 
@@ -98,11 +124,28 @@ mod tests {
     #[test]
     fn conditions_come_from_path_and_query() {
         let query = [("days".to_owned(), "2".to_owned())];
-        let selection = Selection::parse("misp/sector=energy%2Cwater&kind=outage/x", &query, MISP_KEYS, false).unwrap();
+        let selection = Selection::parse(
+            "misp/sector=energy%2Cwater&kind=outage/x",
+            &query,
+            MISP_KEYS,
+            false,
+        )
+        .unwrap();
         assert_eq!(selection.path, "/sector=energy,water/kind=outage/days=2");
-        assert_eq!(selection.window_start(WallMs(50 * HOUR_MS + 7)), WallMs(2 * HOUR_MS));
-        assert_eq!(Selection::default().window_start(WallMs(50 * HOUR_MS)), WallMs(0));
-        for path in ["status=active", "days=0", "sector=moon", "skip_imports_of=UA"] {
+        assert_eq!(
+            selection.window_start(WallMs(50 * HOUR_MS + 7)),
+            WallMs(2 * HOUR_MS)
+        );
+        assert_eq!(
+            Selection::default().window_start(WallMs(50 * HOUR_MS)),
+            WallMs(0)
+        );
+        for path in [
+            "status=active",
+            "days=0",
+            "sector=moon",
+            "skip_imports_of=UA",
+        ] {
             let problem = Selection::parse(path, &[], FEED_KEYS, false).unwrap_err();
             assert_eq!(problem.field.as_deref(), path.split('=').next());
         }

@@ -110,7 +110,8 @@ pub async fn serve<S: Service>(
         let metrics = api.shared.metrics.clone();
         // Disable Nagle's algorithm: responses are small and latency matters.
         let _best_effort = stream.set_nodelay(true);
-        let (connection, has_evicted) = unauthenticated.register(from.ip().to_canonical(), tls.is_some());
+        let (connection, has_evicted) =
+            unauthenticated.register(from.ip().to_canonical(), tls.is_some());
         if has_evicted {
             metrics.connections_evicted.inc();
         }
@@ -138,8 +139,14 @@ pub async fn serve<S: Service>(
     // Each connection closes once it has finished its current request.
     stopping.send_replace(true);
     let drained = async { while connections.join_next().await.is_some() {} };
-    if tokio::time::timeout(config.drain_timeout, drained).await.is_err() {
-        tracing::warn!(open = connections.len(), "aborted in-flight requests after drain timeout");
+    if tokio::time::timeout(config.drain_timeout, drained)
+        .await
+        .is_err()
+    {
+        tracing::warn!(
+            open = connections.len(),
+            "aborted in-flight requests after drain timeout"
+        );
     }
     Ok(())
 }
@@ -152,7 +159,10 @@ async fn serve_connection(
     config: ServerConfig,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let mut io = StallGuard::new(TokioIo::new(HeadErrorRewriter::new(stream)), config.stall_timeout);
+    let mut io = StallGuard::new(
+        TokioIo::new(HeadErrorRewriter::new(stream)),
+        config.stall_timeout,
+    );
     let request_connection = connection.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(request_connection.clone());
@@ -186,7 +196,8 @@ async fn serve_connection(
     if result.is_err_and(|error| error.is_timeout()) {
         let mut stream = io.into_inner().into_inner();
         if let Some(response) = stream.timeout_response() {
-            let _best_effort = tokio::time::timeout(FINAL_RESPONSE_TIMEOUT, stream.write_all(&response)).await;
+            let _best_effort =
+                tokio::time::timeout(FINAL_RESPONSE_TIMEOUT, stream.write_all(&response)).await;
         }
     }
 }

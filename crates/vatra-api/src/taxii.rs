@@ -35,7 +35,15 @@ struct Collection {
 impl Collection {
     /// Returns the collection's UUID, which is identical on every node.
     fn id(&self) -> String {
-        named_uuid(&[if self.is_exercise { b"exercise" } else { b"ops" }, self.alias.as_bytes()]).to_string()
+        named_uuid(&[
+            if self.is_exercise {
+                b"exercise"
+            } else {
+                b"ops"
+            },
+            self.alias.as_bytes(),
+        ])
+        .to_string()
     }
 
     fn resource(&self) -> Value {
@@ -57,13 +65,21 @@ async fn collections(service: &impl Service, root: &str) -> Result<Vec<Collectio
     };
     let mut all = vec![
         collection("alerts", "Alerts", Some(CollectionKind::Alerts(None))),
-        collection("responses", "Member responses", Some(CollectionKind::Responses)),
+        collection(
+            "responses",
+            "Member responses",
+            Some(CollectionKind::Responses),
+        ),
         collection("sightings", "Sightings", Some(CollectionKind::Sightings)),
         collection("roster", "Contacts", Some(CollectionKind::Roster)),
         collection("inbox", "Inbox for manual review", None),
     ];
-    let groups =
-        service.charter().await?.groups.into_iter().filter(|(_, members)| members.contains(service.identity().member));
+    let groups = service
+        .charter()
+        .await?
+        .groups
+        .into_iter()
+        .filter(|(_, members)| members.contains(service.identity().member));
     all.extend(groups.map(|(name, members)| {
         collection(
             &format!("alerts-{name}"),
@@ -75,7 +91,11 @@ async fn collections(service: &impl Service, root: &str) -> Result<Vec<Collectio
         !is_exercise
             || matches!(
                 candidate.contents,
-                Some(CollectionKind::Alerts(None) | CollectionKind::Responses | CollectionKind::Sightings)
+                Some(
+                    CollectionKind::Alerts(None)
+                        | CollectionKind::Responses
+                        | CollectionKind::Sightings
+                )
             )
     });
     all.sort_by_cached_key(Collection::id);
@@ -83,16 +103,27 @@ async fn collections(service: &impl Service, root: &str) -> Result<Vec<Collectio
 }
 
 fn taxii_response(status: StatusCode, json: String) -> Response {
-    (status, [("content-type", TAXII), ("cache-control", "no-store")], json).into_response()
+    (
+        status,
+        [("content-type", TAXII), ("cache-control", "no-store")],
+        json,
+    )
+        .into_response()
 }
 
 /// Converts a problem into a TAXII error resource (section 3.6.1).
 pub(crate) fn error_response(problem: &Problem) -> Response {
-    let description =
-        problem.remedy.iter().fold(problem.detail.clone(), |detail, remedy| format!("{detail}; {remedy}"));
+    let description = problem
+        .remedy
+        .iter()
+        .fold(problem.detail.clone(), |detail, remedy| {
+            format!("{detail}; {remedy}")
+        });
     let resource = json!({"title": problem.title, "description": description, "http_status": problem.status.as_str()});
     let mut response = problem_response(problem).map(|_| resource.to_string().into());
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TAXII));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(TAXII));
     response
 }
 
@@ -109,9 +140,14 @@ fn matches_media_type(range: &str, types: &[&str]) -> bool {
 }
 
 fn check_accept(headers: &HeaderMap) -> Result<(), Problem> {
-    let mut ranges =
-        headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
-    if ranges.any(|range| matches_media_type(range, &["application/taxii+json", "application/*", "*/*"])) {
+    let mut ranges = headers
+        .get_all(ACCEPT)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','));
+    if ranges
+        .any(|range| matches_media_type(range, &["application/taxii+json", "application/*", "*/*"]))
+    {
         return Ok(());
     }
     Err(Problem::new(
@@ -125,8 +161,15 @@ fn check_accept(headers: &HeaderMap) -> Result<(), Problem> {
 pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     let uri = call.request.uri().clone();
     let Some(path) = uri.path().strip_suffix('/') else {
-        let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        return Ok((StatusCode::PERMANENT_REDIRECT, [(LOCATION, format!("{}/{query}", uri.path()))]).into_response());
+        let query = uri
+            .query()
+            .map(|query| format!("?{query}"))
+            .unwrap_or_default();
+        return Ok((
+            StatusCode::PERMANENT_REDIRECT,
+            [(LOCATION, format!("{}/{query}", uri.path()))],
+        )
+            .into_response());
     };
     check_accept(call.request.headers())?;
     let root = |title: &str| json!({"title": title, "versions": [TAXII], "max_content_length": BODY_BYTES_MAX});
@@ -138,16 +181,31 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     let resource = match &segments[..] {
         ["taxii2"] => {
             let title = format!("Vatra at {}", call.service().identity().node);
-            let root = format!("/api/{}{conditions}/", if call.caller.is_for_exercises() { "exercise" } else { "ops" });
+            let root = format!(
+                "/api/{}{conditions}/",
+                if call.caller.is_for_exercises() {
+                    "exercise"
+                } else {
+                    "ops"
+                }
+            );
             json!({"title": title, "default": root, "api_roots": [root]})
         }
         ["api", "ops"] => root("Operations"),
         ["api", "exercise"] => root("Exercises"),
-        ["api", "ops", "status", id] => crate::inbox::status(&call.api.shared.inbox, &call.caller, id).await?,
+        ["api", "ops", "status", id] => {
+            crate::inbox::status(&call.api.shared.inbox, &call.caller, id).await?
+        }
         ["api", root @ ("ops" | "exercise"), "collections"] => {
             json!({"collections": Vec::from_iter(collections(call.service(), root).await?.iter().map(Collection::resource))})
         }
-        ["api", root @ ("ops" | "exercise"), "collections", name, rest @ ..] => {
+        [
+            "api",
+            root @ ("ops" | "exercise"),
+            "collections",
+            name,
+            rest @ ..,
+        ] => {
             let found = collections(call.service(), root)
                 .await?
                 .into_iter()
@@ -179,7 +237,11 @@ async fn serve_collection<S: Service>(
         ["objects"] => (Resource::Envelope, None, "GET, POST"),
         ["objects", id] => (Resource::Envelope, Some(id), "GET, DELETE"),
         ["objects", id, "versions"] => (Resource::Versions, Some(id), "GET"),
-        _ => return Err(Problem::not_found("resource not found: a collection has only manifest/ and objects/")),
+        _ => {
+            return Err(Problem::not_found(
+                "resource not found: a collection has only manifest/ and objects/",
+            ));
+        }
     };
     let method = call.request.method().clone();
     if !methods.split(", ").any(|allowed| allowed == method) {
@@ -190,14 +252,28 @@ async fn serve_collection<S: Service>(
         (Method::GET, Some(contents)) => {
             let mut parameters = call.query()?;
             let (path, conditions) = (call.request.uri().path(), parameters.take_all(TAXII_KEYS));
-            let selection = Selection::parse(path, &conditions, TAXII_KEYS, collection.is_exercise)?;
+            let selection =
+                Selection::parse(path, &conditions, TAXII_KEYS, collection.is_exercise)?;
             let clearance = match contents {
                 CollectionKind::Roster => call.caller.clearance(),
                 _ => selection.limit(call.caller.clearance()),
             };
-            let query = Query::parse(parameters, id, call.api.shared.hub.store_id(), &collection.alias, selection)?;
+            let query = Query::parse(
+                parameters,
+                id,
+                call.api.shared.hub.store_id(),
+                &collection.alias,
+                selection,
+            )?;
             let (response, records) = blocking(call.service().archive(), move |archive| {
-                slot.while_held(objects::page(archive, &contents, collection.is_exercise, clearance, query, resource))
+                slot.while_held(objects::page(
+                    archive,
+                    &contents,
+                    collection.is_exercise,
+                    clearance,
+                    query,
+                    resource,
+                ))
             })
             .await?;
             let action = match resource {
@@ -209,7 +285,11 @@ async fn serve_collection<S: Service>(
             Ok(response)
         }
         (Method::POST, None) => {
-            let media_type = call.request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+            let media_type = call
+                .request
+                .headers()
+                .get(CONTENT_TYPE)
+                .and_then(|value| value.to_str().ok());
             let accepted = ["application/taxii+json", "application/stix+json"];
             if !media_type.is_some_and(|given| matches_media_type(given, &accepted)) {
                 return Err(Problem::new(
@@ -222,10 +302,15 @@ async fn serve_collection<S: Service>(
             let envelope = call.raw_body().await?;
             Ok(taxii_response(
                 StatusCode::ACCEPTED,
-                call.api.submit_envelope(&call.caller, envelope).await?.to_string(),
+                call.api
+                    .submit_envelope(&call.caller, envelope)
+                    .await?
+                    .to_string(),
             ))
         }
-        _ => Err(Problem::forbidden("the inbox is write-only, and all other collections are read-only")),
+        _ => Err(Problem::forbidden(
+            "the inbox is write-only, and all other collections are read-only",
+        )),
     }
 }
 

@@ -9,29 +9,61 @@ pub(crate) struct Malformed(pub(crate) &'static str);
 
 /// Reads the header of a definite-length array of exactly `len` items.
 pub(crate) fn array(d: &mut Decoder<'_>, what: &'static str, len: u64) -> Result<(), Malformed> {
-    if matches!(d.array(), Ok(Some(found)) if found == len) { Ok(()) } else { Err(Malformed(what)) }
+    if matches!(d.array(), Ok(Some(found)) if found == len) {
+        Ok(())
+    } else {
+        Err(Malformed(what))
+    }
 }
 
 /// Reads the header of a definite-length array of at most `max` items and returns its length.
-pub(crate) fn list(d: &mut Decoder<'_>, what: &'static str, max: usize) -> Result<usize, Malformed> {
+pub(crate) fn list(
+    d: &mut Decoder<'_>,
+    what: &'static str,
+    max: usize,
+) -> Result<usize, Malformed> {
     let len = d.array().ok().flatten().ok_or(Malformed(what))?;
-    usize::try_from(len).ok().filter(|len| *len <= max).ok_or(Malformed(what))
+    usize::try_from(len)
+        .ok()
+        .filter(|len| *len <= max)
+        .ok_or(Malformed(what))
 }
 
 /// Reads a byte string of exactly `N` bytes.
-pub(crate) fn fixed<const N: usize>(d: &mut Decoder<'_>, what: &'static str) -> Result<[u8; N], Malformed> {
-    d.bytes().ok().and_then(|bytes| bytes.try_into().ok()).ok_or(Malformed(what))
+pub(crate) fn fixed<const N: usize>(
+    d: &mut Decoder<'_>,
+    what: &'static str,
+) -> Result<[u8; N], Malformed> {
+    d.bytes()
+        .ok()
+        .and_then(|bytes| bytes.try_into().ok())
+        .ok_or(Malformed(what))
 }
 
 /// Reads a byte string of at most `max` bytes.
-pub(crate) fn bytes<'b>(d: &mut Decoder<'b>, what: &'static str, max: usize) -> Result<&'b [u8], Malformed> {
-    d.bytes().ok().filter(|bytes| bytes.len() <= max).ok_or(Malformed(what))
+pub(crate) fn bytes<'b>(
+    d: &mut Decoder<'b>,
+    what: &'static str,
+    max: usize,
+) -> Result<&'b [u8], Malformed> {
+    d.bytes()
+        .ok()
+        .filter(|bytes| bytes.len() <= max)
+        .ok_or(Malformed(what))
 }
 
 /// Reads a text string of at most `max` bytes that contains no control characters.
-pub(crate) fn line<'b>(d: &mut Decoder<'b>, what: &'static str, max: usize) -> Result<&'b str, Malformed> {
+pub(crate) fn line<'b>(
+    d: &mut Decoder<'b>,
+    what: &'static str,
+    max: usize,
+) -> Result<&'b str, Malformed> {
     let text = d.str().map_err(|_| Malformed(what))?;
-    if text.len() <= max && !text.chars().any(char::is_control) { Ok(text) } else { Err(Malformed(what)) }
+    if text.len() <= max && !text.chars().any(char::is_control) {
+        Ok(text)
+    } else {
+        Err(Malformed(what))
+    }
 }
 
 /// Reads an unsigned integer.
@@ -50,5 +82,9 @@ pub(crate) fn is_null(d: &mut Decoder<'_>, what: &'static str) -> Result<bool, M
 
 /// Checks that the decoder has consumed all `len` bytes of its input.
 pub(crate) fn end(d: &Decoder<'_>, len: usize) -> Result<(), Malformed> {
-    if d.position() == len { Ok(()) } else { Err(Malformed("trailing bytes")) }
+    if d.position() == len {
+        Ok(())
+    } else {
+        Err(Malformed("trailing bytes"))
+    }
 }

@@ -31,7 +31,12 @@ pub enum ReadError {
     },
     /// A section exceeds the size limit for its kind.
     #[error("section {kind} at byte {offset} declares {found} bytes, but the maximum is {limit}")]
-    TooLong { offset: u64, kind: u8, found: u32, limit: usize },
+    TooLong {
+        offset: u64,
+        kind: u8,
+        found: u32,
+        limit: usize,
+    },
     /// A mandatory section has a kind that this version does not support.
     #[error("section {kind} at byte {offset} is not supported by this release")]
     UnknownSection { offset: u64, kind: u8 },
@@ -114,7 +119,9 @@ impl ReadError {
     pub fn remedy(&self) -> &'static str {
         match self {
             ReadError::Io(_) => "check the storage medium and try again",
-            ReadError::NotABundle => "use a file written by `vatra bundle export`, and copy it in binary mode",
+            ReadError::NotABundle => {
+                "use a file written by `vatra bundle export`, and copy it in binary mode"
+            }
             ReadError::Version { .. } | ReadError::UnknownSection { .. } => {
                 "upgrade this node, or export the bundle with the older release"
             }
@@ -125,7 +132,9 @@ impl ReadError {
             ReadError::DecompressedTooLarge { .. } => {
                 "export a smaller bundle with --since or --for, or raise limits.bundle_mib"
             }
-            ReadError::OtherFederation { .. } => "use a bundle that was exported in this node's federation",
+            ReadError::OtherFederation { .. } => {
+                "use a bundle that was exported in this node's federation"
+            }
             ReadError::CharterDiverged | ReadError::Charter(_) => {
                 "compare the two charters with `vatra charter show`; a federation must have a single charter"
             }
@@ -145,7 +154,8 @@ impl ReadError {
 }
 
 /// Advice for a member or certificate that the local charter does not recognise.
-const UNKNOWN_MEMBER_REMEDY: &str = "if the member joined recently, install the newer charter first";
+const UNKNOWN_MEMBER_REMEDY: &str =
+    "if the member joined recently, install the newer charter first";
 
 /// Returns advice for the operator when the node that signed a bundle or receipt is not admitted.
 #[must_use]
@@ -193,6 +203,9 @@ mod tests {
             revoked.remedy()
         );
         let code: MemberCode = "EE".parse().expect("valid member code");
-        assert_eq!(ReadError::Exporter(AdmitError::UnknownMember(code)).remedy(), UNKNOWN_MEMBER_REMEDY);
+        assert_eq!(
+            ReadError::Exporter(AdmitError::UnknownMember(code)).remedy(),
+            UNKNOWN_MEMBER_REMEDY
+        );
     }
 }

@@ -60,9 +60,12 @@ mod error;
 pub use error::{ReadError, ReceiptError, signer_remedy};
 pub use manifest::{BundleId, LogRange, MANIFEST_LOGS_MAX, Manifest, SOFTWARE_BYTES_MAX};
 pub use reader::{BundleItem, BundleReader, Chunk, DescribedLog, ReadLimits};
-pub use receipt::{ImportCounts, RECEIPT_BYTES_MAX, RECEIPT_LOGS_MAX, RECEIPT_MAGIC, Receipt, SignedReceipt};
+pub use receipt::{
+    ImportCounts, RECEIPT_BYTES_MAX, RECEIPT_LOGS_MAX, RECEIPT_MAGIC, Receipt, SignedReceipt,
+};
 pub use section::{
-    BUNDLE_LOGS_MAX, BUNDLE_MAGIC, CHARTER_SECTION_BYTES_MAX, CHUNK_BYTES_MAX, CHUNK_INFLATED_BYTES_MAX,
-    FORMAT_VERSION, MANIFEST_BYTES_MAX, OPTIONAL_SECTION_BYTES_MAX, SECTION_FORK_PROOFS,
+    BUNDLE_LOGS_MAX, BUNDLE_MAGIC, CHARTER_SECTION_BYTES_MAX, CHUNK_BYTES_MAX,
+    CHUNK_INFLATED_BYTES_MAX, FORMAT_VERSION, MANIFEST_BYTES_MAX, OPTIONAL_SECTION_BYTES_MAX,
+    SECTION_FORK_PROOFS,
 };
 pub use writer::{BundleWriter, WriteError, WriteSummary};

@@ -9,7 +9,9 @@ use minicbor::{Decoder, Encoder};
 use sha2::{Digest, Sha256};
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
 use vatra_model::keys::LABEL_BUNDLE;
-use vatra_model::{EntryHash, LogId, MemberCode, Public, Secret, SignatureBytes, VerifyError, WallMs};
+use vatra_model::{
+    EntryHash, LogId, MemberCode, Public, Secret, SignatureBytes, VerifyError, WallMs,
+};
 
 use crate::cbor::{self, Malformed};
 
@@ -108,12 +110,22 @@ impl Manifest {
         let mut bytes = Vec::with_capacity(512 + self.logs.len() * 80);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            e.array(9)?.u64(KIND_MANIFEST)?.bytes(&self.founding)?.bytes(&self.certificate)?.u64(self.created.0)?;
-            e.u64(self.charter_epoch)?.bytes(&self.charter_hash)?.str(&self.software)?;
+            e.array(9)?
+                .u64(KIND_MANIFEST)?
+                .bytes(&self.founding)?
+                .bytes(&self.certificate)?
+                .u64(self.created.0)?;
+            e.u64(self.charter_epoch)?
+                .bytes(&self.charter_hash)?
+                .str(&self.software)?;
             e.str(self.receiver.as_ref().map_or("", MemberCode::as_str))?;
             e.array(self.logs.len() as u64)?;
             for range in &self.logs {
-                e.array(4)?.bytes(&range.log.0)?.u64(range.from)?.u64(range.height)?.bytes(&range.head.0)?;
+                e.array(4)?
+                    .bytes(&range.log.0)?
+                    .u64(range.from)?
+                    .u64(range.height)?
+                    .bytes(&range.head.0)?;
             }
             Ok(())
         })();
@@ -151,7 +163,16 @@ impl Manifest {
         if !logs.is_sorted_by(|a, b| a.log < b.log) {
             return Err(Malformed("logs are not sorted"));
         }
-        Ok(Manifest { founding, certificate, created, charter_epoch, charter_hash, software, receiver, logs })
+        Ok(Manifest {
+            founding,
+            certificate,
+            created,
+            charter_epoch,
+            charter_hash,
+            software,
+            receiver,
+            logs,
+        })
     }
 }
 
@@ -162,10 +183,19 @@ impl SignedManifest {
     pub(crate) fn open(bytes: &[u8]) -> Result<SignedManifest, StatementError> {
         let (body, signature) = split_statement(bytes)?;
         let manifest = Manifest::decode(body)?;
-        let certificate = SignedCertificate::decode(&manifest.certificate).map_err(|_| Malformed("certificate"))?;
-        let public = Public::new(&certificate.certificate().key.0).map_err(StatementError::Signature)?;
-        public.verify(LABEL_BUNDLE, body, &signature).map_err(StatementError::Signature)?;
-        Ok(SignedManifest { id: BundleId(Sha256::digest(body).into()), manifest, certificate, public })
+        let certificate = SignedCertificate::decode(&manifest.certificate)
+            .map_err(|_| Malformed("certificate"))?;
+        let public =
+            Public::new(&certificate.certificate().key.0).map_err(StatementError::Signature)?;
+        public
+            .verify(LABEL_BUNDLE, body, &signature)
+            .map_err(StatementError::Signature)?;
+        Ok(SignedManifest {
+            id: BundleId(Sha256::digest(body).into()),
+            manifest,
+            certificate,
+            public,
+        })
     }
 }
 
@@ -207,8 +237,15 @@ impl Trailer {
         let sections = cbor::unsigned(&mut d, "number of sections")?;
         let entries = cbor::unsigned(&mut d, "number of entries")?;
         cbor::end(&d, body.len())?;
-        exporter.verify(LABEL_BUNDLE, body, &signature).map_err(StatementError::Signature)?;
-        Ok(Trailer { id, chain, sections, entries })
+        exporter
+            .verify(LABEL_BUNDLE, body, &signature)
+            .map_err(StatementError::Signature)?;
+        Ok(Trailer {
+            id,
+            chain,
+            sections,
+            entries,
+        })
     }
 }
 

@@ -15,8 +15,8 @@ use vatra_model::{CheckedEntry, EntryError, ForkProof, LogId, Public, Seq};
 use crate::error::ReadError;
 use crate::manifest::{BundleId, Manifest, SignedManifest, StatementError, Trailer};
 use crate::section::{
-    CHUNK_INFLATED_BYTES_MAX, OPTIONAL_BIT, SECTION_CHARTER, SECTION_ENTRIES, SECTION_FORK_PROOFS, SECTION_MANIFEST,
-    SECTION_TRAILER, Section, SectionReader,
+    CHUNK_INFLATED_BYTES_MAX, OPTIONAL_BIT, SECTION_CHARTER, SECTION_ENTRIES, SECTION_FORK_PROOFS,
+    SECTION_MANIFEST, SECTION_TRAILER, Section, SectionReader,
 };
 
 /// Resource limits for reading one bundle.
@@ -89,13 +89,19 @@ impl<R: Read> BundleReader<R> {
     /// # Errors
     /// Returns a [`ReadError`] if the stream is not a valid bundle, belongs to another federation, has a diverged
     /// charter, or was exported by a node that is not admitted.
-    pub fn open(input: R, local: Option<&Charter>, limits: ReadLimits) -> Result<BundleReader<R>, ReadError> {
+    pub fn open(
+        input: R,
+        local: Option<&Charter>,
+        limits: ReadLimits,
+    ) -> Result<BundleReader<R>, ReadError> {
         let mut sections = SectionReader::open(input)?;
         let first = expect_section(&mut sections, SECTION_MANIFEST)?;
-        let manifest =
-            SignedManifest::open(&first.payload).map_err(|error| statement_error(error, "manifest", &first))?;
+        let manifest = SignedManifest::open(&first.payload)
+            .map_err(|error| statement_error(error, "manifest", &first))?;
         let founding = manifest.manifest.founding;
-        let other = |founding: [u8; 32]| ReadError::OtherFederation { found: hex::encode(&founding[..4]) };
+        let other = |founding: [u8; 32]| ReadError::OtherFederation {
+            found: hex::encode(&founding[..4]),
+        };
         // Reject a bundle from another federation before reading its charter.
         if local.is_some_and(|local| local.founding_hash() != founding) {
             return Err(other(founding));
@@ -119,7 +125,9 @@ impl<R: Read> BundleReader<R> {
                 (merged.charter.unwrap_or_else(|| local.clone()), is_newer)
             }
         };
-        effective.admit(&manifest.certificate).map_err(ReadError::Exporter)?;
+        effective
+            .admit(&manifest.certificate)
+            .map_err(ReadError::Exporter)?;
         Ok(BundleReader {
             sections,
             limits,
@@ -162,7 +170,8 @@ impl<R: Read> BundleReader<R> {
     /// Returns the bundle's encoded charter if it adds to the local charter, or if no local charter was given.
     #[must_use]
     pub fn newer_charter(&self) -> Option<&[u8]> {
-        self.has_newer_charter.then_some(self.charter_bytes.as_slice())
+        self.has_newer_charter
+            .then_some(self.charter_bytes.as_slice())
     }
 
     /// Returns the number of entries read so far.
@@ -196,8 +205,14 @@ impl<R: Read> BundleReader<R> {
                 self.is_finished = true;
                 Ok(None)
             }
-            kind if kind & OPTIONAL_BIT != 0 => Ok(Some(BundleItem::Optional { kind, payload: section.payload })),
-            kind => Err(ReadError::Misplaced { offset: section.offset, kind }),
+            kind if kind & OPTIONAL_BIT != 0 => Ok(Some(BundleItem::Optional {
+                kind,
+                payload: section.payload,
+            })),
+            kind => Err(ReadError::Misplaced {
+                offset: section.offset,
+                kind,
+            }),
         }
     }
 
@@ -230,11 +245,20 @@ impl<R: Read> BundleReader<R> {
         if self.inflated_bytes > limit {
             return Err(ReadError::DecompressedTooLarge { limit });
         }
-        let frame: EntriesFrame = codec::decode(&plain, "a chunk").map_err(|error| malformed(error.to_string()))?;
-        if frame.request.is_some() || frame.runs.is_empty() || frame.runs.iter().any(|run| run.entries.is_empty()) {
-            return Err(malformed("a chunk must contain entries and must not carry a request id".into()));
+        let frame: EntriesFrame =
+            codec::decode(&plain, "a chunk").map_err(|error| malformed(error.to_string()))?;
+        if frame.request.is_some()
+            || frame.runs.is_empty()
+            || frame.runs.iter().any(|run| run.entries.is_empty())
+        {
+            return Err(malformed(
+                "a chunk must contain entries and must not carry a request id".into(),
+            ));
         }
-        let mut chunk = Chunk { inflated_bytes: plain.len(), ..Chunk::default() };
+        let mut chunk = Chunk {
+            inflated_bytes: plain.len(),
+            ..Chunk::default()
+        };
         for descriptor in &frame.logs {
             chunk.logs.extend(self.register_log(offset, descriptor)?);
         }
@@ -247,22 +271,39 @@ impl<R: Read> BundleReader<R> {
 
     fn open_proofs(&mut self, section: &Section) -> Result<Vec<ForkProof>, ReadError> {
         let offset = section.offset;
-        let proofs: Vec<ForkProof> = codec::decode(&section.payload, "fork proofs")
-            .map_err(|error| ReadError::Malformed { offset, what: error.to_string() })?;
+        let proofs: Vec<ForkProof> =
+            codec::decode(&section.payload, "fork proofs").map_err(|error| {
+                ReadError::Malformed {
+                    offset,
+                    what: error.to_string(),
+                }
+            })?;
         for proof in &proofs {
             let (log, public) = self.admit_log(offset, &proof.log)?;
-            proof.check(log.id, &public).map_err(|source| ReadError::Fork { log: log.id, source })?;
+            proof
+                .check(log.id, &public)
+                .map_err(|source| ReadError::Fork {
+                    log: log.id,
+                    source,
+                })?;
         }
         Ok(proofs)
     }
 
-    fn register_log(&mut self, offset: u64, descriptor: &LogDescriptor) -> Result<Option<DescribedLog>, ReadError> {
+    fn register_log(
+        &mut self,
+        offset: u64,
+        descriptor: &LogDescriptor,
+    ) -> Result<Option<DescribedLog>, ReadError> {
         let (log, public) = self.admit_log(offset, descriptor)?;
         if self.logs.contains_key(&log.id) {
             return Ok(None);
         }
         if self.logs.len() >= crate::BUNDLE_LOGS_MAX {
-            let what = format!("the bundle describes more than {} logs", crate::BUNDLE_LOGS_MAX);
+            let what = format!(
+                "the bundle describes more than {} logs",
+                crate::BUNDLE_LOGS_MAX
+            );
             return Err(ReadError::Malformed { offset, what });
         }
         self.logs.insert(log.id, (descriptor.clone(), public));
@@ -270,42 +311,73 @@ impl<R: Read> BundleReader<R> {
     }
 
     /// Returns the described log and its origin's key, if any epoch of the charter admits the origin.
-    fn admit_log(&self, offset: u64, descriptor: &LogDescriptor) -> Result<(DescribedLog, Public), ReadError> {
+    fn admit_log(
+        &self,
+        offset: u64,
+        descriptor: &LogDescriptor,
+    ) -> Result<(DescribedLog, Public), ReadError> {
         let malformed = |what: String| ReadError::Malformed { offset, what };
-        let signed =
-            SignedCertificate::decode(&descriptor.certificate).map_err(|error| malformed(error.to_string()))?;
+        let signed = SignedCertificate::decode(&descriptor.certificate)
+            .map_err(|error| malformed(error.to_string()))?;
         let certificate = signed.certificate().clone();
         let id = certificate.log(descriptor.incarnation);
         let rejected = |source: AdmitError| ReadError::Origin { log: id, source };
         self.charter.admit_log(&signed).map_err(rejected)?;
-        let public = Public::new(&certificate.key.0).map_err(|error| malformed(error.to_string()))?;
-        Ok((DescribedLog { id, descriptor: descriptor.clone(), certificate }, public))
+        let public =
+            Public::new(&certificate.key.0).map_err(|error| malformed(error.to_string()))?;
+        Ok((
+            DescribedLog {
+                id,
+                descriptor: descriptor.clone(),
+                certificate,
+            },
+            public,
+        ))
     }
 
-    fn open_run(&self, offset: u64, run: Run, entries: &mut Vec<Arc<CheckedEntry>>) -> Result<(), ReadError> {
+    fn open_run(
+        &self,
+        offset: u64,
+        run: Run,
+        entries: &mut Vec<Arc<CheckedEntry>>,
+    ) -> Result<(), ReadError> {
         let log = run.log;
-        let (_, public) = self.logs.get(&log).ok_or(ReadError::UndescribedLog { offset, log })?;
-        let reject = |(seq, source): (Seq, EntryError)| ReadError::Entry { log, seq: seq.0, source };
+        let (_, public) = self
+            .logs
+            .get(&log)
+            .ok_or(ReadError::UndescribedLog { offset, log })?;
+        let reject = |(seq, source): (Seq, EntryError)| ReadError::Entry {
+            log,
+            seq: seq.0,
+            source,
+        };
         // A block is compressed as a whole, so it contains no compressed changes.
         entries.extend(run.check(public, &mut 0).map_err(reject)?);
         Ok(())
     }
 }
 
-fn expect_section<R: Read>(sections: &mut SectionReader<R>, kind: u8) -> Result<Section, ReadError> {
+fn expect_section<R: Read>(
+    sections: &mut SectionReader<R>,
+    kind: u8,
+) -> Result<Section, ReadError> {
     let section = sections.read()?;
     if section.kind == kind {
         Ok(section)
     } else {
-        Err(ReadError::Misplaced { offset: section.offset, kind: section.kind })
+        Err(ReadError::Misplaced {
+            offset: section.offset,
+            kind: section.kind,
+        })
     }
 }
 
 fn statement_error(error: StatementError, what: &'static str, section: &Section) -> ReadError {
     match error {
-        StatementError::Malformed(part) => {
-            ReadError::Malformed { offset: section.offset, what: format!("{what}: {part}") }
-        }
+        StatementError::Malformed(part) => ReadError::Malformed {
+            offset: section.offset,
+            what: format!("{what}: {part}"),
+        },
         StatementError::Signature(source) => ReadError::Signature { what, source },
     }
 }

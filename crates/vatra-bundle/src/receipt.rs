@@ -61,7 +61,11 @@ impl Receipt {
     /// Returns the user-facing name of the file type: `receipt`, or `frontier file` if there is no import outcome.
     #[must_use]
     pub fn name(&self) -> &'static str {
-        if self.import.is_some() { "receipt" } else { "frontier file" }
+        if self.import.is_some() {
+            "receipt"
+        } else {
+            "frontier file"
+        }
     }
 
     /// Signs the receipt and returns the contents of the file. Only the [`RECEIPT_LOGS_MAX`] longest logs are listed.
@@ -81,16 +85,25 @@ impl Receipt {
         let mut bytes = Vec::with_capacity(512 + heads.len() * 72);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            e.array(5)?.bytes(&self.founding)?.bytes(&self.certificate)?.u64(self.issued.0)?;
+            e.array(5)?
+                .bytes(&self.founding)?
+                .bytes(&self.certificate)?
+                .u64(self.issued.0)?;
             e.array(heads.len() as u64)?;
             for (log, head) in heads {
-                e.array(3)?.bytes(&log.0)?.u64(head.height)?.bytes(&head.head.0)?;
+                e.array(3)?
+                    .bytes(&log.0)?
+                    .u64(head.height)?
+                    .bytes(&head.head.0)?;
             }
             match &self.import {
                 None => e.null()?,
-                Some(counts) => {
-                    e.array(4)?.bytes(&counts.bundle.0)?.u64(counts.new)?.u64(counts.duplicate)?.u64(counts.rejected)?
-                }
+                Some(counts) => e
+                    .array(4)?
+                    .bytes(&counts.bundle.0)?
+                    .u64(counts.new)?
+                    .u64(counts.duplicate)?
+                    .u64(counts.rejected)?,
             };
             Ok(())
         })();
@@ -116,9 +129,19 @@ impl Receipt {
             }
             frontier.0.insert(log, Head { height, head });
         }
-        let counts = if cbor::is_null(&mut d, "import")? { None } else { Some(decode_import_counts(&mut d)?) };
+        let counts = if cbor::is_null(&mut d, "import")? {
+            None
+        } else {
+            Some(decode_import_counts(&mut d)?)
+        };
         cbor::end(&d, bytes.len())?;
-        Ok(Receipt { founding, certificate, issued, frontier, import: counts })
+        Ok(Receipt {
+            founding,
+            certificate,
+            issued,
+            frontier,
+            import: counts,
+        })
     }
 }
 
@@ -139,7 +162,9 @@ impl SignedReceipt {
     /// Returns a [`ReceiptError`] if the file is not a receipt, has an unsupported version, is malformed, or has an
     /// invalid signature.
     pub fn open(bytes: &[u8]) -> Result<SignedReceipt, ReceiptError> {
-        let rest = bytes.strip_prefix(&RECEIPT_MAGIC).ok_or(ReceiptError::NotAReceipt)?;
+        let rest = bytes
+            .strip_prefix(&RECEIPT_MAGIC)
+            .ok_or(ReceiptError::NotAReceipt)?;
         let (&version, rest) = rest.split_first().ok_or(ReceiptError::NotAReceipt)?;
         if version != FORMAT_VERSION {
             return Err(ReceiptError::Version { found: version });
@@ -156,10 +181,17 @@ impl SignedReceipt {
     fn open_statement(statement: &[u8]) -> Result<SignedReceipt, StatementError> {
         let (body, signature) = split_statement(statement)?;
         let receipt = Receipt::decode(body)?;
-        let certificate = SignedCertificate::decode(&receipt.certificate).map_err(|_| Malformed("certificate"))?;
-        let public = Public::new(&certificate.certificate().key.0).map_err(StatementError::Signature)?;
-        public.verify(LABEL_RECEIPT, body, &signature).map_err(StatementError::Signature)?;
-        Ok(SignedReceipt { receipt, certificate })
+        let certificate = SignedCertificate::decode(&receipt.certificate)
+            .map_err(|_| Malformed("certificate"))?;
+        let public =
+            Public::new(&certificate.certificate().key.0).map_err(StatementError::Signature)?;
+        public
+            .verify(LABEL_RECEIPT, body, &signature)
+            .map_err(StatementError::Signature)?;
+        Ok(SignedReceipt {
+            receipt,
+            certificate,
+        })
     }
 
     /// Returns the content of the receipt.

@@ -90,12 +90,20 @@ impl<W: Write> SectionWriter<W> {
     pub(crate) fn begin(mut out: W) -> io::Result<SectionWriter<W>> {
         out.write_all(&BUNDLE_MAGIC)?;
         out.write_all(&[FORMAT_VERSION])?;
-        Ok(SectionWriter { out, chain: initial_hash(), count: 0, bytes: BUNDLE_MAGIC.len() as u64 + 1 })
+        Ok(SectionWriter {
+            out,
+            chain: initial_hash(),
+            count: 0,
+            bytes: BUNDLE_MAGIC.len() as u64 + 1,
+        })
     }
 
     /// Writes a section. Panics if `payload` exceeds the size limit for `kind`.
     pub(crate) fn write(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
-        assert!(bytes_max(kind).is_some_and(|max| payload.len() <= max), "section {kind} exceeds its size limit");
+        assert!(
+            bytes_max(kind).is_some_and(|max| payload.len() <= max),
+            "section {kind} exceeds its size limit"
+        );
         let len = u32::try_from(payload.len()).expect("section size limits are below 4 GiB");
         let mut head = [kind, 0, 0, 0, 0];
         head[1..].copy_from_slice(&len.to_le_bytes());
@@ -136,7 +144,13 @@ pub(crate) struct SectionReader<R> {
 impl<R: Read> SectionReader<R> {
     pub(crate) fn open(input: R) -> Result<SectionReader<R>, ReadError> {
         let chain = initial_hash();
-        let mut reader = SectionReader { input, chain_before: chain, chain, count: 0, offset: 0 };
+        let mut reader = SectionReader {
+            input,
+            chain_before: chain,
+            chain,
+            count: 0,
+            offset: 0,
+        };
         let mut head = [0; BUNDLE_MAGIC.len() + 1];
         match reader.fill(&mut head) {
             Err(ReadError::Truncated { .. }) => return Err(ReadError::NotABundle),
@@ -162,7 +176,12 @@ impl<R: Read> SectionReader<R> {
         // The length is untrusted, so check it before allocating.
         let len = usize::try_from(found).unwrap_or(usize::MAX);
         if len > limit {
-            return Err(ReadError::TooLong { offset, kind, found, limit });
+            return Err(ReadError::TooLong {
+                offset,
+                kind,
+                found,
+                limit,
+            });
         }
         let mut payload = vec![0; len];
         self.fill(&mut payload)?;
@@ -174,7 +193,11 @@ impl<R: Read> SectionReader<R> {
         }
         self.chain_before = std::mem::replace(&mut self.chain, chain);
         self.count += 1;
-        Ok(Section { kind, offset, payload })
+        Ok(Section {
+            kind,
+            offset,
+            payload,
+        })
     }
 
     /// Checks that the stream ends after the last section.
@@ -190,7 +213,11 @@ impl<R: Read> SectionReader<R> {
     fn fill(&mut self, mut bytes: &mut [u8]) -> Result<(), ReadError> {
         while !bytes.is_empty() {
             match self.input.read(bytes) {
-                Ok(0) => return Err(ReadError::Truncated { offset: self.offset }),
+                Ok(0) => {
+                    return Err(ReadError::Truncated {
+                        offset: self.offset,
+                    });
+                }
                 Ok(count) => {
                     self.offset += count as u64;
                     bytes = &mut bytes[count..];

@@ -13,9 +13,9 @@ use vatra_model::{Entry, ForkProof, LogId, Secret};
 
 use crate::manifest::{BundleId, Manifest, Trailer};
 use crate::section::{
-    CHARTER_SECTION_BYTES_MAX, CHUNK_BYTES_MAX, CHUNK_INFLATED_BYTES_MAX, MANIFEST_BYTES_MAX, OPTIONAL_BIT,
-    OPTIONAL_SECTION_BYTES_MAX, SECTION_CHARTER, SECTION_ENTRIES, SECTION_FORK_PROOFS, SECTION_MANIFEST,
-    SECTION_TRAILER, SectionWriter,
+    CHARTER_SECTION_BYTES_MAX, CHUNK_BYTES_MAX, CHUNK_INFLATED_BYTES_MAX, MANIFEST_BYTES_MAX,
+    OPTIONAL_BIT, OPTIONAL_SECTION_BYTES_MAX, SECTION_CHARTER, SECTION_ENTRIES,
+    SECTION_FORK_PROOFS, SECTION_MANIFEST, SECTION_TRAILER, SectionWriter,
 };
 
 /// Uncompressed size in bytes at which a chunk is written out.
@@ -27,9 +27,14 @@ const PROOFS_PER_SECTION: usize = 512;
 const ENTRY_OVERHEAD_BYTES: usize = 1024;
 
 // The largest chunk must fit the size limit even if it is incompressible.
-const _: () = assert!(CHUNK_BYTES + ENTRY_BYTES_MAX + ENTRY_CHANGES_MAX * 36 + ENTRY_OVERHEAD_BYTES < CHUNK_BYTES_MAX);
+const _: () = assert!(
+    CHUNK_BYTES + ENTRY_BYTES_MAX + ENTRY_CHANGES_MAX * 36 + ENTRY_OVERHEAD_BYTES < CHUNK_BYTES_MAX
+);
 const _: () = assert!(CHUNK_BYTES_MAX <= CHUNK_INFLATED_BYTES_MAX);
-const _: () = assert!(PROOFS_PER_SECTION * (ENTRY_OVERHEAD_BYTES + 2 * SIGNED_HEADER_LEN) < OPTIONAL_SECTION_BYTES_MAX);
+const _: () = assert!(
+    PROOFS_PER_SECTION * (ENTRY_OVERHEAD_BYTES + 2 * SIGNED_HEADER_LEN)
+        < OPTIONAL_SECTION_BYTES_MAX
+);
 
 /// Failure to write a bundle. The partial output is not a valid bundle and must be discarded.
 #[derive(Debug, Error)]
@@ -40,7 +45,11 @@ pub enum WriteError {
     Io(#[from] io::Error),
     /// A section exceeds its size limit.
     #[error("the {what} is {found} bytes long, but a bundle allows at most {limit}")]
-    TooLong { what: &'static str, found: usize, limit: usize },
+    TooLong {
+        what: &'static str,
+        found: usize,
+        limit: usize,
+    },
 }
 
 /// Statistics of a completed bundle.
@@ -112,7 +121,11 @@ impl<'s, W: Write> BundleWriter<'s, W> {
         self.pending_bytes += entry.header.changes_len as usize + entry.changes.len() * 36 + 128;
         self.pending.push(entry);
         self.entries += 1;
-        if self.pending_bytes >= CHUNK_BYTES { self.flush_chunk() } else { Ok(()) }
+        if self.pending_bytes >= CHUNK_BYTES {
+            self.flush_chunk()
+        } else {
+            Ok(())
+        }
     }
 
     /// Adds fork proofs. Prefer to add them before the entries of the forked logs.
@@ -120,9 +133,9 @@ impl<'s, W: Write> BundleWriter<'s, W> {
     /// # Errors
     /// Returns a [`WriteError`] if a section is too large or writing fails.
     pub fn add_fork_proofs(&mut self, proofs: &[ForkProof]) -> Result<(), WriteError> {
-        proofs
-            .chunks(PROOFS_PER_SECTION)
-            .try_for_each(|batch| self.add_optional(SECTION_FORK_PROOFS, &codec::encode(&batch.to_vec())))
+        proofs.chunks(PROOFS_PER_SECTION).try_for_each(|batch| {
+            self.add_optional(SECTION_FORK_PROOFS, &codec::encode(&batch.to_vec()))
+        })
     }
 
     /// Adds an optional section, which readers may skip.
@@ -146,12 +159,26 @@ impl<'s, W: Write> BundleWriter<'s, W> {
     pub fn finish(mut self) -> Result<(W, WriteSummary), WriteError> {
         self.flush_chunk()?;
         let (id, sections, entries) = (self.id, self.sections.count, self.entries);
-        let end = Trailer { id, chain: self.sections.chain, sections, entries };
-        self.sections.write(SECTION_TRAILER, &end.sign(self.secret))?;
+        let end = Trailer {
+            id,
+            chain: self.sections.chain,
+            sections,
+            entries,
+        };
+        self.sections
+            .write(SECTION_TRAILER, &end.sign(self.secret))?;
         let bytes = self.sections.bytes;
         let mut out = self.sections.into_inner();
         out.flush()?;
-        Ok((out, WriteSummary { id, entries, sections, bytes }))
+        Ok((
+            out,
+            WriteSummary {
+                id,
+                entries,
+                sections,
+                bytes,
+            },
+        ))
     }
 
     fn flush_chunk(&mut self) -> Result<(), WriteError> {
@@ -159,7 +186,11 @@ impl<'s, W: Write> BundleWriter<'s, W> {
             return Ok(());
         }
         let logs = std::mem::take(&mut self.logs);
-        let frame = EntriesFrame { request: None, logs, runs: runs_of(&self.pending) };
+        let frame = EntriesFrame {
+            request: None,
+            logs,
+            runs: runs_of(&self.pending),
+        };
         self.pending.clear();
         self.pending_bytes = 0;
         let packed = self.packer.pack_tight(&codec::encode(&frame));
@@ -170,12 +201,26 @@ impl<'s, W: Write> BundleWriter<'s, W> {
 /// Groups consecutive, hash-linked entries of the same log into runs.
 fn runs_of(entries: &[Entry]) -> Vec<Run> {
     let follows = |a: &Entry, b: &Entry| {
-        a.header.log == b.header.log && a.header.seq.next() == Some(b.header.seq) && a.header.hash() == b.header.prev
+        a.header.log == b.header.log
+            && a.header.seq.next() == Some(b.header.seq)
+            && a.header.hash() == b.header.prev
     };
-    let groups = entries.chunk_by(follows).map(|group| Run::of(&group.iter().collect::<Vec<_>>()));
-    groups.map(|run| run.expect("chunk_by yields non-empty groups")).collect()
+    let groups = entries
+        .chunk_by(follows)
+        .map(|group| Run::of(&group.iter().collect::<Vec<_>>()));
+    groups
+        .map(|run| run.expect("chunk_by yields non-empty groups"))
+        .collect()
 }
 
 fn check_size(what: &'static str, bytes: &[u8], limit: usize) -> Result<(), WriteError> {
-    if bytes.len() <= limit { Ok(()) } else { Err(WriteError::TooLong { what, found: bytes.len(), limit }) }
+    if bytes.len() <= limit {
+        Ok(())
+    } else {
+        Err(WriteError::TooLong {
+            what,
+            found: bytes.len(),
+            limit,
+        })
+    }
 }

@@ -14,16 +14,45 @@ use vatra_client::{Client, routes};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let [_, key, title] =
-        <[String; 3]>::try_from(Vec::from_iter(env::args())).map_err(|_| "usage: publish KEY TITLE")?;
-    let client = Client::new(&Vec::from_iter(env::var("VATRA_API")?.split(',')), &env::var("VATRA_TOKEN")?)?;
+    let [_, key, title] = <[String; 3]>::try_from(Vec::from_iter(env::args()))
+        .map_err(|_| "usage: publish KEY TITLE")?;
+    let client = Client::new(
+        &Vec::from_iter(env::var("VATRA_API")?.split(',')),
+        &env::var("VATRA_TOKEN")?,
+    )?;
 
-    let alert = AlertDraft::new(AlertKind::Outage, title, Severity::Severe, vec![Sector::Energy], Tlp::Green);
+    let alert = AlertDraft::new(
+        AlertKind::Outage,
+        title,
+        Severity::Severe,
+        vec![Sector::Energy],
+        Tlp::Green,
+    );
     let receipt = client.publish(&key, alert).await?;
-    println!("{} {}", if receipt.created { "published" } else { "already published" }, receipt.id);
+    println!(
+        "{} {}",
+        if receipt.created {
+            "published"
+        } else {
+            "already published"
+        },
+        receipt.id
+    );
 
-    for member in client.send(routes::ReadAlertReach { id: receipt.id }).await?.members {
-        println!("{}: {}", member.member, if member.holds { "delivered" } else { "not yet delivered" });
+    for member in client
+        .send(routes::ReadAlertReach { id: receipt.id })
+        .await?
+        .members
+    {
+        println!(
+            "{}: {}",
+            member.member,
+            if member.holds {
+                "delivered"
+            } else {
+                "not yet delivered"
+            }
+        );
     }
     Ok(())
 }

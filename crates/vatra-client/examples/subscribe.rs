@@ -12,7 +12,10 @@ use vatra_client::types::{EventData, Filters, StreamParameters, StreamStart, Sub
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let client = Client::new(&Vec::from_iter(env::var("VATRA_API")?.split(',')), &env::var("VATRA_TOKEN")?)?;
+    let client = Client::new(
+        &Vec::from_iter(env::var("VATRA_API")?.split(',')),
+        &env::var("VATRA_TOKEN")?,
+    )?;
     let mut events = client.follow(StreamParameters {
         name: Some(SubscriptionName("example".to_owned())),
         from: Some(StreamStart::Beginning),
@@ -22,7 +25,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     loop {
         let event = events.next().await?;
         match &event.data {
-            EventData::Record(View::Alert(alert)) => println!("{} {} {:?}", event.r#type, alert.id, alert.title),
+            EventData::Record(View::Alert(alert)) => {
+                println!("{} {} {:?}", event.r#type, alert.id, alert.title)
+            }
             other => println!("{} {other:?}", event.r#type),
         }
         events.acknowledge(&event).await?;

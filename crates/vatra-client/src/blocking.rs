@@ -14,7 +14,11 @@ const CHUNK_BYTES: u64 = 64 << 10;
 
 /// Drives the connections. It runs between requests too, so that it notices when a node closes an idle connection.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
-    let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("vatra-client").enable_all().build();
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name("vatra-client")
+        .enable_all()
+        .build();
     runtime.expect("failed to start the client's thread")
 });
 
@@ -57,14 +61,19 @@ pub struct Reader {
 
 impl From<Download> for Reader {
     fn from(download: Download) -> Reader {
-        Reader { download, unread: Bytes::new() }
+        Reader {
+            download,
+            unread: Bytes::new(),
+        }
     }
 }
 
 impl Read for Reader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.unread.is_empty() {
-            let Some(chunk) = wait(self.download.chunk()).map_err(io::Error::other)? else { return Ok(0) };
+            let Some(chunk) = wait(self.download.chunk()).map_err(io::Error::other)? else {
+                return Ok(0);
+            };
             self.unread = chunk;
         }
         let part = self.unread.split_to(buffer.len().min(self.unread.len()));

@@ -24,7 +24,10 @@ pub struct Download {
 
 impl Download {
     pub(crate) fn new(url: &str, response: reqwest::Response) -> Download {
-        Download { url: url.to_owned(), response }
+        Download {
+            url: url.to_owned(),
+            response,
+        }
     }
 
     /// Returns the HTTP status.
@@ -44,7 +47,10 @@ impl Download {
     /// # Errors
     /// Returns [`Error::Unreachable`] if the response is interrupted.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
-        self.response.chunk().await.map_err(|error| Error::from_transport(&self.url, &error))
+        self.response
+            .chunk()
+            .await
+            .map_err(|error| Error::from_transport(&self.url, &error))
     }
 
     /// Reads the rest of the body.
@@ -74,15 +80,29 @@ impl Download {
             return Ok(self);
         }
         let body = self.bytes(JSON_BYTES_MAX).await?;
-        Err(Error::Rejected(serde_json::from_slice(&body).unwrap_or_else(|_| {
-            let title = status.canonical_reason().unwrap_or("Request rejected");
-            let text: String = String::from_utf8_lossy(&body).trim().chars().take(ERROR_CHARS_MAX).collect();
-            Problem::new(status, "unknown", title, if text.is_empty() { title } else { &text })
-        })))
+        Err(Error::Rejected(
+            serde_json::from_slice(&body).unwrap_or_else(|_| {
+                let title = status.canonical_reason().unwrap_or("Request rejected");
+                let text: String = String::from_utf8_lossy(&body)
+                    .trim()
+                    .chars()
+                    .take(ERROR_CHARS_MAX)
+                    .collect();
+                Problem::new(
+                    status,
+                    "unknown",
+                    title,
+                    if text.is_empty() { title } else { &text },
+                )
+            }),
+        ))
     }
 
     fn unexpected(&self, reason: impl ToString) -> Error {
-        Error::Unexpected { url: self.url.clone(), reason: reason.to_string() }
+        Error::Unexpected {
+            url: self.url.clone(),
+            reason: reason.to_string(),
+        }
     }
 }
 
@@ -99,7 +119,13 @@ pub struct LineStream<T> {
 
 impl<T> LineStream<T> {
     pub(crate) fn new(download: Download) -> LineStream<T> {
-        LineStream { download, buffer: BytesMut::new(), searched: 0, last: Bytes::new(), _item: PhantomData }
+        LineStream {
+            download,
+            buffer: BytesMut::new(),
+            searched: 0,
+            last: Bytes::new(),
+            _item: PhantomData,
+        }
     }
 
     /// Returns the next value, or `None` at the end of the response. This method is cancel safe.
@@ -111,20 +137,33 @@ impl<T> LineStream<T> {
         T: DeserializeOwned,
     {
         loop {
-            if let Some(offset) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n') {
-                self.last = self.buffer.split_to(std::mem::take(&mut self.searched) + offset + 1).freeze();
-                return serde_json::from_slice(&self.last).map(Some).map_err(|error| self.download.unexpected(error));
+            if let Some(offset) = self.buffer[self.searched..]
+                .iter()
+                .position(|byte| *byte == b'\n')
+            {
+                self.last = self
+                    .buffer
+                    .split_to(std::mem::take(&mut self.searched) + offset + 1)
+                    .freeze();
+                return serde_json::from_slice(&self.last)
+                    .map(Some)
+                    .map_err(|error| self.download.unexpected(error));
             }
             self.searched = self.buffer.len();
             if self.searched > JSON_BYTES_MAX {
-                return Err(self.download.unexpected(format!("a line is longer than {JSON_BYTES_MAX} bytes")));
+                return Err(self
+                    .download
+                    .unexpected(format!("a line is longer than {JSON_BYTES_MAX} bytes")));
             }
             match self.download.chunk().await? {
                 Some(chunk) => self.buffer.extend_from_slice(&chunk),
                 None if self.buffer.is_empty() => return Ok(None),
                 None => {
                     let reason = "the response ended within a line".to_owned();
-                    return Err(Error::Unreachable { url: self.download.url.clone(), reason });
+                    return Err(Error::Unreachable {
+                        url: self.download.url.clone(),
+                        reason,
+                    });
                 }
             }
         }

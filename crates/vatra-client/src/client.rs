@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::routes::{CreateAlert, CreateAlerts, ImportBundle, UploadAttachment};
 use vatra_api_types::{
-    BUNDLE_TYPE, BulkLine, BundleLine, CreateOutcome, Endpoint, IdempotencyKey, Lines, NDJSON, Preview, Raw,
-    RawRequest, Receipt, StreamParameters,
+    BUNDLE_TYPE, BulkLine, BundleLine, CreateOutcome, Endpoint, IdempotencyKey, Lines, NDJSON,
+    Preview, Raw, RawRequest, Receipt, StreamParameters,
 };
 use vatra_model::draft::AlertDraft;
 
@@ -39,7 +39,10 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Config {
-        Config { tls: None, read_timeout: Duration::from_secs(15) }
+        Config {
+            tls: None,
+            read_timeout: Duration::from_secs(15),
+        }
     }
 }
 
@@ -70,15 +73,30 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Usage`] if there is no address, or if one is malformed.
     pub fn with_config(addresses: &[&str], config: Config) -> Result<Client, Error> {
-        let nodes: Arc<[String]> = addresses.iter().map(|text| text.trim().trim_end_matches('/').to_owned()).collect();
-        let scheme = |node: &String| Url::parse(node).ok().filter(Url::has_host).map(|url| url.scheme().to_owned());
-        let invalid = nodes.iter().find(|node| !matches!(scheme(node).as_deref(), Some("http" | "https")));
-        if let Some(address) = invalid.map(String::as_str).or(nodes.is_empty().then_some("")) {
+        let nodes: Arc<[String]> = addresses
+            .iter()
+            .map(|text| text.trim().trim_end_matches('/').to_owned())
+            .collect();
+        let scheme = |node: &String| {
+            Url::parse(node)
+                .ok()
+                .filter(Url::has_host)
+                .map(|url| url.scheme().to_owned())
+        };
+        let invalid = nodes
+            .iter()
+            .find(|node| !matches!(scheme(node).as_deref(), Some("http" | "https")));
+        if let Some(address) = invalid
+            .map(String::as_str)
+            .or(nodes.is_empty().then_some(""))
+        {
             return Err(Error::Usage(format!(
                 "invalid address {address:?}: expected http://HOST:PORT or https://HOST:PORT"
             )));
         }
-        let uses_tls = nodes.iter().any(|node| scheme(node).is_some_and(|scheme| scheme == "https"));
+        let uses_tls = nodes
+            .iter()
+            .any(|node| scheme(node).is_some_and(|scheme| scheme == "https"));
         let tls = config.tls.unwrap_or_else(|| default_tls(uses_tls));
         let http = reqwest::Client::builder()
             .no_proxy()
@@ -89,7 +107,12 @@ impl Client {
             .tls_backend_preconfigured(tls)
             .build();
         let http = http.map_err(|error| Error::Usage(error.to_string()))?;
-        Ok(Client { http, nodes, current: Arc::default(), authorization: None })
+        Ok(Client {
+            http,
+            nodes,
+            current: Arc::default(),
+            authorization: None,
+        })
     }
 
     /// Returns a client for the same nodes that uses `token`.
@@ -98,12 +121,19 @@ impl Client {
     /// Returns [`Error::Usage`] unless the token consists of visible ASCII characters.
     pub fn with_token(&self, token: &str) -> Result<Client, Error> {
         let is_valid = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
-        let value = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_valid);
+        let value = HeaderValue::try_from(format!("Bearer {token}"))
+            .ok()
+            .filter(|_| is_valid);
         let mut value = value.ok_or_else(|| {
-            Error::Usage("invalid API token: expected printable ASCII characters without spaces".to_owned())
+            Error::Usage(
+                "invalid API token: expected printable ASCII characters without spaces".to_owned(),
+            )
         })?;
         value.set_sensitive(true);
-        Ok(Client { authorization: Some(value), ..self.clone() })
+        Ok(Client {
+            authorization: Some(value),
+            ..self.clone()
+        })
     }
 
     /// Returns the base URL of the node that the next request goes to.
@@ -119,7 +149,10 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`].
-    pub async fn send<E: Endpoint<Response: DeserializeOwned>>(&self, request: E) -> Result<E::Response, Error> {
+    pub async fn send<E: Endpoint<Response: DeserializeOwned>>(
+        &self,
+        request: E,
+    ) -> Result<E::Response, Error> {
         self.execute(encode(&request)?).await?.json().await
     }
 
@@ -127,7 +160,10 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`].
-    pub async fn lines<T, E: Endpoint<Response = Lines<T>>>(&self, request: E) -> Result<LineStream<T>, Error> {
+    pub async fn lines<T, E: Endpoint<Response = Lines<T>>>(
+        &self,
+        request: E,
+    ) -> Result<LineStream<T>, Error> {
         self.execute(encode(&request)?).await.map(LineStream::new)
     }
 
@@ -135,7 +171,10 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`].
-    pub async fn download(&self, request: impl Endpoint<Response = Raw>) -> Result<Download, Error> {
+    pub async fn download(
+        &self,
+        request: impl Endpoint<Response = Raw>,
+    ) -> Result<Download, Error> {
         self.execute(encode(&request)?).await
     }
 
@@ -148,11 +187,19 @@ impl Client {
     /// Fails if a node rejects the alert, if every node is misconfigured, or if none has stored it in time.
     pub async fn publish(&self, key: &str, alert: AlertDraft) -> Result<Receipt, Error> {
         let key = Some(IdempotencyKey(key.to_owned()));
-        let request = encode(&CreateAlert { key, preview: false, republish: false, body: alert })?;
+        let request = encode(&CreateAlert {
+            key,
+            preview: false,
+            republish: false,
+            body: alert,
+        })?;
         let (started, mut faults) = (Instant::now(), 0);
         loop {
             match async { self.execute(request.clone()).await?.json().await }.await {
-                Err(error) if self.should_retry(&error, &mut faults) && started.elapsed() < PUBLISH_TIMEOUT => {
+                Err(error)
+                    if self.should_retry(&error, &mut faults)
+                        && started.elapsed() < PUBLISH_TIMEOUT =>
+                {
                     sleep(RETRY_DELAY).await
                 }
                 result => return result,
@@ -165,11 +212,20 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn preview(&self, alert: AlertDraft) -> Result<Preview, Error> {
-        match self.send(CreateAlert { key: None, preview: true, republish: false, body: alert }).await? {
+        match self
+            .send(CreateAlert {
+                key: None,
+                preview: true,
+                republish: false,
+                body: alert,
+            })
+            .await?
+        {
             CreateOutcome::Preview(preview) => Ok(preview),
-            CreateOutcome::Published(_) => {
-                Err(Error::Unexpected { url: self.url().to_owned(), reason: "the alert was published".to_owned() })
-            }
+            CreateOutcome::Published(_) => Err(Error::Unexpected {
+                url: self.url().to_owned(),
+                reason: "the alert was published".to_owned(),
+            }),
         }
     }
 
@@ -177,18 +233,38 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`]. A rejected line is reported in its result instead.
-    pub async fn publish_bulk(&self, request: CreateAlerts, lines: Bytes) -> Result<LineStream<BulkLine>, Error> {
-        self.upload(&request, HeaderValue::from_static(NDJSON), lines.len() as u64, lines.into())
-            .await
-            .map(LineStream::new)
+    pub async fn publish_bulk(
+        &self,
+        request: CreateAlerts,
+        lines: Bytes,
+    ) -> Result<LineStream<BulkLine>, Error> {
+        self.upload(
+            &request,
+            HeaderValue::from_static(NDJSON),
+            lines.len() as u64,
+            lines.into(),
+        )
+        .await
+        .map(LineStream::new)
     }
 
     /// Imports a bundle of `bytes` bytes, and returns the progress followed by the result.
     ///
     /// # Errors
     /// See [`Error`]. An invalid bundle is reported in the last line instead.
-    pub async fn import_bundle(&self, bundle: Body, bytes: u64) -> Result<LineStream<BundleLine>, Error> {
-        self.upload(&ImportBundle {}, HeaderValue::from_static(BUNDLE_TYPE), bytes, bundle).await.map(LineStream::new)
+    pub async fn import_bundle(
+        &self,
+        bundle: Body,
+        bytes: u64,
+    ) -> Result<LineStream<BundleLine>, Error> {
+        self.upload(
+            &ImportBundle {},
+            HeaderValue::from_static(BUNDLE_TYPE),
+            bytes,
+            bundle,
+        )
+        .await
+        .map(LineStream::new)
     }
 
     /// Attaches a file of `bytes` bytes to an alert. Repeating the call changes nothing.
@@ -202,8 +278,13 @@ impl Client {
         file: Body,
         bytes: u64,
     ) -> Result<Receipt, Error> {
-        let media_type = media_type.parse().map_err(|_| Error::Usage(format!("invalid media type {media_type:?}")))?;
-        self.upload(&request, media_type, bytes, file).await?.json().await
+        let media_type = media_type
+            .parse()
+            .map_err(|_| Error::Usage(format!("invalid media type {media_type:?}")))?;
+        self.upload(&request, media_type, bytes, file)
+            .await?
+            .json()
+            .await
     }
 
     /// Opens an event stream that reconnects by itself. It connects on the first call to [`Events::next`].
@@ -225,7 +306,8 @@ impl Client {
         headers: HeaderMap,
         body: Body,
     ) -> Result<Download, Error> {
-        self.request_to(self.url(), method, target, headers, body).await
+        self.request_to(self.url(), method, target, headers, body)
+            .await
     }
 
     async fn request_to(
@@ -237,35 +319,64 @@ impl Client {
         body: Body,
     ) -> Result<Download, Error> {
         let mut all = HeaderMap::new();
-        all.extend(self.authorization.clone().map(|token| (AUTHORIZATION, token)));
+        all.extend(
+            self.authorization
+                .clone()
+                .map(|token| (AUTHORIZATION, token)),
+        );
         all.extend(headers);
-        let response = self.http.request(method, format!("{url}{target}")).headers(all).body(body).send().await;
-        Ok(Download::new(url, response.map_err(|error| Error::from_transport(url, &error))?))
+        let response = self
+            .http
+            .request(method, format!("{url}{target}"))
+            .headers(all)
+            .body(body)
+            .send()
+            .await;
+        Ok(Download::new(
+            url,
+            response.map_err(|error| Error::from_transport(url, &error))?,
+        ))
     }
 
     /// Makes the next node the current one, unless another request has already moved away from the node at `failed`.
     pub(crate) fn fail_over(&self, failed: &str) {
-        let next = |index: usize| (self.nodes[index] == failed).then_some((index + 1) % self.nodes.len());
-        let _ = self.current.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        let next =
+            |index: usize| (self.nodes[index] == failed).then_some((index + 1) % self.nodes.len());
+        let _ = self
+            .current
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     /// Returns a client for only the node at `url`.
     pub(crate) fn only(&self, url: &str) -> Client {
-        Client { nodes: [url.to_owned()].into(), current: Arc::default(), ..self.clone() }
+        Client {
+            nodes: [url.to_owned()].into(),
+            current: Arc::default(),
+            ..self.clone()
+        }
     }
 
     /// Returns whether a request that is safe to repeat should be sent again after `error`.
     ///
     /// A misconfigured node is skipped until `faults`, which counts such errors, has reached the number of nodes.
     pub(crate) fn should_retry(&self, error: &Error, faults: &mut usize) -> bool {
-        let (Error::Tls { url, .. } | Error::Unexpected { url, .. }) = error else { return error.is_transient() };
+        let (Error::Tls { url, .. } | Error::Unexpected { url, .. }) = error else {
+            return error.is_transient();
+        };
         self.fail_over(url);
         *faults += 1;
         *faults < self.nodes.len()
     }
 
     async fn execute(&self, request: RawRequest) -> Result<Download, Error> {
-        let (mut retries, mut faults) = (if request.route.method.is_safe() { self.nodes.len() - 1 } else { 0 }, 0);
+        let (mut retries, mut faults) = (
+            if request.route.method.is_safe() {
+                self.nodes.len() - 1
+            } else {
+                0
+            },
+            0,
+        );
         loop {
             match self.attempt(&request, request.body.clone().into()).await {
                 Err(error) if self.should_retry(&error, &mut faults) && retries > 0 => retries -= 1,
@@ -275,9 +386,18 @@ impl Client {
     }
 
     async fn attempt(&self, request: &RawRequest, body: Body) -> Result<Download, Error> {
-        let (url, method, headers) = (self.url(), request.route.method.clone(), request.headers.clone());
-        let result =
-            async { self.request_to(url, method, &request.target(), headers, body).await?.checked().await }.await;
+        let (url, method, headers) = (
+            self.url(),
+            request.route.method.clone(),
+            request.headers.clone(),
+        );
+        let result = async {
+            self.request_to(url, method, &request.target(), headers, body)
+                .await?
+                .checked()
+                .await
+        }
+        .await;
         if result.as_ref().is_err_and(Error::is_transient) {
             self.fail_over(url);
         }
@@ -292,13 +412,16 @@ impl Client {
         body: Body,
     ) -> Result<Download, Error> {
         let mut request = encode(request)?;
-        request.headers.extend([(CONTENT_TYPE, media_type), (CONTENT_LENGTH, bytes.into())]);
+        request
+            .headers
+            .extend([(CONTENT_TYPE, media_type), (CONTENT_LENGTH, bytes.into())]);
         let same_node = self.only(self.url());
         match self.attempt(&request, body).await {
             // A node that refuses an upload closes the connection, and the failed write can hide its response. Without a
             // body, the request has no effect and the response arrives.
             Err(unreachable @ Error::Unreachable { .. }) => {
-                let nothing = Body::wrap_stream(futures::stream::pending::<std::io::Result<Bytes>>());
+                let nothing =
+                    Body::wrap_stream(futures::stream::pending::<std::io::Result<Bytes>>());
                 match timeout(REFUSAL_TIMEOUT, same_node.attempt(&request, nothing)).await {
                     Ok(Err(refusal @ Error::Rejected(_))) => Err(refusal),
                     _ => Err(unreachable),
@@ -310,7 +433,9 @@ impl Client {
 }
 
 fn encode(request: &impl Endpoint) -> Result<RawRequest, Error> {
-    request.encode().map_err(|problem| Error::Usage(problem.detail.clone()))
+    request
+        .encode()
+        .map_err(|problem| Error::Usage(problem.detail.clone()))
 }
 
 /// Returns TLS settings that trust the system's certificate authorities, which are read only if `is_used`.
@@ -341,9 +466,15 @@ mod tests {
 
     #[test]
     fn misconfigured_nodes_are_skipped_until_all_have_failed() {
-        let (client, mut faults) = (Client::new(&["http://a", "http://b"], "t0ken").expect("valid addresses"), 0);
+        let (client, mut faults) = (
+            Client::new(&["http://a", "http://b"], "t0ken").expect("valid addresses"),
+            0,
+        );
         let mut fail = || {
-            let error = Error::Tls { url: client.url().to_owned(), reason: rustls::Error::DecryptError };
+            let error = Error::Tls {
+                url: client.url().to_owned(),
+                reason: rustls::Error::DecryptError,
+            };
             (client.should_retry(&error, &mut faults), client.url())
         };
         assert_eq!([fail(), fail()], [(true, "http://b"), (false, "http://a")]);
@@ -352,9 +483,15 @@ mod tests {
     #[test]
     fn invalid_addresses_and_tokens_are_rejected_and_token_is_not_displayed() {
         for address in ["127.0.0.1:4101", "", "http://", "ftp://x"] {
-            assert!(matches!(Client::new(&[address], "t0ken"), Err(Error::Usage(_))), "{address:?} was accepted");
+            assert!(
+                matches!(Client::new(&[address], "t0ken"), Err(Error::Usage(_))),
+                "{address:?} was accepted"
+            );
         }
-        assert!(Client::new(&[], "t0ken").is_err() && Client::new(&["http://[::1]:4101"], "two words").is_err());
+        assert!(
+            Client::new(&[], "t0ken").is_err()
+                && Client::new(&["http://[::1]:4101"], "two words").is_err()
+        );
         let client = Client::new(&["http://127.0.0.1:4101/"], "t0ken").expect("valid address");
         assert_eq!(client.url(), "http://127.0.0.1:4101");
         assert!(!format!("{client:?}").contains("t0ken"));

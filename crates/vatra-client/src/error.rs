@@ -47,20 +47,32 @@ impl Error {
     /// Returns the HTTP status with which the node rejected the request.
     #[must_use]
     pub fn status(&self) -> Option<u16> {
-        if let Error::Rejected(problem) = self { Some(problem.status.as_u16()) } else { None }
+        if let Error::Rejected(problem) = self {
+            Some(problem.status.as_u16())
+        } else {
+            None
+        }
     }
 
     /// Classifies an error of the HTTP client by its innermost cause, which is the informative one.
     pub(crate) fn from_transport(url: &str, error: &reqwest::Error) -> Error {
         let mut cause: &(dyn std::error::Error + 'static) = error;
         // `io::Error::source` skips the error that it wraps.
-        while let Some(inner) = cause.downcast_ref::<std::io::Error>().map_or(cause.source(), |io| Some(io.get_ref()?))
+        while let Some(inner) = cause
+            .downcast_ref::<std::io::Error>()
+            .map_or(cause.source(), |io| Some(io.get_ref()?))
         {
             cause = inner;
         }
         match cause.downcast_ref::<rustls::Error>() {
-            Some(reason) => Error::Tls { url: url.to_owned(), reason: reason.clone() },
-            None => Error::Unreachable { url: url.to_owned(), reason: cause.to_string() },
+            Some(reason) => Error::Tls {
+                url: url.to_owned(),
+                reason: reason.clone(),
+            },
+            None => Error::Unreachable {
+                url: url.to_owned(),
+                reason: cause.to_string(),
+            },
         }
     }
 }

@@ -22,7 +22,12 @@ pub struct Events {
 
 impl Events {
     pub(crate) fn new(client: Client, query: StreamParameters) -> Events {
-        Events { source: client.only(client.url()), client, query, stream: None }
+        Events {
+            source: client.only(client.url()),
+            client,
+            query,
+            stream: None,
+        }
     }
 
     /// Waits for the next event other than a checkpoint, reconnecting indefinitely. This method is cancel safe.
@@ -37,7 +42,9 @@ impl Events {
         loop {
             match self.try_next().await {
                 Ok(event) if event.r#type == "vatra.checkpoint" => {}
-                Err(error) if self.client.should_retry(&error, &mut faults) => sleep(RETRY_DELAY).await,
+                Err(error) if self.client.should_retry(&error, &mut faults) => {
+                    sleep(RETRY_DELAY).await
+                }
                 result => return result,
             }
         }
@@ -50,7 +57,13 @@ impl Events {
     pub async fn try_next(&mut self) -> Result<Event, Error> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
-            None => self.stream.insert(self.client.lines(FollowStreamLines { query: self.query.clone() }).await?),
+            None => self.stream.insert(
+                self.client
+                    .lines(FollowStreamLines {
+                        query: self.query.clone(),
+                    })
+                    .await?,
+            ),
         };
         let error = match stream.next().await {
             Ok(Some(event)) => {
@@ -60,7 +73,10 @@ impl Events {
                 }
                 return Ok(event);
             }
-            Ok(None) => Error::Unreachable { url: stream.url().to_owned(), reason: "the stream was closed".to_owned() },
+            Ok(None) => Error::Unreachable {
+                url: stream.url().to_owned(),
+                reason: "the stream was closed".to_owned(),
+            },
             Err(error) => {
                 self.client.fail_over(stream.url());
                 error
@@ -85,8 +101,18 @@ impl Events {
     /// Fails if the stream has no name, or if the token or the subscription no longer exists.
     pub async fn acknowledge(&self, event: &Event) -> Result<bool, Error> {
         let name = self.query.name.clone();
-        let name = name.ok_or_else(|| Error::Usage("only a named subscription can be acknowledged".to_owned()))?;
-        match self.source.send(AcknowledgeStream { name, body: AcknowledgeBody { cursor: event.cursor.clone() } }).await
+        let name = name.ok_or_else(|| {
+            Error::Usage("only a named subscription can be acknowledged".to_owned())
+        })?;
+        match self
+            .source
+            .send(AcknowledgeStream {
+                name,
+                body: AcknowledgeBody {
+                    cursor: event.cursor.clone(),
+                },
+            })
+            .await
         {
             Ok(_) => Ok(true),
             // Status 409 means that another node issued the cursor.

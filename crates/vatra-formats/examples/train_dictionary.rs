@@ -38,17 +38,29 @@ const EXTRACTS: &[&str] = &[
 /// of the common structure.
 const SAMPLE_BYTES_MAX: usize = 8 * 1024;
 
-#[expect(clippy::disallowed_methods, reason = "developer tool, not part of the library")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "developer tool, not part of the library"
+)]
 fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let (Some(output), Some(extracts), inputs) = (arguments.next(), arguments.next(), arguments.collect::<Vec<_>>())
-    else {
+    let (Some(output), Some(extracts), inputs) = (
+        arguments.next(),
+        arguments.next(),
+        arguments.collect::<Vec<_>>(),
+    ) else {
         bail!("usage: train_dictionary OUTPUT|- EXTRACTS INPUT...");
     };
-    let read = |path: &Path| std::fs::read(path).with_context(|| format!("failed to read {}", path.display()));
+    let read = |path: &Path| {
+        std::fs::read(path).with_context(|| format!("failed to read {}", path.display()))
+    };
     let mut held_out = BTreeMap::new();
     for extract in EXTRACTS {
-        collect_changes(&read(&Path::new(&extracts).join(extract))?, extract, &mut held_out)?;
+        collect_changes(
+            &read(&Path::new(&extracts).join(extract))?,
+            extract,
+            &mut held_out,
+        )?;
     }
     let mut inputs = inputs.split(|input| input == "--");
     let mut alerts = BTreeMap::new();
@@ -58,13 +70,22 @@ fn main() -> Result<()> {
     alerts.retain(|external_id, _| !held_out.contains_key(external_id));
     let mut samples = synthetic_changes();
     samples.extend(alerts.into_values());
-    let trained_on: Vec<&[u8]> = samples.iter().map(|sample| &sample[..sample.len().min(SAMPLE_BYTES_MAX)]).collect();
+    let trained_on: Vec<&[u8]> = samples
+        .iter()
+        .map(|sample| &sample[..sample.len().min(SAMPLE_BYTES_MAX)])
+        .collect();
     let dictionary = zstd::dict::from_samples(&trained_on, DICTIONARY_BYTES)?;
-    println!("trained a dictionary of {} bytes on {} changes", dictionary.len(), trained_on.len());
+    println!(
+        "trained a dictionary of {} bytes on {} changes",
+        dictionary.len(),
+        trained_on.len()
+    );
     if output != "-" {
-        std::fs::write(Path::new(&output), &dictionary).with_context(|| format!("failed to write {output}"))?;
+        std::fs::write(Path::new(&output), &dictionary)
+            .with_context(|| format!("failed to write {output}"))?;
     }
-    let (catalogue, events): (Vec<_>, Vec<_>) = held_out.iter().partition(|(id, _)| id.starts_with("kev:"));
+    let (catalogue, events): (Vec<_>, Vec<_>) =
+        held_out.iter().partition(|(id, _)| id.starts_with("kev:"));
     measure("held-out catalogue entries", &catalogue, &dictionary)?;
     measure("held-out events and reports", &events, &dictionary)?;
     for input in inputs.next().unwrap_or_default() {
@@ -76,34 +97,65 @@ fn main() -> Result<()> {
 }
 
 /// Imports a file and adds the encoded `Create` change of each alert to `changes`, keyed by external ID.
-fn collect_changes(bytes: &[u8], name: &str, changes: &mut BTreeMap<String, Vec<u8>>) -> Result<()> {
-    let format = detect(bytes, name).with_context(|| format!("failed to detect the format of {name}"))?;
-    let defaults =
-        ImportDefaults { unlabelled_tlp: Some(Tlp::Green), include_unpublished: true, ..ImportDefaults::default() };
+fn collect_changes(
+    bytes: &[u8],
+    name: &str,
+    changes: &mut BTreeMap<String, Vec<u8>>,
+) -> Result<()> {
+    let format =
+        detect(bytes, name).with_context(|| format!("failed to detect the format of {name}"))?;
+    let defaults = ImportDefaults {
+        unlabelled_tlp: Some(Tlp::Green),
+        include_unpublished: true,
+        ..ImportDefaults::default()
+    };
     for imported in import(bytes, format, &defaults) {
-        let Ok(ImportedItem::Alert(mut draft)) = imported.result else { continue };
+        let Ok(ImportedItem::Alert(mut draft)) = imported.result else {
+            continue;
+        };
         // Make every third sample resemble an alert published directly, which has no external ID or explicit class.
         if changes.len().is_multiple_of(3) {
             (draft.external_id, draft.class) = (None, None);
         }
         let nonce = [changes.len() as u8; 16];
-        let create = draft.into_create(member(changes.len()), nonce).with_context(|| imported.external_id.clone())?;
+        let create = draft
+            .into_create(member(changes.len()), nonce)
+            .with_context(|| imported.external_id.clone())?;
         changes.insert(imported.external_id, Change::Create(create).encode());
     }
     Ok(())
 }
 
 fn member(number: usize) -> MemberCode {
-    ["UA", "LT", "PL", "EE", "LV", "MD", "RO", "EU"][number % 8].parse().expect("a member code")
+    ["UA", "LT", "PL", "EE", "LV", "MD", "RO", "EU"][number % 8]
+        .parse()
+        .expect("a member code")
 }
 
 /// Returns synthetic alerts that cover the common fields and enum values, so that the dictionary learns the structure
 /// as well as the text.
 fn synthetic_changes() -> Vec<Vec<u8>> {
     let mut changes = Vec::new();
-    let kinds = ["incident", "outage", "threat", "vulnerability", "campaign", "advisory", "request"];
+    let kinds = [
+        "incident",
+        "outage",
+        "threat",
+        "vulnerability",
+        "campaign",
+        "advisory",
+        "request",
+    ];
     let severities = ["extreme", "severe", "moderate", "minor", "unknown"];
-    let sectors = ["energy", "transport", "communications", "health", "banking", "government", "elections", "water"];
+    let sectors = [
+        "energy",
+        "transport",
+        "communications",
+        "health",
+        "banking",
+        "government",
+        "elections",
+        "water",
+    ];
     for number in 0..100_usize {
         let pick = |words: &[&'static str]| words[number % words.len()];
         let line = format!(
@@ -127,9 +179,11 @@ fn synthetic_changes() -> Vec<Vec<u8>> {
             pick(&["patch", "isolate", "monitor", "report-sightings"]),
         );
         // The values do not match their types, so the draft is not normalised.
-        let draft: vatra_model::draft::AlertDraft = serde_json::from_str(&line).expect("the synthetic draft is valid");
-        let create =
-            draft.into_create(member(number), [number as u8; 16]).expect("the synthetic draft fits in one change");
+        let draft: vatra_model::draft::AlertDraft =
+            serde_json::from_str(&line).expect("the synthetic draft is valid");
+        let create = draft
+            .into_create(member(number), [number as u8; 16])
+            .expect("the synthetic draft fits in one change");
         changes.push(Change::Create(create).encode());
     }
     changes
@@ -151,7 +205,10 @@ fn measure(name: &str, changes: &[(&String, &Vec<u8>)], dictionary: &[u8]) -> Re
     }
     let (mut batched, mut batched_with) = (0, 0);
     for batch in changes.chunks(100) {
-        let batch: Vec<u8> = batch.iter().flat_map(|(_, change)| change.iter().copied()).collect();
+        let batch: Vec<u8> = batch
+            .iter()
+            .flat_map(|(_, change)| change.iter().copied())
+            .collect();
         batched += plain.compress(&batch)?.len();
         batched_with += trained.compress(&batch)?.len();
     }

@@ -46,7 +46,10 @@ pub struct Publisher {
 
 impl Publisher {
     fn name_of(&self, member: MemberCode) -> String {
-        self.members.get(&member).cloned().unwrap_or_else(|| member.to_string())
+        self.members
+            .get(&member)
+            .cloned()
+            .unwrap_or_else(|| member.to_string())
     }
 }
 
@@ -86,11 +89,17 @@ impl History {
     }
 
     fn revision_time(&self, revision: usize) -> WallMs {
-        self.revisions.get(revision).copied().unwrap_or(self.created)
+        self.revisions
+            .get(revision)
+            .copied()
+            .unwrap_or(self.created)
     }
 
     fn version(&self, revision: usize) -> WallMs {
-        self.versions.get(revision).copied().unwrap_or(self.modified)
+        self.versions
+            .get(revision)
+            .copied()
+            .unwrap_or(self.modified)
     }
 
     /// Returns the time for which `revision` is written, so that a document changes only together with its version.
@@ -101,7 +110,9 @@ impl History {
     /// Returns the revision that last changed the element `uuid`, which the alert has now if `is_present` is set.
     fn revision_of(&self, uuid: Uuid, is_present: bool) -> usize {
         match self.inventory.elements.get(&uuid) {
-            Some(element) if element.is_held == is_present => element.revision.max(self.inventory.reset),
+            Some(element) if element.is_held == is_present => {
+                element.revision.max(self.inventory.reset)
+            }
             // The view is authoritative. If the inventory disagrees, any revision may have changed the element.
             _ => self.last(),
         }
@@ -110,7 +121,9 @@ impl History {
     /// Returns the elements of `kind` that the consumer may have received and that are no longer present.
     fn removed(&self, kind: ElementKind, is_present: impl Fn(&Uuid) -> bool) -> Vec<Uuid> {
         let all = self.inventory.elements.iter();
-        all.filter(|(uuid, element)| element.kind == kind && !is_present(uuid)).map(|(uuid, _)| *uuid).collect()
+        all.filter(|(uuid, element)| element.kind == kind && !is_present(uuid))
+            .map(|(uuid, _)| *uuid)
+            .collect()
     }
 }
 
@@ -127,7 +140,11 @@ pub struct Publication<'a> {
 
 impl<'a> Publication<'a> {
     fn status(&self) -> &'static str {
-        if self.history.is_expired { "expired" } else { self.alert.status.as_str() }
+        if self.history.is_expired {
+            "expired"
+        } else {
+            self.alert.status.as_str()
+        }
     }
 
     fn has_ended(&self) -> bool {
@@ -167,7 +184,10 @@ impl<'a> Publication<'a> {
     fn indicators(&self) -> BTreeMap<Uuid, Vec<&'a Indicator>> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for indicator in &self.alert.indicators {
-            groups.entry(self.indicator_uuid(indicator)).or_default().push(indicator);
+            groups
+                .entry(self.indicator_uuid(indicator))
+                .or_default()
+                .push(indicator);
         }
         groups
     }
@@ -176,7 +196,12 @@ impl<'a> Publication<'a> {
     fn representative(&self, group: &[&'a Indicator], at: WallMs) -> Option<&'a Indicator> {
         group.iter().copied().max_by_key(|item| {
             let until = item.valid_until.unwrap_or(WallMs(u64::MAX));
-            (self.is_actionable(item, at), !self.alert.is_context(item), until, item.comment.clone())
+            (
+                self.is_actionable(item, at),
+                !self.alert.is_context(item),
+                until,
+                item.comment.clone(),
+            )
         })
     }
 }
@@ -203,7 +228,9 @@ fn prefixed_uuid(record: RecordId, name: &[&[u8]]) -> Uuid {
 pub fn named_uuid(name: &[&[u8]]) -> Uuid {
     let hash = name
         .iter()
-        .fold(Sha256::new_with_prefix("vatra uuid v1"), |hash, part| hash.chain_update([0]).chain_update(part))
+        .fold(Sha256::new_with_prefix("vatra uuid v1"), |hash, part| {
+            hash.chain_update([0]).chain_update(part)
+        })
         .finalize();
     Builder::from_random_bytes(std::array::from_fn(|index| hash[index])).into_uuid()
 }
@@ -242,7 +269,9 @@ fn timestamp_prefix(chars: usize, at: WallMs) -> String {
 
 pub(crate) fn is_cve(id: &str) -> bool {
     let is_number = |text: &str| text.len() >= 4 && text.bytes().all(|byte| byte.is_ascii_digit());
-    let parts = id.strip_prefix("CVE-").and_then(|rest| rest.split_once('-'));
+    let parts = id
+        .strip_prefix("CVE-")
+        .and_then(|rest| rest.split_once('-'));
     parts.is_some_and(|(year, number)| year.len() == 4 && is_number(year) && is_number(number))
 }
 
@@ -251,7 +280,13 @@ fn encode_uri(address: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"<>\\^`{|},".contains(&byte);
     address
         .bytes()
-        .map(|byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
+        .map(|byte| {
+            if is_plain(byte) {
+                char::from(byte).to_string()
+            } else {
+                format!("%{byte:02X}")
+            }
+        })
         .collect()
 }
 
@@ -261,13 +296,19 @@ fn sector_names(sector: Sector) -> (Option<&'static str>, Option<&'static str>, 
         Sector::Energy => (Some("energy"), Some("energy"), "Infra"),
         Sector::Transport => (Some("transportation"), Some("transport"), "Transport"),
         Sector::Communications => (Some("telecommunications"), None, "Infra"),
-        Sector::DigitalInfrastructure => (Some("technology"), Some("digital-infrastructure"), "Infra"),
+        Sector::DigitalInfrastructure => {
+            (Some("technology"), Some("digital-infrastructure"), "Infra")
+        }
         Sector::IctServices => (None, Some("ict-services"), "Infra"),
         Sector::Health => (Some("healthcare"), Some("health"), "Health"),
         Sector::Banking => (Some("financial-services"), Some("banking"), "Infra"),
         Sector::FinancialMarkets => (None, Some("financial"), "Infra"),
         Sector::Water => (Some("water"), Some("drinking-water"), "Infra"),
-        Sector::Government => (Some("government-national"), Some("public-administration"), "Security"),
+        Sector::Government => (
+            Some("government-national"),
+            Some("public-administration"),
+            "Security",
+        ),
         Sector::StateRegistries => (Some("government-public-services"), None, "Infra"),
         Sector::Elections => (Some("elections"), None, "Security"),
         Sector::CivilDefence => (Some("emergency-services"), None, "Rescue"),
@@ -286,7 +327,9 @@ fn sector_names(sector: Sector) -> (Option<&'static str>, Option<&'static str>, 
 fn is_reserved_code(code: &str) -> bool {
     // The marks of other federations stay, so that they recognise their alerts.
     !code.starts_with(crate::origin::PREFIX)
-        && ["tlp:", "pap:", "vatra:", "severity:"].iter().any(|prefix| code.to_lowercase().starts_with(prefix))
+        && ["tlp:", "pap:", "vatra:", "severity:"]
+            .iter()
+            .any(|prefix| code.to_lowercase().starts_with(prefix))
 }
 
 /// Returns the alert's classification codes, plus a code for its exercise.
@@ -298,5 +341,10 @@ fn classification(alert: &AlertView) -> impl Iterator<Item = String> {
         .iter()
         .filter(|code| !is_reserved_code(code))
         .cloned()
-        .chain(alert.exercise.iter().map(|exercise| format!("exercise:{}", exercise.name)))
+        .chain(
+            alert
+                .exercise
+                .iter()
+                .map(|exercise| format!("exercise:{}", exercise.name)),
+        )
 }

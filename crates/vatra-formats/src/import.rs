@@ -90,8 +90,16 @@ pub enum Format {
 
 impl Format {
     /// All supported formats.
-    pub const ALL: [Format; 8] =
-        [Format::Ndjson, Format::Kev, Format::Misp, Format::Stix, Format::Csaf, Format::List, Format::Csv, Format::Cap];
+    pub const ALL: [Format; 8] = [
+        Format::Ndjson,
+        Format::Kev,
+        Format::Misp,
+        Format::Stix,
+        Format::Csaf,
+        Format::List,
+        Format::Csv,
+        Format::Cap,
+    ];
 
     /// Returns the name of the format, as used on the command line.
     #[must_use]
@@ -124,7 +132,10 @@ impl std::str::FromStr for Format {
     type Err = ParseFormatError;
 
     fn from_str(text: &str) -> Result<Format, ParseFormatError> {
-        Format::ALL.into_iter().find(|format| format.as_str() == text).ok_or(ParseFormatError)
+        Format::ALL
+            .into_iter()
+            .find(|format| format.as_str() == text)
+            .ok_or(ParseFormatError)
     }
 }
 
@@ -254,7 +265,12 @@ pub enum ProblemCause {
 impl ImportProblem {
     /// Creates a [`ProblemCause::Invalid`] problem, which only the author of the source can fix.
     pub(crate) fn new(field: impl Into<String>, detail: impl Into<String>) -> ImportProblem {
-        ImportProblem { field: field.into(), detail: detail.into(), cause: ProblemCause::Invalid, remedy: None }
+        ImportProblem {
+            field: field.into(),
+            detail: detail.into(),
+            cause: ProblemCause::Invalid,
+            remedy: None,
+        }
     }
 
     pub(crate) fn caused_by(self, cause: ProblemCause) -> ImportProblem {
@@ -262,7 +278,10 @@ impl ImportProblem {
     }
 
     pub(crate) fn with_remedy(self, remedy: impl Into<String>) -> ImportProblem {
-        ImportProblem { remedy: Some(remedy.into()), ..self }
+        ImportProblem {
+            remedy: Some(remedy.into()),
+            ..self
+        }
     }
 }
 
@@ -274,7 +293,10 @@ pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults)
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     let source: Box<dyn FormatReader + 'a> = if bytes.len() > INPUT_BYTES_MAX {
         let detail = format!("has {} bytes, the limit is {INPUT_BYTES_MAX}", bytes.len());
-        Box::new(std::iter::once(Imported::rejected(ItemLocation::File, ImportProblem::new("", detail))))
+        Box::new(std::iter::once(Imported::rejected(
+            ItemLocation::File,
+            ImportProblem::new("", detail),
+        )))
     } else {
         match format {
             Format::Ndjson => Box::new(ndjson::read(bytes, defaults)),
@@ -283,10 +305,18 @@ pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults)
             Format::Stix => stix::read(bytes, defaults),
             Format::Csaf => Box::new(csaf::read(bytes, defaults)),
             Format::Cap => Box::new(cap::read(bytes, defaults)),
-            Format::List | Format::Csv => Box::new(list::Reader { bytes: Some(bytes), format, defaults }),
+            Format::List | Format::Csv => Box::new(list::Reader {
+                bytes: Some(bytes),
+                format,
+                defaults,
+            }),
         }
     };
-    Importer { source, skipped: BTreeMap::new(), seen: BTreeMap::new() }
+    Importer {
+        source,
+        skipped: BTreeMap::new(),
+        seen: BTreeMap::new(),
+    }
 }
 
 /// Adds `number` to the count of skipped objects of type `kind`.
@@ -333,10 +363,15 @@ impl Iterator for Importer<'_> {
                 ImportedItem::Withdrawn { .. } => Ok(()),
             };
             if let Err(error) = checked {
-                imported.result = Err(ImportProblem::new(error.field, error.problem).with_remedy(error.remedy));
+                imported.result =
+                    Err(ImportProblem::new(error.field, error.problem).with_remedy(error.remedy));
             } else if let Some(earlier) = duplicate_of {
-                let detail = format!("{} is a duplicate of {earlier}", text::excerpt(&imported.external_id));
-                let problem = ImportProblem::new("external_id", detail).caused_by(ProblemCause::Duplicate);
+                let detail = format!(
+                    "{} is a duplicate of {earlier}",
+                    text::excerpt(&imported.external_id)
+                );
+                let problem =
+                    ImportProblem::new("external_id", detail).caused_by(ProblemCause::Duplicate);
                 imported.result = Err(problem);
             }
         }
@@ -365,7 +400,11 @@ impl Importer<'_> {
 
     /// Records an occurrence of `external_id`, and returns the location of its first occurrence if this one is a
     /// duplicate.
-    fn record_external_id(&mut self, external_id: &str, location: ItemLocation) -> Option<ItemLocation> {
+    fn record_external_id(
+        &mut self,
+        external_id: &str,
+        location: ItemLocation,
+    ) -> Option<ItemLocation> {
         let mut hash = [0; 16];
         hash.copy_from_slice(&Sha256::digest(external_id)[..16]);
         let earlier = self.seen.get(&hash).copied();
@@ -392,7 +431,13 @@ impl Imported {
         reason: Option<String>,
     ) -> Imported {
         let result = Ok(ImportedItem::Withdrawn { reason });
-        Imported { location, external_id, source_modified: at, result, invalid_indicators: Vec::new() }
+        Imported {
+            location,
+            external_id,
+            source_modified: at,
+            result,
+            invalid_indicators: Vec::new(),
+        }
     }
 
     /// Finishes a draft, and reports its invalid indicators in the result and in `skipped`.
@@ -403,10 +448,16 @@ impl Imported {
         defaults: &ImportDefaults,
         skipped: &mut BTreeMap<String, usize>,
     ) -> Imported {
-        let invalid_indicators = builder.as_mut().map(|builder| builder.report_invalid(skipped)).unwrap_or_default();
+        let invalid_indicators = builder
+            .as_mut()
+            .map(|builder| builder.report_invalid(skipped))
+            .unwrap_or_default();
         let result = builder.and_then(|builder| builder.finish(defaults));
         let modified = result.as_ref().ok().and_then(|draft| draft.source_modified);
-        Imported { invalid_indicators, ..Imported::new(location, external_id, modified, result) }
+        Imported {
+            invalid_indicators,
+            ..Imported::new(location, external_id, modified, result)
+        }
     }
 
     /// Creates the result for an item that produced a draft or a problem.
@@ -417,6 +468,12 @@ impl Imported {
         result: Result<AlertDraft, ImportProblem>,
     ) -> Imported {
         let result = result.map(|draft| ImportedItem::Alert(Box::new(draft)));
-        Imported { location, external_id, source_modified, result, invalid_indicators: Vec::new() }
+        Imported {
+            location,
+            external_id,
+            source_modified,
+            result,
+            invalid_indicators: Vec::new(),
+        }
     }
 }

@@ -22,7 +22,12 @@ pub fn observables(indicator: &Indicator) -> Vec<Observable> {
         all.extend(value.filter(|value| value.value_type() != ValueType::Domain));
     }
     if let Some(text) = &indicator.pattern {
-        all.extend(pattern::parse(text).equalities.iter().filter_map(pattern::Equality::observable));
+        all.extend(
+            pattern::parse(text)
+                .equalities
+                .iter()
+                .filter_map(pattern::Equality::observable),
+        );
     }
     all.sort_unstable();
     all.dedup();
@@ -40,16 +45,34 @@ mod tests {
         let pattern = "[domain-name:value='A.example' AND domain-name:resolves_to_refs[*].value IN ('192.0.2.1', 'x')] \
                        OR [url:value != 'http://b.example/' OR domain-name:value NOT IN ('c.example')]";
         for (indicator, expected) in [
-            (json!({"type": "domain|ip", "value": "A[.]example|192.0.2.1"}), "192.0.2.1 a.example"),
-            (json!({"type": "ip-dst|port", "value": "192.0.2.1|443"}), "192.0.2.1"),
-            (json!({"type": "stix", "pattern": pattern}), "192.0.2.1 a.example"),
-            (json!({"type": "stix", "pattern": r"[file:name = 'it\'s = \'a\'']"}), "it's = 'a'"),
-            (json!({"type": "imphash", "value": "AB".repeat(16)}), &"ab".repeat(16)),
+            (
+                json!({"type": "domain|ip", "value": "A[.]example|192.0.2.1"}),
+                "192.0.2.1 a.example",
+            ),
+            (
+                json!({"type": "ip-dst|port", "value": "192.0.2.1|443"}),
+                "192.0.2.1",
+            ),
+            (
+                json!({"type": "stix", "pattern": pattern}),
+                "192.0.2.1 a.example",
+            ),
+            (
+                json!({"type": "stix", "pattern": r"[file:name = 'it\'s = \'a\'']"}),
+                "it's = 'a'",
+            ),
+            (
+                json!({"type": "imphash", "value": "AB".repeat(16)}),
+                &"ab".repeat(16),
+            ),
             (json!({"type": "ipv4-addr", "value": "203.0.113.999"}), ""),
             (json!({"type": "mutex", "value": "global.lock"}), ""),
         ] {
             let found = observables(&serde_json::from_value(indicator).unwrap());
-            assert_eq!(Vec::from_iter(found.iter().map(Observable::to_string)).join(" "), expected);
+            assert_eq!(
+                Vec::from_iter(found.iter().map(Observable::to_string)).join(" "),
+                expected
+            );
         }
     }
 }

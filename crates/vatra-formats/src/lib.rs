@@ -55,6 +55,6 @@ pub mod origin;
 pub mod reconciliation;
 
 pub use import::{
-    Catalogue, Format, ImportDefaults, ImportProblem, Imported, ImportedItem, Importer, ItemLocation, ProblemCause,
-    detect, import,
+    Catalogue, Format, ImportDefaults, ImportProblem, Imported, ImportedItem, Importer,
+    ItemLocation, ProblemCause, detect, import,
 };

@@ -36,7 +36,8 @@ impl<'a> Origin<'a> {
     }
 
     fn from_path(path: &'a str) -> Option<Origin<'a>> {
-        path.split_once('/').map(|(federation, member)| Origin { federation, member })
+        path.split_once('/')
+            .map(|(federation, member)| Origin { federation, member })
     }
 
     pub(crate) fn mark(self) -> String {
@@ -60,7 +61,10 @@ impl<'a> Origin<'a> {
 
 impl<'a> Publication<'a> {
     pub(crate) fn origin(&self) -> Origin<'a> {
-        Origin { federation: &self.publisher.federation, member: self.alert.owner.as_str() }
+        Origin {
+            federation: &self.publisher.federation,
+            member: self.alert.owner.as_str(),
+        }
     }
 }
 
@@ -69,9 +73,14 @@ impl<'a> Publication<'a> {
 /// An export from Vatra that has lost its origin mark counts as the importer's own, because a duplicate would be
 /// exported again, without end.
 pub(crate) fn is_own<T: AsRef<str>>(tags: &[T], importing: Option<&str>) -> bool {
-    let mut origins = tags.iter().filter_map(|tag| Origin::from_mark(tag.as_ref())).peekable();
+    let mut origins = tags
+        .iter()
+        .filter_map(|tag| Origin::from_mark(tag.as_ref()))
+        .peekable();
     if origins.peek().is_none() {
-        return tags.iter().any(|tag| tag.as_ref().starts_with("vatra:kind="));
+        return tags
+            .iter()
+            .any(|tag| tag.as_ref().starts_with("vatra:kind="));
     }
     origins.any(|origin| origin.is_in(importing))
 }

@@ -13,7 +13,9 @@ use crate::{Catalogue, ImportProblem, ProblemCause};
 const REASON_CHARS_MAX: usize = 200;
 
 fn modified_at(alert: &AlertView) -> Option<WallMs> {
-    alert.newest_source_state().and_then(|state| state.modified_at)
+    alert
+        .newest_source_state()
+        .and_then(|state| state.modified_at)
 }
 
 /// Returns whether a withdrawal at the time `at` applies to `alert`. It does not if the source has modified the item
@@ -26,7 +28,11 @@ pub fn is_withdrawn(alert: &AlertView, at: Option<WallMs>) -> bool {
 /// Returns the source's reason for a withdrawal as one line for the alert's timeline.
 #[must_use]
 pub fn withdrawal_reason(reason: Option<&str>) -> String {
-    let reason: String = reason.unwrap_or("withdrawn by its source").chars().take(REASON_CHARS_MAX).collect();
+    let reason: String = reason
+        .unwrap_or("withdrawn by its source")
+        .chars()
+        .take(REASON_CHARS_MAX)
+        .collect();
     Vec::from_iter(reason.split_whitespace()).join(" ")
 }
 
@@ -34,22 +40,39 @@ pub fn withdrawal_reason(reason: Option<&str>) -> String {
 /// source now allows.
 #[must_use]
 pub fn is_restricted(problem: &ImportProblem) -> bool {
-    matches!(problem.cause, ProblemCause::TooStrict | ProblemCause::UnknownMarking)
+    matches!(
+        problem.cause,
+        ProblemCause::TooStrict | ProblemCause::UnknownMarking
+    )
 }
 
 /// Describes an active alert whose item [is restricted](is_restricted).
 #[must_use]
 pub fn still_active(alert: &AlertView) -> String {
-    format!("an earlier version is still active as TLP:{}: {}", alert.tlp.as_str().to_uppercase(), alert.id)
+    format!(
+        "an earlier version is still active as TLP:{}: {}",
+        alert.tlp.as_str().to_uppercase(),
+        alert.id
+    )
 }
 
 /// Returns the sorted external IDs of those `active` alerts of a catalogue that are not among its `listed` IDs.
 ///
 /// Ignores alerts that were imported from a newer release of the catalogue.
 #[must_use]
-pub fn delisted(catalogue: &Catalogue, listed: &BTreeSet<String>, active: Vec<AlertView>) -> Vec<String> {
-    let older = active.into_iter().filter(|alert| modified_at(alert) <= catalogue.released);
-    let mut ids = Vec::from_iter(older.filter_map(|alert| alert.external_id).filter(|id| !listed.contains(id)));
+pub fn delisted(
+    catalogue: &Catalogue,
+    listed: &BTreeSet<String>,
+    active: Vec<AlertView>,
+) -> Vec<String> {
+    let older = active
+        .into_iter()
+        .filter(|alert| modified_at(alert) <= catalogue.released);
+    let mut ids = Vec::from_iter(
+        older
+            .filter_map(|alert| alert.external_id)
+            .filter(|id| !listed.contains(id)),
+    );
     ids.sort_unstable();
     ids
 }

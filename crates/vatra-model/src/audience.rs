@@ -25,7 +25,9 @@ const AUDIENCE_REMEDY: &str = "specify member codes, a charter group, or @all";
 
 /// The members that may read a sealed record: 1 to 64 member codes, sorted and without duplicates. The same members
 /// form a distinct audience in each exercise.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(try_from = "Vec<MemberCode>", into = "Vec<MemberCode>")]
 pub struct Audience(Arc<[MemberCode]>, Option<Arc<Exercise>>);
 
@@ -41,7 +43,11 @@ impl Audience {
     ///
     /// # Errors
     /// Returns an error if `names` is empty or contains a name that is not defined in `epoch`.
-    pub fn resolve(names: &[String], owner: MemberCode, epoch: &CharterEpoch) -> Result<Option<Audience>, DraftError> {
+    pub fn resolve(
+        names: &[String],
+        owner: MemberCode,
+        epoch: &CharterEpoch,
+    ) -> Result<Option<Audience>, DraftError> {
         check_names(Some(names), Tlp::Clear)?;
         if names == [FEDERATION] {
             return Ok(None);
@@ -49,16 +55,26 @@ impl Audience {
         let all_codes = || epoch.members.iter().map(|member| member.code);
         let mut members = vec![owner];
         for name in names {
-            let group = name.strip_prefix('@').and_then(|group| epoch.groups.get(group));
+            let group = name
+                .strip_prefix('@')
+                .and_then(|group| epoch.groups.get(group));
             match (group, all_codes().find(|code| code.as_str() == name)) {
                 _ if name == ALL => members.extend(all_codes()),
                 (Some(group), _) => members.extend(group.members()),
                 (None, Some(code)) => members.push(code),
                 (None, None) => {
                     let groups = epoch.groups.keys().map(|group| format!("@{group}"));
-                    let known: Vec<String> = all_codes().map(|code| code.to_string()).chain(groups).collect();
-                    let problem = format!("contains {name:?}, which is not a member or group in the charter");
-                    return Err(DraftError::new(FIELD, problem, format!("choose from {}, {ALL}", known.join(", "))));
+                    let known: Vec<String> = all_codes()
+                        .map(|code| code.to_string())
+                        .chain(groups)
+                        .collect();
+                    let problem =
+                        format!("contains {name:?}, which is not a member or group in the charter");
+                    return Err(DraftError::new(
+                        FIELD,
+                        problem,
+                        format!("choose from {}, {ALL}", known.join(", ")),
+                    ));
                 }
             }
         }
@@ -75,8 +91,13 @@ impl Audience {
         let Some(codes) = codes else { return Ok(None) };
         let members: Option<Vec<MemberCode>> = codes.iter().map(|code| code.parse().ok()).collect();
         let audience = members.and_then(|members| Audience::try_from(members).ok());
-        let audience =
-            audience.ok_or_else(|| DraftError::new(FIELD, "is not a valid list of member codes", AUDIENCE_REMEDY))?;
+        let audience = audience.ok_or_else(|| {
+            DraftError::new(
+                FIELD,
+                "is not a valid list of member codes",
+                AUDIENCE_REMEDY,
+            )
+        })?;
         match writers.iter().find(|writer| !audience.contains(**writer)) {
             Some(writer) => {
                 let problem = format!("contains {writer}, which is not in the audience");
@@ -145,20 +166,42 @@ impl Audience {
 ///
 /// # Errors
 /// Returns an error that names the members whom the token may not address.
-pub fn check_addressable(audience: Option<&Audience>, own: MemberCode, allowed: Option<&[MemberCode]>) -> CheckResult {
-    let Some(allowed) = allowed else { return Ok(()) };
-    let join = |members: Vec<&MemberCode>| Vec::from_iter(members.into_iter().map(MemberCode::as_str)).join(", ");
+pub fn check_addressable(
+    audience: Option<&Audience>,
+    own: MemberCode,
+    allowed: Option<&[MemberCode]>,
+) -> CheckResult {
+    let Some(allowed) = allowed else {
+        return Ok(());
+    };
+    let join = |members: Vec<&MemberCode>| {
+        Vec::from_iter(members.into_iter().map(MemberCode::as_str)).join(", ")
+    };
     let forbidden = audience.map_or("the whole federation".to_owned(), |audience| {
-        join(audience.members().iter().filter(|member| **member != own && !allowed.contains(member)).collect())
+        join(
+            audience
+                .members()
+                .iter()
+                .filter(|member| **member != own && !allowed.contains(member))
+                .collect(),
+        )
     });
     if forbidden.is_empty() {
         return Ok(());
     }
-    let allowed = join(allowed.iter().filter(|member| **member != own).chain([&own]).collect());
+    let allowed = join(
+        allowed
+            .iter()
+            .filter(|member| **member != own)
+            .chain([&own])
+            .collect(),
+    );
     Err(DraftError::new(
         FIELD,
         format!("includes {forbidden}, which the token is not allowed to address"),
-        format!("write only to records whose audience is limited to {allowed}, or use another token"),
+        format!(
+            "write only to records whose audience is limited to {allowed}, or use another token"
+        ),
     ))
 }
 
@@ -166,9 +209,15 @@ pub fn check_addressable(audience: Option<&Audience>, own: MemberCode, allowed: 
 pub(crate) fn check_names(names: Option<&[String]>, tlp: Tlp) -> CheckResult {
     match names.filter(|names| *names != [FEDERATION]) {
         None if tlp <= Tlp::Green => Ok(()),
-        None => Err(DraftError::new(FIELD, format!("is required when tlp is {tlp}"), AUDIENCE_REMEDY)),
+        None => Err(DraftError::new(
+            FIELD,
+            format!("is required when tlp is {tlp}"),
+            AUDIENCE_REMEDY,
+        )),
         Some([]) => Err(DraftError::new(FIELD, "must not be empty", AUDIENCE_REMEDY)),
-        Some(names) => check::each_up_to(FIELD, names, MEMBERS_MAX, |name| check::token("", name, 64)),
+        Some(names) => {
+            check::each_up_to(FIELD, names, MEMBERS_MAX, |name| check::token("", name, 64))
+        }
     }
 }
 
@@ -178,7 +227,11 @@ impl TryFrom<Vec<MemberCode>> for Audience {
     fn try_from(mut members: Vec<MemberCode>) -> Result<Audience, AudienceError> {
         members.sort_unstable();
         members.dedup();
-        if (1..=MEMBERS_MAX).contains(&members.len()) { Ok(Audience(members.into(), None)) } else { Err(AudienceError) }
+        if (1..=MEMBERS_MAX).contains(&members.len()) {
+            Ok(Audience(members.into(), None))
+        } else {
+            Err(AudienceError)
+        }
     }
 }
 

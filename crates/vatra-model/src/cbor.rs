@@ -6,36 +6,71 @@ use minicbor::data::Type;
 use crate::change::ChangeError;
 
 /// Reads a definite-length text string of at most `max` bytes.
-pub(crate) fn text<'b>(d: &mut Decoder<'b>, what: &'static str, max: usize) -> Result<&'b str, ChangeError> {
+pub(crate) fn text<'b>(
+    d: &mut Decoder<'b>,
+    what: &'static str,
+    max: usize,
+) -> Result<&'b str, ChangeError> {
     let text = d.str().map_err(|_| ChangeError::Malformed { what })?;
     if text.len() > max {
-        return Err(ChangeError::TooLong { what, limit: max, found: text.len() });
+        return Err(ChangeError::TooLong {
+            what,
+            limit: max,
+            found: text.len(),
+        });
     }
     Ok(text)
 }
 
 /// Reads a definite-length byte string of exactly `N` bytes.
-pub(crate) fn fixed<const N: usize>(d: &mut Decoder<'_>, what: &'static str) -> Result<[u8; N], ChangeError> {
+pub(crate) fn fixed<const N: usize>(
+    d: &mut Decoder<'_>,
+    what: &'static str,
+) -> Result<[u8; N], ChangeError> {
     let bytes = d.bytes().map_err(|_| ChangeError::Malformed { what })?;
-    bytes.try_into().map_err(|_| ChangeError::TooLong { what, limit: N, found: bytes.len() })
+    bytes.try_into().map_err(|_| ChangeError::TooLong {
+        what,
+        limit: N,
+        found: bytes.len(),
+    })
 }
 
 /// Reads the header of a definite-length array of at most `max` items and returns its length.
-pub(crate) fn array(d: &mut Decoder<'_>, what: &'static str, max: usize) -> Result<usize, ChangeError> {
-    let len = d.array().ok().flatten().ok_or(ChangeError::Malformed { what })?;
+pub(crate) fn array(
+    d: &mut Decoder<'_>,
+    what: &'static str,
+    max: usize,
+) -> Result<usize, ChangeError> {
+    let len = d
+        .array()
+        .ok()
+        .flatten()
+        .ok_or(ChangeError::Malformed { what })?;
     bounded(len, what, max)
 }
 
 /// Reads the header of a definite-length map of at most `max` pairs and returns its length.
-pub(crate) fn map(d: &mut Decoder<'_>, what: &'static str, max: usize) -> Result<usize, ChangeError> {
-    let len = d.map().ok().flatten().ok_or(ChangeError::Malformed { what })?;
+pub(crate) fn map(
+    d: &mut Decoder<'_>,
+    what: &'static str,
+    max: usize,
+) -> Result<usize, ChangeError> {
+    let len = d
+        .map()
+        .ok()
+        .flatten()
+        .ok_or(ChangeError::Malformed { what })?;
     bounded(len, what, max)
 }
 
 fn bounded(len: u64, what: &'static str, max: usize) -> Result<usize, ChangeError> {
     match usize::try_from(len) {
         Ok(len) if len <= max => Ok(len),
-        _ => Err(ChangeError::TooLong { what, limit: max, found: usize::try_from(len).unwrap_or(usize::MAX) }),
+        _ => Err(ChangeError::TooLong {
+            what,
+            limit: max,
+            found: usize::try_from(len).unwrap_or(usize::MAX),
+        }),
     }
 }
 
@@ -54,7 +89,9 @@ pub(crate) fn skip(d: &mut Decoder<'_>, what: &'static str) -> Result<(), Change
 
 fn skip_at(d: &mut Decoder<'_>, what: &'static str, depth: usize) -> Result<(), ChangeError> {
     let malformed = ChangeError::Malformed { what };
-    let Some(depth) = depth.checked_sub(1) else { return Err(malformed) };
+    let Some(depth) = depth.checked_sub(1) else {
+        return Err(malformed);
+    };
     match d.datatype().map_err(|_| ChangeError::Malformed { what })? {
         Type::Array => {
             for _ in 0..array(d, what, 4096)? {
@@ -69,7 +106,9 @@ fn skip_at(d: &mut Decoder<'_>, what: &'static str, depth: usize) -> Result<(), 
             }
             Ok(())
         }
-        Type::ArrayIndef | Type::MapIndef | Type::BytesIndef | Type::StringIndef | Type::Tag => Err(malformed),
+        Type::ArrayIndef | Type::MapIndef | Type::BytesIndef | Type::StringIndef | Type::Tag => {
+            Err(malformed)
+        }
         _ => d.skip().map_err(|_| malformed),
     }
 }

@@ -49,7 +49,9 @@ pub enum CertificateError {
     #[error("malformed certificate: {what}")]
     Malformed { what: &'static str },
     /// A name is empty, too long, or contains characters other than a-z, 0-9, `-`, `_` and `.`.
-    #[error("{what} must be 1 to {NODE_NAME_BYTES_MAX} characters of a-z, 0-9, '-', '_' and '.', not {found:?}")]
+    #[error(
+        "{what} must be 1 to {NODE_NAME_BYTES_MAX} characters of a-z, 0-9, '-', '_' and '.', not {found:?}"
+    )]
     Name {
         what: &'static str,
         /// The invalid name, truncated to 80 characters.
@@ -81,9 +83,13 @@ impl From<ChangeError> for CertificateError {
 /// # Errors
 /// Returns [`CertificateError::Name`] if the name is invalid.
 pub fn check_name(what: &'static str, name: &str) -> Result<(), CertificateError> {
-    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
+    let is_allowed =
+        |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_' | '.');
     if name.is_empty() || name.len() > NODE_NAME_BYTES_MAX || !name.chars().all(is_allowed) {
-        return Err(CertificateError::Name { what, found: name.chars().take(80).collect() });
+        return Err(CertificateError::Name {
+            what,
+            found: name.chars().take(80).collect(),
+        });
     }
     Ok(())
 }
@@ -98,7 +104,11 @@ impl NodeCertificate {
         check_name("node", &self.node)?;
         let body = self.encode_body();
         let signature = root.sign(LABEL_CERTIFICATE, &body);
-        Ok(SignedCertificate { certificate: self, body, signature })
+        Ok(SignedCertificate {
+            certificate: self,
+            body,
+            signature,
+        })
     }
 
     /// Returns the id of the log that this node writes in `incarnation`.
@@ -111,8 +121,13 @@ impl NodeCertificate {
         let mut bytes = Vec::with_capacity(128);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            e.array(6)?.str(self.member.as_str())?.str(&self.site)?.str(&self.node)?;
-            e.bytes(&self.key.0)?.u64(self.not_before.0)?.u64(self.serial)?;
+            e.array(6)?
+                .str(self.member.as_str())?
+                .str(&self.site)?
+                .str(&self.node)?;
+            e.bytes(&self.key.0)?
+                .u64(self.not_before.0)?
+                .u64(self.serial)?;
             Ok(())
         })();
         written.expect("writing to a Vec cannot fail");
@@ -126,7 +141,9 @@ impl NodeCertificate {
         }
         let member = cbor::text(&mut d, "member", 8)?;
         let certificate = NodeCertificate {
-            member: member.parse().map_err(|_| CertificateError::Malformed { what: "member" })?,
+            member: member
+                .parse()
+                .map_err(|_| CertificateError::Malformed { what: "member" })?,
             site: cbor::text(&mut d, "site", NODE_NAME_BYTES_MAX)?.to_owned(),
             node: cbor::text(&mut d, "node", NODE_NAME_BYTES_MAX)?.to_owned(),
             key: NodeKey(cbor::fixed(&mut d, "node key")?),
@@ -134,7 +151,9 @@ impl NodeCertificate {
             serial: cbor::unsigned(&mut d, "serial")?,
         };
         if d.position() != bytes.len() {
-            return Err(CertificateError::Malformed { what: "trailing bytes" });
+            return Err(CertificateError::Malformed {
+                what: "trailing bytes",
+            });
         }
         check_name("site", &certificate.site)?;
         check_name("node", &certificate.node)?;
@@ -184,14 +203,25 @@ impl SignedCertificate {
         }
         let mut d = Decoder::new(bytes);
         if cbor::array(&mut d, "certificate", 2)? != 2 {
-            return Err(CertificateError::Malformed { what: "certificate" });
+            return Err(CertificateError::Malformed {
+                what: "certificate",
+            });
         }
-        let body = d.bytes().map_err(|_| CertificateError::Malformed { what: "body" })?.to_vec();
+        let body = d
+            .bytes()
+            .map_err(|_| CertificateError::Malformed { what: "body" })?
+            .to_vec();
         let signature = cbor::fixed(&mut d, "signature")?;
         if d.position() != bytes.len() {
-            return Err(CertificateError::Malformed { what: "trailing bytes" });
+            return Err(CertificateError::Malformed {
+                what: "trailing bytes",
+            });
         }
-        Ok(SignedCertificate { certificate: NodeCertificate::decode_body(&body)?, body, signature })
+        Ok(SignedCertificate {
+            certificate: NodeCertificate::decode_body(&body)?,
+            body,
+            signature,
+        })
     }
 }
 
@@ -219,15 +249,24 @@ mod tests {
         let read = SignedCertificate::decode(&signed.encode()).expect("valid encoding");
         assert_eq!(read, signed);
         assert_eq!(read.verify(&root.root_key()), Ok(()));
-        assert!(read.verify(&Secret::from_seed(&[3; 32]).root_key()).is_err());
-        assert_eq!(hex::encode(signed.encode()), include_str!("../tests/golden/certificate-v1.hex").trim());
+        assert!(
+            read.verify(&Secret::from_seed(&[3; 32]).root_key())
+                .is_err()
+        );
+        assert_eq!(
+            hex::encode(signed.encode()),
+            include_str!("../tests/golden/certificate-v1.hex").trim()
+        );
     }
 
     #[test]
     fn invalid_names_are_rejected() {
         let root = Secret::from_seed(&[2; 32]);
         for bad in ["", "Kyiv", "a b", &"x".repeat(65), "kyiv\n"] {
-            let named = NodeCertificate { node: bad.to_owned(), ..certificate() };
+            let named = NodeCertificate {
+                node: bad.to_owned(),
+                ..certificate()
+            };
             assert!(named.sign(&root).is_err(), "{bad:?}");
         }
     }

@@ -98,7 +98,9 @@ pub enum IdSource {
 }
 
 /// What caused a change. Automatic changes lose every conflict with a person's (ADR 0072).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "ChangeSource")]
 #[repr(u8)]
@@ -270,14 +272,18 @@ impl KeyAnnouncement {
     /// There is one part for up to 16 readers, and at most three.
     #[must_use]
     pub fn to_changes(&self) -> Vec<Vec<u8>> {
-        self.encode().chunks(CHANGE_BYTES_MAX).map(<[u8]>::to_vec).collect()
+        self.encode()
+            .chunks(CHANGE_BYTES_MAX)
+            .map(<[u8]>::to_vec)
+            .collect()
     }
 
     /// Encodes the announcement as a CBOR map.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        encode_announcement(&mut Encoder::new(&mut bytes), self).expect("writing to a Vec cannot fail");
+        encode_announcement(&mut Encoder::new(&mut bytes), self)
+            .expect("writing to a Vec cannot fail");
         bytes
     }
 
@@ -285,7 +291,10 @@ impl KeyAnnouncement {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<KeyAnnouncement> {
         let mut d = Decoder::new(bytes);
-        RawChange::read(&mut d).ok().filter(|_| d.position() == bytes.len())?.into_announcement()
+        RawChange::read(&mut d)
+            .ok()
+            .filter(|_| d.position() == bytes.len())?
+            .into_announcement()
     }
 }
 
@@ -298,7 +307,11 @@ pub enum ChangeError {
     Malformed { what: &'static str },
     /// An item exceeds its length limit, or a fixed-length item has the wrong length.
     #[error("invalid change: {what} has length {found}, but the limit is {limit}")]
-    TooLong { what: &'static str, limit: usize, found: usize },
+    TooLong {
+        what: &'static str,
+        limit: usize,
+        found: usize,
+    },
     /// A required item is missing.
     #[error("invalid change: missing {what}")]
     Missing { what: &'static str },
@@ -329,14 +342,28 @@ pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
         None => ("vatra record v1", Vec::new()),
         Some(audience) => ("vatra record v2", audience.name().to_vec()),
     };
-    RecordId(digest16(label, &[&name, &head, &owner.padded(), &[count], &writers, &[tag], source]))
+    RecordId(digest16(
+        label,
+        &[
+            &name,
+            &head,
+            &owner.padded(),
+            &[count],
+            &writers,
+            &[tag],
+            source,
+        ],
+    ))
 }
 
 /// Interprets a register value as a wall-clock time. Returns `None` unless it is an integer in the valid range.
 #[must_use]
 pub fn wall_time(value: &Value) -> Option<WallMs> {
     match value {
-        Value::Int(ms) => u64::try_from(*ms).ok().filter(|ms| *ms <= WALL_MS_MAX).map(WallMs),
+        Value::Int(ms) => u64::try_from(*ms)
+            .ok()
+            .filter(|ms| *ms <= WALL_MS_MAX)
+            .map(WallMs),
         _ => None,
     }
 }
@@ -357,7 +384,8 @@ impl Change {
     /// Sets the source of a create or edit.
     #[must_use]
     pub fn with_source(mut self, cause: Source) -> Change {
-        if let Change::Create(Create { source, .. }) | Change::Edit(Edit { source, .. }) = &mut self {
+        if let Change::Create(Create { source, .. }) | Change::Edit(Edit { source, .. }) = &mut self
+        {
             *source = cause;
         }
         self
@@ -399,7 +427,10 @@ impl Change {
             Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return,
         };
         let value = Value::Int(i64::try_from(at.0).unwrap_or(i64::MAX));
-        ops.push(Op::Set { field: register.to_owned(), value });
+        ops.push(Op::Set {
+            field: register.to_owned(),
+            value,
+        });
     }
 
     /// Encodes the change as CBOR.
@@ -420,7 +451,11 @@ impl Change {
             Change::Edit(edit) => encode_edit(&mut e, edit, token_name),
             Change::Open(open) => encode_open(&mut e, open),
             Change::Tombstone(tombstone) => tombstone.encode(&mut e),
-            Change::Unknown { kind } => e.map(1).and_then(|e| e.u64(KEY_TYPE)).and_then(|e| e.u64(*kind)).map(|_| ()),
+            Change::Unknown { kind } => e
+                .map(1)
+                .and_then(|e| e.u64(KEY_TYPE))
+                .and_then(|e| e.u64(*kind))
+                .map(|_| ()),
         }
         .expect("writing to a Vec cannot fail");
         bytes
@@ -438,12 +473,18 @@ impl Change {
     /// Returns a [`ChangeError`] for the first item that is malformed, missing or too long.
     pub fn decode(bytes: &[u8]) -> Result<Change, ChangeError> {
         if bytes.len() > CHANGE_BYTES_MAX {
-            return Err(ChangeError::TooLong { what: "the encoding", limit: CHANGE_BYTES_MAX, found: bytes.len() });
+            return Err(ChangeError::TooLong {
+                what: "the encoding",
+                limit: CHANGE_BYTES_MAX,
+                found: bytes.len(),
+            });
         }
         let mut d = Decoder::new(bytes);
         let parts = RawChange::read(&mut d)?;
         if d.position() != bytes.len() {
-            return Err(ChangeError::Malformed { what: "trailing bytes" });
+            return Err(ChangeError::Malformed {
+                what: "trailing bytes",
+            });
         }
         parts.into_change()
     }
@@ -464,7 +505,11 @@ mod tests {
 
     #[test]
     fn token_name_is_optional_and_does_not_affect_decoding() {
-        let ops = vec![Op::Add { set: "sectors".into(), key: "energy".into(), value: Value::Bool(true) }];
+        let ops = vec![Op::Add {
+            set: "sectors".into(),
+            key: "energy".into(),
+            value: Value::Bool(true),
+        }];
         let (record, deps) = (RecordId([1; 16]), vec![ChangeId([2; 16])]);
         let change = Change::Edit(Edit {
             record,
@@ -475,9 +520,16 @@ mod tests {
             seen: Seen::default(),
             audience: None,
         });
-        for (written, read) in [(None, None), (Some("night desk"), Some("night desk")), (Some("two\nlines"), None)] {
+        for (written, read) in [
+            (None, None),
+            (Some("night desk"), Some("night desk")),
+            (Some("two\nlines"), None),
+        ] {
             let bytes = change.encode_attributed(written);
-            assert_eq!((Change::decode(&bytes).as_ref(), Change::token_name(&bytes)), (Ok(&change), read));
+            assert_eq!(
+                (Change::decode(&bytes).as_ref(), Change::token_name(&bytes)),
+                (Ok(&change), read)
+            );
         }
     }
 }

@@ -113,7 +113,9 @@ pub enum CharterError {
     #[error("invalid revocation by {member}: {problem}")]
     Own { member: MemberCode, problem: String },
     /// A sealing key rotation is invalid.
-    #[error("the new sealing key of {member} is not signed by that member's root key in the charter")]
+    #[error(
+        "the new sealing key of {member} is not signed by that member's root key in the charter"
+    )]
     Rekey { member: MemberCode },
     /// The chain contains an epoch that differs from the local epoch with the same number.
     #[error("charter epoch {epoch} differs from the local epoch with the same number")]
@@ -141,14 +143,26 @@ impl Charter {
     /// Returns a [`CharterError`] if `first` is not epoch 1 or is not signed by a majority of its own full members.
     pub fn from_first_epoch(first: SignedEpoch) -> Result<Charter, CharterError> {
         if first.epoch.epoch != 1 || first.epoch.previous != [0; 32] {
-            return Err(CharterError::Chain { expected_after: 0, found: first.epoch.epoch });
+            return Err(CharterError::Chain {
+                expected_after: 0,
+                found: first.epoch.epoch,
+            });
         }
         check_votes(&first, &first.epoch)?;
         if !first.epoch.cuts.is_empty() {
-            return Err(CharterError::Rule { epoch: 1, problem: "the first epoch cannot cut a member".into() });
+            return Err(CharterError::Rule {
+                epoch: 1,
+                problem: "the first epoch cannot cut a member".into(),
+            });
         }
         let (revoked, terms) = Default::default();
-        let mut charter = Charter { epochs: Vec::new(), own: Vec::new(), revoked, terms, rekeys: Vec::new() };
+        let mut charter = Charter {
+            epochs: Vec::new(),
+            own: Vec::new(),
+            revoked,
+            terms,
+            rekeys: Vec::new(),
+        };
         charter.push(first);
         Ok(charter)
     }
@@ -160,9 +174,15 @@ impl Charter {
     /// members, replaces only one of a member's two keys, or does not state exactly the required cuts.
     pub fn extend(&mut self, next: SignedEpoch) -> Result<(), CharterError> {
         let last = self.last();
-        let chain = CharterError::Chain { expected_after: last.epoch.epoch, found: next.epoch.epoch };
+        let chain = CharterError::Chain {
+            expected_after: last.epoch.epoch,
+            found: next.epoch.epoch,
+        };
         let full = self.epochs.len() >= CHARTER_EPOCHS_MAX;
-        if full || last.epoch.epoch.checked_add(1) != Some(next.epoch.epoch) || next.epoch.previous != last.hash() {
+        if full
+            || last.epoch.epoch.checked_add(1) != Some(next.epoch.epoch)
+            || next.epoch.previous != last.hash()
+        {
             return Err(chain);
         }
         check_votes(&next, &last.epoch)?;
@@ -183,10 +203,14 @@ impl Charter {
         // A member's key rotations are valid only while its root key is. Replacing only the root key would reinstate a
         // retired sealing key, and a sealing key replaced alone could be overridden by a rotation.
         let replaces_one_key = |new: &&CharterMember| {
-            last.epoch.member(new.code).is_some_and(|old| (old.root == new.root) != (old.sealing == new.sealing))
+            last.epoch
+                .member(new.code)
+                .is_some_and(|old| (old.root == new.root) != (old.sealing == new.sealing))
         };
         if let Some(member) = next.epoch.members.iter().find(replaces_one_key) {
-            return Err(CharterError::OneKeyReplaced { member: member.code });
+            return Err(CharterError::OneKeyReplaced {
+                member: member.code,
+            });
         }
         self.check_cuts(&next.epoch)?;
         // A unilateral revocation lapses with the root key that signed it. Otherwise the former holder of that key could
@@ -214,7 +238,10 @@ impl Charter {
     /// revocation, or it would exceed [`OWN_REVOCATIONS_MAX`] or [`OWN_REVOCATIONS_BYTES_MAX`].
     pub fn revoke(&mut self, own: OwnRevocation) -> Result<bool, CharterError> {
         let problem = "the member is not in the charter".to_owned();
-        let member = self.current().member(own.member).ok_or(CharterError::Own { member: own.member, problem })?;
+        let member = self.current().member(own.member).ok_or(CharterError::Own {
+            member: own.member,
+            problem,
+        })?;
         match self.insertion_for(&own) {
             Insertion::Redundant => return Ok(false),
             Insertion::Full => {
@@ -223,7 +250,10 @@ impl Charter {
                      {OWN_REVOCATIONS_BYTES_MAX} bytes in total; draft the next epoch with `vatra charter new`, which \
                      includes the earlier ones, and add this one with `vatra charter revoke`"
                 );
-                return Err(CharterError::Own { member: own.member, problem });
+                return Err(CharterError::Own {
+                    member: own.member,
+                    problem,
+                });
             }
             Insertion::Allowed => {}
         }
@@ -249,14 +279,20 @@ impl Charter {
     /// Returns the unilateral revocations in the form in which the next epoch must list them.
     #[must_use]
     pub fn own_revocations_for_epoch(&self) -> Vec<Revocation> {
-        let scoped = |own: &OwnRevocation| Revocation { only_of: Some(own.member), ..own.revocation.clone() };
+        let scoped = |own: &OwnRevocation| Revocation {
+            only_of: Some(own.member),
+            ..own.revocation.clone()
+        };
         merged_by_scope(self.own.iter().map(scoped))
     }
 
     /// Returns all revocations from epochs and from individual members, sorted by key.
     #[must_use]
     pub fn revocations(&self) -> Vec<Revocation> {
-        let by_epochs = self.epochs.iter().flat_map(|epoch| epoch.epoch.revocations.iter().cloned());
+        let by_epochs = self
+            .epochs
+            .iter()
+            .flat_map(|epoch| epoch.epoch.revocations.iter().cloned());
         merged_by_scope(by_epochs.chain(self.own_revocations_for_epoch()))
     }
 
@@ -304,7 +340,10 @@ impl Charter {
     /// Returns the hash of the first epoch, which identifies the federation.
     #[must_use]
     pub fn founding_hash(&self) -> [u8; 32] {
-        self.epochs.first().expect("a charter has at least one epoch").hash()
+        self.epochs
+            .first()
+            .expect("a charter has at least one epoch")
+            .hash()
     }
 
     /// Returns all epochs, oldest first.
@@ -314,7 +353,9 @@ impl Charter {
     }
 
     fn last(&self) -> &SignedEpoch {
-        self.epochs.last().expect("a charter has at least one epoch")
+        self.epochs
+            .last()
+            .expect("a charter has at least one epoch")
     }
 
     /// Checks that a certificate belongs to a current member and that its key is not revoked. Returns the member's
@@ -324,7 +365,10 @@ impl Charter {
     /// Returns an [`AdmitError`] with the reason why the node is not admitted.
     pub fn admit(&self, certificate: &SignedCertificate) -> Result<MemberRole, AdmitError> {
         let claimed = certificate.certificate();
-        let member = self.current().member(claimed.member).ok_or(AdmitError::UnknownMember(claimed.member))?;
+        let member = self
+            .current()
+            .member(claimed.member)
+            .ok_or(AdmitError::UnknownMember(claimed.member))?;
         self.admit_in_term(certificate, self.term(claimed.member))?;
         if self.is_revoked(claimed.member, &claimed.key) {
             return Err(AdmitError::Revoked(claimed.key));
@@ -344,7 +388,13 @@ impl Charter {
         let mut rejection = AdmitError::UnknownMember(code);
         let mut tried = None;
         for epoch in self.epochs.iter().rev() {
-            let Some(member) = epoch.epoch.member(code).filter(|member| tried != Some(member.root)) else { continue };
+            let Some(member) = epoch
+                .epoch
+                .member(code)
+                .filter(|member| tried != Some(member.root))
+            else {
+                continue;
+            };
             tried = Some(member.root);
             match certificate.verify(&member.root) {
                 Ok(()) => return Ok(self.log_role(code)),
@@ -360,15 +410,26 @@ impl Charter {
     /// and epochs. Epochs are only ever appended, so all nodes with the same charter return the same role.
     #[must_use]
     pub fn log_role(&self, member: MemberCode) -> MemberRole {
-        let named = self.epochs.iter().filter_map(|epoch| epoch.epoch.member(member));
-        let is_member = named.into_iter().any(|member| member.role == MemberRole::Member);
-        if is_member { MemberRole::Member } else { MemberRole::Observer }
+        let named = self
+            .epochs
+            .iter()
+            .filter_map(|epoch| epoch.epoch.member(member));
+        let is_member = named
+            .into_iter()
+            .any(|member| member.role == MemberRole::Member);
+        if is_member {
+            MemberRole::Member
+        } else {
+            MemberRole::Observer
+        }
     }
 
     /// Returns whether the charter contains any cut: of a node key, or of a member.
     #[must_use]
     pub fn has_revocations(&self) -> bool {
-        !self.revoked.is_empty() || !self.own.is_empty() || self.terms.values().any(|terms| terms.len() > 1)
+        !self.revoked.is_empty()
+            || !self.own.is_empty()
+            || self.terms.values().any(|terms| terms.len() > 1)
     }
 
     /// Returns whether a node key is revoked, by an epoch or unilaterally by `member`.
@@ -379,9 +440,15 @@ impl Charter {
 
     /// Returns the cuts of the revocations that apply to a member's key.
     fn revocation_cuts(&self, member: MemberCode, key: NodeKey) -> impl Iterator<Item = &Cut> {
-        let first = self.own.partition_point(|own| (own.member, own.revocation.key) < (member, key));
-        let own = self.own[first..].iter().take_while(move |own| (own.member, own.revocation.key) == (member, key));
-        self.revoked.cuts(key, Some(member)).chain(own.map(|own| &own.revocation.cut))
+        let first = self
+            .own
+            .partition_point(|own| (own.member, own.revocation.key) < (member, key));
+        let own = self.own[first..]
+            .iter()
+            .take_while(move |own| (own.member, own.revocation.key) == (member, key));
+        self.revoked
+            .cuts(key, Some(member))
+            .chain(own.map(|own| &own.revocation.cut))
     }
 
     /// Encodes the charter as CBOR: `[signed epoch bytes, .., own revocation, .., new sealing key, ..]`.
@@ -411,7 +478,9 @@ fn merged_by_scope(revocations: impl Iterator<Item = Revocation>) -> Vec<Revocat
 }
 
 fn encoded(
-    write: impl FnOnce(&mut Encoder<&mut Vec<u8>>) -> Result<(), minicbor::encode::Error<std::convert::Infallible>>,
+    write: impl FnOnce(
+        &mut Encoder<&mut Vec<u8>>,
+    ) -> Result<(), minicbor::encode::Error<std::convert::Infallible>>,
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
     write(&mut Encoder::new(&mut bytes)).expect("writing to a Vec cannot fail");
@@ -420,7 +489,15 @@ fn encoded(
 
 fn check_votes(epoch: &SignedEpoch, voters: &CharterEpoch) -> Result<(), CharterError> {
     let (have, need) = epoch.votes(voters)?;
-    if have < need { Err(CharterError::Threshold { epoch: epoch.epoch.epoch, have, need }) } else { Ok(()) }
+    if have < need {
+        Err(CharterError::Threshold {
+            epoch: epoch.epoch.epoch,
+            have,
+            need,
+        })
+    } else {
+        Ok(())
+    }
 }
 
 /// Reason why a node is not admitted. Its links are rejected and its entries are not shown.

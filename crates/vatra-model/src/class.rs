@@ -9,7 +9,9 @@ use thiserror::Error;
 
 /// Delivery priority. On every hop, a more urgent class overtakes a less urgent one: `flash`, `priority`, `routine`,
 /// `bulk`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 #[repr(u8)]
 pub enum Class {
@@ -66,6 +68,9 @@ impl FromStr for Class {
     type Err = ParseClassError;
 
     fn from_str(text: &str) -> Result<Class, ParseClassError> {
-        Class::ALL.into_iter().find(|class| class.as_str() == text).ok_or(ParseClassError)
+        Class::ALL
+            .into_iter()
+            .find(|class| class.as_str() == text)
+            .ok_or(ParseClassError)
     }
 }

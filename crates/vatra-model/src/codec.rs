@@ -39,7 +39,8 @@ pub fn encode<T: Encode>(value: &T) -> Vec<u8> {
 /// Panics under the same condition as [`encode`].
 #[must_use]
 pub fn encode_serde<T: Serialize>(value: &T) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, CONFIG).expect("locally built values stay within the frame limit")
+    bincode::serde::encode_to_vec(value, CONFIG)
+        .expect("locally built values stay within the frame limit")
 }
 
 /// Decodes a value that occupies all of `bytes`. `what` describes the value in errors.
@@ -54,8 +55,15 @@ pub fn decode<T: Decode<()>>(bytes: &[u8], what: &'static str) -> Result<T, Deco
 ///
 /// # Errors
 /// Fails under the same conditions as [`decode`].
-pub fn decode_serde<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, DecodeError> {
-    require_consumed(bytes, what, bincode::serde::decode_from_slice(bytes, CONFIG))
+pub fn decode_serde<T: DeserializeOwned>(
+    bytes: &[u8],
+    what: &'static str,
+) -> Result<T, DecodeError> {
+    require_consumed(
+        bytes,
+        what,
+        bincode::serde::decode_from_slice(bytes, CONFIG),
+    )
 }
 
 fn require_consumed<T>(
@@ -63,9 +71,15 @@ fn require_consumed<T>(
     what: &'static str,
     decoded: Result<(T, usize), bincode::error::DecodeError>,
 ) -> Result<T, DecodeError> {
-    let (value, used) = decoded.map_err(|error| DecodeError { what, reason: error.to_string() })?;
+    let (value, used) = decoded.map_err(|error| DecodeError {
+        what,
+        reason: error.to_string(),
+    })?;
     if used != bytes.len() {
-        return Err(DecodeError { what, reason: format!("{} trailing bytes", bytes.len() - used) });
+        return Err(DecodeError {
+            what,
+            reason: format!("{} trailing bytes", bytes.len() - used),
+        });
     }
     Ok(value)
 }

@@ -36,7 +36,10 @@ pub struct KeyRef {
 
 impl KeyRef {
     /// The encoding of an unsealed entry's key in the header.
-    const NONE: KeyRef = KeyRef { id: KeyId([0; 16]), announced: Seq(0) };
+    const NONE: KeyRef = KeyRef {
+        id: KeyId([0; 16]),
+        announced: Seq(0),
+    };
 }
 
 /// The signed part of an entry.
@@ -96,7 +99,9 @@ pub enum EntryError {
     ///
     /// The signature remains valid without the change, so any relay could strip content. Only the member that wrote a
     /// change may authorise its omission (ADR 0032).
-    #[error("a change is missing, and this node has no statement from its member that erases or prunes it")]
+    #[error(
+        "a change is missing, and this node has no statement from its member that erases or prunes it"
+    )]
     Erased,
     /// The changes do not match the signed hash, count or length.
     #[error("the changes do not match the signed header")]
@@ -105,7 +110,9 @@ pub enum EntryError {
     #[error("the predecessor hash must be zero for entry 0 and non-zero for later entries")]
     Prev,
     /// The entry names a key that cannot have been announced, or belongs to an exercise without being sealed.
-    #[error("a sealed entry must follow its key announcement, and an exercise entry must be sealed")]
+    #[error(
+        "a sealed entry must follow its key announcement, and an exercise entry must be sealed"
+    )]
     Key,
     /// The signature is invalid.
     #[error(transparent)]
@@ -165,8 +172,11 @@ impl EntryHeader {
             change_count: u16::from_le_bytes(take(&mut rest)),
             changes_len: u32::from_le_bytes(take(&mut rest)),
             changes_root: take(&mut rest),
-            key: Some(KeyRef { id: KeyId(take(&mut rest)), announced: Seq(u64::from_le_bytes(take(&mut rest))) })
-                .filter(|key| *key != KeyRef::NONE),
+            key: Some(KeyRef {
+                id: KeyId(take(&mut rest)),
+                announced: Seq(u64::from_le_bytes(take(&mut rest))),
+            })
+            .filter(|key| *key != KeyRef::NONE),
         };
         header.validate()?;
         Ok(header)
@@ -176,8 +186,14 @@ impl EntryHeader {
         if (self.seq.0 == 0) != (self.prev == EntryHash::ZERO) {
             return Err(EntryError::Prev);
         }
-        let is_valid = self.key.map_or(self.realm == Realm::OPS, |key| (Seq(1)..=self.seq).contains(&key.announced));
-        if is_valid { Ok(()) } else { Err(EntryError::Key) }
+        let is_valid = self.key.map_or(self.realm == Realm::OPS, |key| {
+            (Seq(1)..=self.seq).contains(&key.announced)
+        });
+        if is_valid {
+            Ok(())
+        } else {
+            Err(EntryError::Key)
+        }
     }
 
     /// Returns whether the entry announces the key that it names, instead of being sealed with it.
@@ -267,7 +283,11 @@ impl EntryDraft {
     /// Builds the header for `changes`.
     #[must_use]
     pub fn header_for(&self, changes: &[Slot]) -> EntryHeader {
-        let len: usize = changes.iter().filter_map(Slot::bytes).map(<[u8]>::len).sum();
+        let len: usize = changes
+            .iter()
+            .filter_map(Slot::bytes)
+            .map(<[u8]>::len)
+            .sum();
         EntryHeader {
             realm: self.realm,
             log: self.log,
@@ -299,12 +319,23 @@ impl Entry {
     ///
     /// # Errors
     /// Returns [`EntryError::TooLarge`] if `changes` is empty or exceeds a count or size limit.
-    pub fn sign(draft: &EntryDraft, changes: Vec<Vec<u8>>, secret: &Secret) -> Result<CheckedEntry, EntryError> {
-        let changes: Vec<Slot> = changes.into_iter().map(|bytes| Slot::Present(bytes.into())).collect();
+    pub fn sign(
+        draft: &EntryDraft,
+        changes: Vec<Vec<u8>>,
+        secret: &Secret,
+    ) -> Result<CheckedEntry, EntryError> {
+        let changes: Vec<Slot> = changes
+            .into_iter()
+            .map(|bytes| Slot::Present(bytes.into()))
+            .collect();
         check_sizes(&changes)?;
         let header = draft.header_for(&changes);
         let bytes = header.encode();
-        let entry = Entry { header, signature: secret.sign(LABEL_ENTRY, &bytes), changes };
+        let entry = Entry {
+            header,
+            signature: secret.sign(LABEL_ENTRY, &bytes),
+            changes,
+        };
         Ok(CheckedEntry {
             hash: EntryHash(Sha256::digest(bytes).into()),
             entry,
@@ -333,9 +364,18 @@ impl Entry {
     pub(crate) fn check_header(self, origin: &Public) -> Result<CheckedEntry, EntryError> {
         check_sizes(&self.changes)?;
         let header = &self.header;
-        let len: usize = self.changes.iter().filter_map(Slot::bytes).map(<[u8]>::len).sum();
+        let len: usize = self
+            .changes
+            .iter()
+            .filter_map(Slot::bytes)
+            .map(<[u8]>::len)
+            .sum();
         // The length of an erased change is unknown, so the signed total can then only be bounded.
-        let len_max = if self.changes.iter().any(|slot| slot.bytes().is_none()) { ENTRY_BYTES_MAX } else { len };
+        let len_max = if self.changes.iter().any(|slot| slot.bytes().is_none()) {
+            ENTRY_BYTES_MAX
+        } else {
+            len
+        };
         if usize::from(header.change_count) != self.changes.len()
             || !(len..=len_max).contains(&(header.changes_len as usize))
         {
@@ -382,29 +422,47 @@ impl Entry {
     pub fn decode_changes(mut bytes: &[u8], count: u16) -> Result<Vec<Slot>, EntryError> {
         let count = usize::from(count);
         if count > ENTRY_CHANGES_MAX {
-            return Err(EntryError::TooLarge { changes: count, bytes: bytes.len() });
+            return Err(EntryError::TooLarge {
+                changes: count,
+                bytes: bytes.len(),
+            });
         }
         let mut changes = Vec::with_capacity(count);
         for _ in 0..count {
-            let len =
-                u32::from_le_bytes(*bytes.split_first_chunk().map(split_to(&mut bytes)).ok_or(EntryError::Length)?);
+            let len = u32::from_le_bytes(
+                *bytes
+                    .split_first_chunk()
+                    .map(split_to(&mut bytes))
+                    .ok_or(EntryError::Length)?,
+            );
             if len == ERASED {
-                let hash = *bytes.split_first_chunk().map(split_to(&mut bytes)).ok_or(EntryError::Length)?;
+                let hash = *bytes
+                    .split_first_chunk()
+                    .map(split_to(&mut bytes))
+                    .ok_or(EntryError::Length)?;
                 changes.push(Slot::Erased(hash));
             } else {
-                let (head, tail) = bytes.split_at_checked(len as usize).ok_or(EntryError::Length)?;
+                let (head, tail) = bytes
+                    .split_at_checked(len as usize)
+                    .ok_or(EntryError::Length)?;
                 changes.push(Slot::Present(head.into()));
                 bytes = tail;
             }
         }
-        if bytes.is_empty() { Ok(changes) } else { Err(EntryError::Length) }
+        if bytes.is_empty() {
+            Ok(changes)
+        } else {
+            Err(EntryError::Length)
+        }
     }
 }
 
 const ERASED: u32 = 0x8000_0000;
 
 /// Returns a closure that advances `rest` past a split-off chunk and returns the chunk.
-fn split_to<'b, const N: usize>(rest: &mut &'b [u8]) -> impl FnOnce((&'b [u8; N], &'b [u8])) -> &'b [u8; N] {
+fn split_to<'b, const N: usize>(
+    rest: &mut &'b [u8],
+) -> impl FnOnce((&'b [u8; N], &'b [u8])) -> &'b [u8; N] {
     move |(head, tail)| {
         *rest = tail;
         head
@@ -412,10 +470,20 @@ fn split_to<'b, const N: usize>(rest: &mut &'b [u8]) -> impl FnOnce((&'b [u8; N]
 }
 
 fn check_sizes(changes: &[Slot]) -> Result<(), EntryError> {
-    let bytes: usize = changes.iter().filter_map(Slot::bytes).map(<[u8]>::len).sum();
-    let each = changes.iter().all(|slot| slot.bytes().is_none_or(|bytes| bytes.len() <= CHANGE_BYTES_MAX));
+    let bytes: usize = changes
+        .iter()
+        .filter_map(Slot::bytes)
+        .map(<[u8]>::len)
+        .sum();
+    let each = changes.iter().all(|slot| {
+        slot.bytes()
+            .is_none_or(|bytes| bytes.len() <= CHANGE_BYTES_MAX)
+    });
     if changes.is_empty() || changes.len() > ENTRY_CHANGES_MAX || bytes > ENTRY_BYTES_MAX || !each {
-        return Err(EntryError::TooLarge { changes: changes.len(), bytes });
+        return Err(EntryError::TooLarge {
+            changes: changes.len(),
+            bytes,
+        });
     }
     Ok(())
 }
@@ -459,7 +527,10 @@ impl CheckedEntry {
     /// Returns `None` if [`CompressedChanges::of`] does.
     #[must_use]
     pub fn compressed_changes(&self) -> Option<&CompressedChanges> {
-        self.compressed.0.get_or_init(|| CompressedChanges::of(&self.entry)).as_ref()
+        self.compressed
+            .0
+            .get_or_init(|| CompressedChanges::of(&self.entry))
+            .as_ref()
     }
 
     /// Discards the compressed form in which the changes arrived. The signature does not cover that form, so it must not be
@@ -471,7 +542,9 @@ impl CheckedEntry {
     /// Attaches the value from which the changes were decoded, if any.
     pub(crate) fn decoded_from(self, compressed: Option<CompressedChanges>) -> CheckedEntry {
         CheckedEntry {
-            compressed: compressed.map_or(self.compressed, |value| CompressionCache(Some(value).into())),
+            compressed: compressed.map_or(self.compressed, |value| {
+                CompressionCache(Some(value).into())
+            }),
             ..self
         }
     }
@@ -479,7 +552,10 @@ impl CheckedEntry {
     /// Returns a copy in which the selected changes are erased. The hash and signature remain valid.
     pub(crate) fn without(&self, is_dropped: impl Fn(u16) -> bool) -> CheckedEntry {
         // The compressed form still contains the erased changes.
-        let mut stripped = CheckedEntry { compressed: CompressionCache::default(), ..self.clone() };
+        let mut stripped = CheckedEntry {
+            compressed: CompressionCache::default(),
+            ..self.clone()
+        };
         (0..)
             .zip(&mut stripped.entry.changes)
             .filter(|(index, _)| is_dropped(*index))

@@ -56,7 +56,13 @@ impl ChangeRef {
     #[must_use]
     pub fn of(entry: &Entry, hash: &EntryHash, index: u16) -> ChangeRef {
         let (header, id) = (&entry.header, ChangeId::derive(hash, index));
-        ChangeRef { log: header.log, seq: header.seq, index, id, key: header.key.map(|key| key.id) }
+        ChangeRef {
+            log: header.log,
+            seq: header.seq,
+            index,
+            id,
+            key: header.key.map(|key| key.id),
+        }
     }
 }
 
@@ -96,7 +102,10 @@ pub fn authorise_deletion(
     statements: &[ChangeId],
     root: &Secret,
 ) -> SignatureBytes {
-    root.sign(LABEL_DELETION, &deletion_bytes(founding, member, statements))
+    root.sign(
+        LABEL_DELETION,
+        &deletion_bytes(founding, member, statements),
+    )
 }
 
 /// Returns whether `signature` is the result of [`authorise_deletion`] with the current root key of `member`.
@@ -108,20 +117,48 @@ pub fn is_deletion_authorised(
     signature: &SignatureBytes,
 ) -> bool {
     let root = charter.current().member(member).map(|member| member.root);
-    is_signed_by(root.into_iter(), &deletion_bytes(charter.founding_hash(), member, statements), signature)
+    is_signed_by(
+        root.into_iter(),
+        &deletion_bytes(charter.founding_hash(), member, statements),
+        signature,
+    )
 }
 
 /// Returns whether `statement` is an immediate deletion that a current or former root key of `member` has authorised.
-fn was_deletion_authorised(charter: &crate::charter::Charter, member: MemberCode, statement: &Statement) -> bool {
-    let Statement::DeleteNow { statements, signature } = statement else { return false };
-    let mut roots =
-        Vec::from_iter(charter.epochs().iter().filter_map(|signed| Some(signed.epoch().member(member)?.root)));
+fn was_deletion_authorised(
+    charter: &crate::charter::Charter,
+    member: MemberCode,
+    statement: &Statement,
+) -> bool {
+    let Statement::DeleteNow {
+        statements,
+        signature,
+    } = statement
+    else {
+        return false;
+    };
+    let mut roots = Vec::from_iter(
+        charter
+            .epochs()
+            .iter()
+            .filter_map(|signed| Some(signed.epoch().member(member)?.root)),
+    );
     roots.dedup();
-    is_signed_by(roots.into_iter(), &deletion_bytes(charter.founding_hash(), member, statements), signature)
+    is_signed_by(
+        roots.into_iter(),
+        &deletion_bytes(charter.founding_hash(), member, statements),
+        signature,
+    )
 }
 
-fn is_signed_by(mut roots: impl Iterator<Item = crate::RootKey>, bytes: &[u8], signature: &SignatureBytes) -> bool {
-    roots.any(|root| Public::new(&root.0).is_ok_and(|root| root.verify(LABEL_DELETION, bytes, signature).is_ok()))
+fn is_signed_by(
+    mut roots: impl Iterator<Item = crate::RootKey>,
+    bytes: &[u8],
+    signature: &SignatureBytes,
+) -> bool {
+    roots.any(|root| {
+        Public::new(&root.0).is_ok_and(|root| root.verify(LABEL_DELETION, bytes, signature).is_ok())
+    })
 }
 
 fn deletion_bytes(founding: [u8; 32], member: MemberCode, statements: &[ChangeId]) -> Vec<u8> {
@@ -133,14 +170,20 @@ impl Statement {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut encoder = Encoder::new(PREFIX.to_vec());
-        encoder.bytes(&codec::encode(self)).expect("writing to a Vec cannot fail");
+        encoder
+            .bytes(&codec::encode(self))
+            .expect("writing to a Vec cannot fail");
         encoder.into_writer()
     }
 
     /// Decodes a change as a statement. Returns `None` if it is not one.
     #[must_use]
     pub fn decode(change: &[u8]) -> Option<Statement> {
-        codec::decode(Decoder::new(change.strip_prefix(&PREFIX)?).bytes().ok()?, "a statement").ok()
+        codec::decode(
+            Decoder::new(change.strip_prefix(&PREFIX)?).bytes().ok()?,
+            "a statement",
+        )
+        .ok()
     }
 }
 
@@ -168,13 +211,26 @@ impl DroppedChanges {
     /// Returns whether a change is erased or pruned.
     #[must_use]
     pub fn contains(&self, change: &ChangeRef) -> bool {
-        self.erased.contains_key(change) || self.pruned.has_change(change.log, change.seq, change.index)
+        self.erased.contains_key(change)
+            || self.pruned.has_change(change.log, change.seq, change.index)
     }
 
     /// Returns the erased changes of a log, starting at entry `seq`.
-    pub fn erased_from(&self, log: LogId, seq: Seq) -> impl Iterator<Item = (&ChangeRef, &ErasedChange)> {
+    pub fn erased_from(
+        &self,
+        log: LogId,
+        seq: Seq,
+    ) -> impl Iterator<Item = (&ChangeRef, &ErasedChange)> {
         self.erased
-            .range(ChangeRef { log, seq, index: 0, id: ChangeId([0; 16]), key: None }..)
+            .range(
+                ChangeRef {
+                    log,
+                    seq,
+                    index: 0,
+                    id: ChangeId([0; 16]),
+                    key: None,
+                }..,
+            )
             .take_while(move |(change, _)| change.log == log)
     }
 
@@ -182,7 +238,10 @@ impl DroppedChanges {
     #[must_use]
     pub fn touches(&self, log: LogId, seq: Seq) -> bool {
         self.pruned.next_touched(log, seq.0) == Some(seq.0)
-            || self.erased_from(log, seq).next().is_some_and(|(change, _)| change.seq == seq)
+            || self
+                .erased_from(log, seq)
+                .next()
+                .is_some_and(|(change, _)| change.seq == seq)
     }
 
     /// Returns whether every change that is missing from `entry` has been erased or pruned by its member.
@@ -198,29 +257,45 @@ impl DroppedChanges {
     /// Returns the entry with its dropped changes replaced by their hashes. A key announcement stays complete.
     #[must_use]
     pub fn strip(&self, entry: Arc<CheckedEntry>) -> Arc<CheckedEntry> {
-        if entry.header().is_announcement() || !self.touches(entry.header().log, entry.header().seq) {
+        if entry.header().is_announcement() || !self.touches(entry.header().log, entry.header().seq)
+        {
             return entry;
         }
-        Arc::new(entry.without(|index| self.contains(&ChangeRef::of(entry.entry(), &entry.hash(), index))))
+        Arc::new(
+            entry.without(|index| {
+                self.contains(&ChangeRef::of(entry.entry(), &entry.hash(), index))
+            }),
+        )
     }
 
     /// Returns the statements that a receiver needs in order to accept the entries `from..to` of a log.
     pub fn needed_for(&self, log: LogId, from: u64, to: u64) -> impl Iterator<Item = &ChangeRef> {
-        let touches = move |pruned: &Pruned| pruned.next_touched(log, from).is_some_and(|seq| seq < to);
-        let checkpoints = self.checkpoints.iter().filter(move |(_, pruned)| touches(pruned)).map(|(by, _)| by);
-        let erased = self.erased_from(log, Seq(from)).take_while(move |(change, _)| change.seq.0 < to);
+        let touches =
+            move |pruned: &Pruned| pruned.next_touched(log, from).is_some_and(|seq| seq < to);
+        let checkpoints = self
+            .checkpoints
+            .iter()
+            .filter(move |(_, pruned)| touches(pruned))
+            .map(|(by, _)| by);
+        let erased = self
+            .erased_from(log, Seq(from))
+            .take_while(move |(change, _)| change.seq.0 < to);
         checkpoints.chain(erased.map(|(_, erased)| &erased.by))
     }
 
     /// Returns the locations of all statements in effect.
     pub fn statements(&self) -> impl Iterator<Item = &ChangeRef> {
-        self.checkpoints.keys().chain(self.erased.values().map(|erased| &erased.by))
+        self.checkpoints
+            .keys()
+            .chain(self.erased.values().map(|erased| &erased.by))
     }
 }
 
 /// Appends `value` to a list for local storage. Each item is encoded separately to stay within the decoder's size limit.
 fn push_item(list: &mut Vec<u8>, value: &impl Encode) {
-    Encoder::new(list).bytes(&codec::encode(value)).expect("writing to a Vec cannot fail");
+    Encoder::new(list)
+        .bytes(&codec::encode(value))
+        .expect("writing to a Vec cannot fail");
 }
 
 /// Decodes a list that was written with [`push_item`].

@@ -98,6 +98,9 @@ impl EventType {
     /// Returns whether the event retracts a change. The ID of such an event is the change ID followed by `.retracted`.
     #[must_use]
     pub fn is_retraction(self) -> bool {
-        matches!(self, EventType::AlertRetracted | EventType::ContactRetracted)
+        matches!(
+            self,
+            EventType::AlertRetracted | EventType::ContactRetracted
+        )
     }
 }

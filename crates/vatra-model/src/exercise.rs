@@ -20,7 +20,9 @@ pub const ANNOUNCEMENT: &str = "exercise";
 pub const TITLE_PREFIX: &str = "EXERCISE ";
 
 /// The exercise that a record belongs to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 pub struct Exercise {
     /// Identifier of the exercise's realm.
     pub id: Realm,
@@ -35,7 +37,9 @@ impl Exercise {
     /// Returns an error if the name does not match [`NAME_PATTERN`].
     pub fn from_name(name: &str) -> Result<Exercise, DraftError> {
         if !(1..=NAME_BYTES_MAX).contains(&name.len())
-            || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+            || !name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
         {
             return Err(DraftError::new(
                 "exercise",
@@ -46,6 +50,9 @@ impl Exercise {
         let name = name.to_ascii_uppercase();
         // The `ex` prefix ensures that no name maps to the operations realm.
         let [a, b, c, d, e, f, ..] = digest16("vatra exercise v1", &[name.as_bytes()]);
-        Ok(Exercise { id: Realm([b'e', b'x', a, b, c, d, e, f]), name })
+        Ok(Exercise {
+            id: Realm([b'e', b'x', a, b, c, d, e, f]),
+            name,
+        })
     }
 }

@@ -56,24 +56,38 @@ impl StoredFile {
 
     /// Returns the record ids of the file's parts, in the order of their chunks.
     pub fn part_ids(self, alert: &AlertView) -> impl Iterator<Item = RecordId> {
-        self.part_names(alert.id).map(move |name| part_id(name, &alert.writers, self.owner, alert.audience.clone()))
+        self.part_names(alert.id)
+            .map(move |name| part_id(name, &alert.writers, self.owner, alert.audience.clone()))
     }
 
     /// Returns the creates of the file's parts, given its `chunks` in base64.
-    pub fn part_creates(self, alert: &AlertView, chunks: Vec<String>) -> impl Iterator<Item = Create> {
-        self.part_names(alert.id).zip(chunks).map(|(name, chunk)| Create {
-            kind: RecordKind::Part,
-            writers: alert.writers.clone(),
-            id_source: name.id_source(),
-            ops: vec![Op::Set { field: CONTENT.to_owned(), value: Value::Text(chunk) }],
-            source: Source::Person,
-            audience: alert.audience.clone(),
-        })
+    pub fn part_creates(
+        self,
+        alert: &AlertView,
+        chunks: Vec<String>,
+    ) -> impl Iterator<Item = Create> {
+        self.part_names(alert.id)
+            .zip(chunks)
+            .map(|(name, chunk)| Create {
+                kind: RecordKind::Part,
+                writers: alert.writers.clone(),
+                id_source: name.id_source(),
+                ops: vec![Op::Set {
+                    field: CONTENT.to_owned(),
+                    value: Value::Text(chunk),
+                }],
+                source: Source::Person,
+                audience: alert.audience.clone(),
+            })
     }
 
     fn part_names(self, alert: RecordId) -> impl Iterator<Item = PartName> {
         let numbers = (1..=u16::MAX).take(self.size.div_ceil(CHUNK_BYTES));
-        numbers.map(move |number| PartName { alert, file: Some(self.sha256), number })
+        numbers.map(move |number| PartName {
+            alert,
+            file: Some(self.sha256),
+            number,
+        })
     }
 }
 
@@ -97,9 +111,12 @@ mod tests {
     #[test]
     fn empty_oversized_and_noncanonical_keys_are_rejected() {
         let hash = "ab".repeat(32);
-        for key in
-            [format!("UA:{hash}:0"), format!("UA:{hash}:16777217"), format!("UA:{hash}:07"), "UA:ab:7".to_owned()]
-        {
+        for key in [
+            format!("UA:{hash}:0"),
+            format!("UA:{hash}:16777217"),
+            format!("UA:{hash}:07"),
+            "UA:ab:7".to_owned(),
+        ] {
             assert_eq!(StoredFile::from_key(&key), None, "{key}");
         }
     }

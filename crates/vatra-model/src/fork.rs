@@ -27,7 +27,10 @@ impl SignedHeader {
     /// Returns the signed header of an entry.
     #[must_use]
     pub fn of(entry: &Entry) -> SignedHeader {
-        SignedHeader { header: entry.header.encode(), signature: entry.signature }
+        SignedHeader {
+            header: entry.header.encode(),
+            signature: entry.signature,
+        }
     }
 
     /// Decodes the header. The result is untrusted until [`SignedHeader::check`] succeeds.
@@ -81,8 +84,17 @@ impl ForkProof {
     /// Builds a proof from two headers, putting them in canonical order.
     #[must_use]
     pub fn new(log: LogDescriptor, a: SignedHeader, b: SignedHeader) -> ForkProof {
-        let sort_key = |header: &SignedHeader| (header.header().map_or(u64::MAX, |header| header.seq.0), header.hash());
-        let (first, second) = if sort_key(&a) <= sort_key(&b) { (a, b) } else { (b, a) };
+        let sort_key = |header: &SignedHeader| {
+            (
+                header.header().map_or(u64::MAX, |header| header.seq.0),
+                header.hash(),
+            )
+        };
+        let (first, second) = if sort_key(&a) <= sort_key(&b) {
+            (a, b)
+        } else {
+            (b, a)
+        };
         ForkProof { log, first, second }
     }
 
@@ -104,7 +116,8 @@ impl ForkProof {
     pub fn fork_point(&self, log: LogId) -> Result<u64, ForkError> {
         let (first, second) = (self.first.header()?, self.second.header()?);
         let is_duplicate_seq = first.seq == second.seq && self.first.hash() < self.second.hash();
-        let is_broken_link = first.seq.next() == Some(second.seq) && second.prev != self.first.hash();
+        let is_broken_link =
+            first.seq.next() == Some(second.seq) && second.prev != self.first.hash();
         if first.log != log || second.log != log || !(is_duplicate_seq || is_broken_link) {
             return Err(ForkError::NoConflict);
         }
@@ -169,7 +182,10 @@ mod tests {
 
     fn descriptor() -> LogDescriptor {
         let incarnation = Incarnation(1);
-        LogDescriptor { certificate: [1, 2, 3].into(), incarnation }
+        LogDescriptor {
+            certificate: [1, 2, 3].into(),
+            incarnation,
+        }
     }
 
     fn entry(seq: u64, prev: EntryHash, content: &str) -> SignedHeader {
@@ -183,7 +199,8 @@ mod tests {
             expires_hours: 0,
             key: None,
         };
-        let entry = Entry::sign(&draft, vec![content.as_bytes().to_vec()], &secret()).expect("small");
+        let entry =
+            Entry::sign(&draft, vec![content.as_bytes().to_vec()], &secret()).expect("small");
         SignedHeader::of(entry.entry())
     }
 
@@ -193,11 +210,20 @@ mod tests {
 
     #[test]
     fn two_entries_with_same_seq_prove_fork() {
-        let (a, b) = (entry(3, EntryHash([1; 32]), "a"), entry(3, EntryHash([1; 32]), "b"));
+        let (a, b) = (
+            entry(3, EntryHash([1; 32]), "a"),
+            entry(3, EntryHash([1; 32]), "b"),
+        );
         assert_eq!(proof(a, b), proof(b, a), "the order is canonical");
         assert_eq!(proof(a, b).check(LOG, &public()), Ok(3));
-        assert_eq!(proof(a, a).check(LOG, &public()), Err(ForkError::NoConflict));
-        assert_eq!(proof(a, b).check(LogId([8; 16]), &public()), Err(ForkError::NoConflict));
+        assert_eq!(
+            proof(a, a).check(LOG, &public()),
+            Err(ForkError::NoConflict)
+        );
+        assert_eq!(
+            proof(a, b).check(LogId([8; 16]), &public()),
+            Err(ForkError::NoConflict)
+        );
     }
 
     #[test]
@@ -206,33 +232,65 @@ mod tests {
         let unlinked = entry(1, EntryHash([4; 32]), "second");
         assert_eq!(proof(unlinked, first).check(LOG, &public()), Ok(0));
         let second = entry(1, first.hash(), "second");
-        assert_eq!(proof(first, second).check(LOG, &public()), Err(ForkError::NoConflict));
+        assert_eq!(
+            proof(first, second).check(LOG, &public()),
+            Err(ForkError::NoConflict)
+        );
         let far = entry(2, EntryHash([4; 32]), "third");
-        assert_eq!(proof(first, far).check(LOG, &public()), Err(ForkError::NoConflict));
+        assert_eq!(
+            proof(first, far).check(LOG, &public()),
+            Err(ForkError::NoConflict)
+        );
     }
 
     #[test]
     fn proof_with_wrong_signer_or_order_is_rejected() {
-        let (a, b) = (entry(3, EntryHash([1; 32]), "a"), entry(3, EntryHash([1; 32]), "b"));
+        let (a, b) = (
+            entry(3, EntryHash([1; 32]), "a"),
+            entry(3, EntryHash([1; 32]), "b"),
+        );
         let other = Public::new(&Secret::from_seed(&[6; 32]).node_key().0).expect("a real key");
-        assert!(matches!(proof(a, b).check(LOG, &other), Err(ForkError::Entry(EntryError::Verify(_)))));
-        let swapped = ForkProof { first: proof(a, b).second, second: proof(a, b).first, log: descriptor() };
-        assert_eq!(swapped.check(LOG, &public()), Err(ForkError::NoConflict), "only the canonical order is valid");
+        assert!(matches!(
+            proof(a, b).check(LOG, &other),
+            Err(ForkError::Entry(EntryError::Verify(_)))
+        ));
+        let swapped = ForkProof {
+            first: proof(a, b).second,
+            second: proof(a, b).first,
+            log: descriptor(),
+        };
+        assert_eq!(
+            swapped.check(LOG, &public()),
+            Err(ForkError::NoConflict),
+            "only the canonical order is valid"
+        );
     }
 
     #[test]
     fn proof_matches_golden_file() {
-        let (a, b) = (entry(3, EntryHash([1; 32]), "a"), entry(3, EntryHash([1; 32]), "b"));
+        let (a, b) = (
+            entry(3, EntryHash([1; 32]), "a"),
+            entry(3, EntryHash([1; 32]), "b"),
+        );
         let bytes = codec::encode(&proof(a, b));
-        assert_eq!(hex::encode(&bytes), include_str!("../tests/golden/fork-proof-v2.hex").trim());
-        assert_eq!(codec::decode::<ForkProof>(&bytes, "a fork proof"), Ok(proof(a, b)));
+        assert_eq!(
+            hex::encode(&bytes),
+            include_str!("../tests/golden/fork-proof-v2.hex").trim()
+        );
+        assert_eq!(
+            codec::decode::<ForkProof>(&bytes, "a fork proof"),
+            Ok(proof(a, b))
+        );
     }
 
     #[test]
     fn fork_head_and_stray_log_id_are_stable() {
         let strays = [(3, EntryHash([1; 32])), (3, EntryHash([2; 32]))];
         let head = fork_head(LOG, 3, EntryHash([9; 32]), &strays);
-        assert_eq!(hex::encode(head.0), "21cf644524624d512efa1f6e7e50ec8a399cca54e32763f0e52b750972d3c238");
+        assert_eq!(
+            hex::encode(head.0),
+            "21cf644524624d512efa1f6e7e50ec8a399cca54e32763f0e52b750972d3c238"
+        );
         assert_ne!(head, fork_head(LOG, 3, EntryHash([9; 32]), &strays[..1]));
         let name = stray_log(LOG, EntryHash([1; 32]));
         assert_eq!(hex::encode(name.0), "41cde76e30b4cf1faa359e2148453dc3");

@@ -18,7 +18,10 @@ pub struct Head {
 
 impl Head {
     /// The head of a log with no stored entries.
-    pub const EMPTY: Head = Head { height: 0, head: EntryHash::ZERO };
+    pub const EMPTY: Head = Head {
+        height: 0,
+        head: EntryHash::ZERO,
+    };
 }
 
 /// A version vector: the head of every log with at least one stored entry.
@@ -61,7 +64,10 @@ impl Frontier {
     /// Returns whether this frontier dominates `other`: every log is at least as high here.
     #[must_use]
     pub fn covers(&self, other: &Frontier) -> bool {
-        other.0.iter().all(|(log, head)| self.head(log).height >= head.height)
+        other
+            .0
+            .iter()
+            .all(|(log, head)| self.head(log).height >= head.height)
     }
 }
 
@@ -77,9 +83,17 @@ mod tests {
             let head = |log: u8, height: u64| {
                 let mut hash = [log; 32];
                 hash[0] = u8::try_from(height).expect("below 9");
-                Head { height, head: EntryHash(hash) }
+                Head {
+                    height,
+                    head: EntryHash(hash),
+                }
             };
-            Frontier(heights.into_iter().map(|(log, height)| (LogId([log; 16]), head(log, height))).collect())
+            Frontier(
+                heights
+                    .into_iter()
+                    .map(|(log, height)| (LogId([log; 16]), head(log, height)))
+                    .collect(),
+            )
         })
     }
 

@@ -30,7 +30,9 @@ pub enum ParseIdError {
         found: String,
     },
     /// The input is not a valid member code.
-    #[error("a member code must be 2 to 8 characters of A-Z and 0-9 and start with a letter, not {found:?}")]
+    #[error(
+        "a member code must be 2 to 8 characters of A-Z and 0-9 and start with a letter, not {found:?}"
+    )]
     NotMemberCode {
         /// The input, truncated to 80 characters.
         found: String,
@@ -44,7 +46,9 @@ fn truncated(text: &str) -> String {
 /// Returns the first 8 bytes as a big-endian integer, which preserves byte order. Returns 0 for shorter input.
 #[inline]
 fn first_eight(bytes: &[u8]) -> u64 {
-    bytes.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
+    bytes
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// Hex-encodes `bytes` into `text`, which must be exactly twice as long.
@@ -191,7 +195,10 @@ impl Realm {
 pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
     parts.iter().for_each(|part| hash.update(part));
-    hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
+    hash.finish()
+        .as_ref()
+        .try_into()
+        .expect("SHA-256 has 32 bytes")
 }
 
 /// Returns the first 16 bytes of the SHA-256 hash of a domain-separation label followed by `parts`.
@@ -214,7 +221,10 @@ impl LogId {
     /// proves only the member's consent, not the node's.
     #[must_use]
     pub fn derive(member: MemberCode, origin: &NodeKey, incarnation: Incarnation) -> LogId {
-        LogId(digest16("vatra log v3", &[&member.padded(), &origin.0, &incarnation.0.to_le_bytes()]))
+        LogId(digest16(
+            "vatra log v3",
+            &[&member.padded(), &origin.0, &incarnation.0.to_le_bytes()],
+        ))
     }
 }
 
@@ -222,7 +232,10 @@ impl ChangeId {
     /// Derives a change id: `SHA-256("vatra change v1" || entry hash || index as u16 LE)[..16]`.
     #[must_use]
     pub fn derive(entry: &EntryHash, index: u16) -> ChangeId {
-        ChangeId(digest16("vatra change v1", &[&entry.0, &index.to_le_bytes()]))
+        ChangeId(digest16(
+            "vatra change v1",
+            &[&entry.0, &index.to_le_bytes()],
+        ))
     }
 }
 
@@ -303,10 +316,14 @@ impl FromStr for MemberCode {
 
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
         let bytes = text.as_bytes();
-        let letters = bytes.iter().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit());
+        let letters = bytes
+            .iter()
+            .all(|b| b.is_ascii_uppercase() || b.is_ascii_digit());
         let starts = bytes.first().is_some_and(u8::is_ascii_uppercase);
         if !(2..=8).contains(&bytes.len()) || !letters || !starts {
-            return Err(ParseIdError::NotMemberCode { found: truncated(text) });
+            return Err(ParseIdError::NotMemberCode {
+                found: truncated(text),
+            });
         }
         let mut code = [0; 8];
         code[..bytes.len()].copy_from_slice(bytes);
@@ -348,7 +365,10 @@ mod tests {
     #[test]
     fn member_code_format_is_validated() {
         for good in ["UA", "EU", "NATO", "X1", "ABCDEFGH"] {
-            assert_eq!(good.parse::<MemberCode>().map(|c| c.to_string()), Ok(good.to_string()));
+            assert_eq!(
+                good.parse::<MemberCode>().map(|c| c.to_string()),
+                Ok(good.to_string())
+            );
         }
         for bad in ["", "U", "ua", "1A", "ABCDEFGHI", "U A", "ÜA"] {
             assert!(bad.parse::<MemberCode>().is_err(), "{bad} was accepted");

@@ -54,7 +54,13 @@ pub trait Scheme: std::fmt::Debug + Send + Sync {
     fn sign(&self, key: &NodeKey, label: &str, bytes: &[u8]) -> SignatureBytes;
 
     /// Returns whether `signature` is a valid signature by `key` over `label || bytes`.
-    fn verifies(&self, key: &[u8; 32], label: &str, bytes: &[u8], signature: &SignatureBytes) -> bool;
+    fn verifies(
+        &self,
+        key: &[u8; 32],
+        label: &str,
+        bytes: &[u8],
+        signature: &SignatureBytes,
+    ) -> bool;
 }
 
 /// Signature scheme injected by a simulation. `None` selects Ed25519, which all real nodes use.
@@ -73,7 +79,11 @@ impl Secret {
     pub fn from_seed(seed: &[u8; 32]) -> Secret {
         let key = SigningKey::from_bytes(seed);
         let public = NodeKey(key.verifying_key().to_bytes());
-        Secret { key, public, injected: None }
+        Secret {
+            key,
+            public,
+            injected: None,
+        }
     }
 
     /// Makes the key sign with a simulation's scheme.
@@ -130,7 +140,14 @@ impl Public {
     /// Returns [`VerifyError::BadKey`] if the key is not a curve point or has small order.
     pub fn new(bytes: &[u8; 32]) -> Result<Public, VerifyError> {
         let key = VerifyingKey::from_bytes(bytes).map_err(|_| VerifyError::BadKey)?;
-        if key.is_weak() { Err(VerifyError::BadKey) } else { Ok(Public { key, injected: None }) }
+        if key.is_weak() {
+            Err(VerifyError::BadKey)
+        } else {
+            Ok(Public {
+                key,
+                injected: None,
+            })
+        }
     }
 
     /// Makes the key verify with a simulation's scheme.
@@ -143,12 +160,24 @@ impl Public {
     ///
     /// # Errors
     /// Returns [`VerifyError::BadSignature`] if the signature is invalid.
-    pub fn verify(&self, label: &str, bytes: &[u8], signature: &SignatureBytes) -> Result<(), VerifyError> {
+    pub fn verify(
+        &self,
+        label: &str,
+        bytes: &[u8],
+        signature: &SignatureBytes,
+    ) -> Result<(), VerifyError> {
         let verifies = match &self.injected {
-            None => self.key.verify_strict(&labelled(label, bytes), &Signature::from_bytes(signature)).is_ok(),
+            None => self
+                .key
+                .verify_strict(&labelled(label, bytes), &Signature::from_bytes(signature))
+                .is_ok(),
             Some(scheme) => scheme.verifies(self.key.as_bytes(), label, bytes, signature),
         };
-        if verifies { Ok(()) } else { Err(VerifyError::BadSignature) }
+        if verifies {
+            Ok(())
+        } else {
+            Err(VerifyError::BadSignature)
+        }
     }
 }
 
@@ -177,8 +206,14 @@ mod tests {
         let public = Public::new(&secret.node_key().0).expect("valid key");
         let signature = secret.sign(LABEL_ENTRY, b"bytes");
         assert_eq!(public.verify(LABEL_ENTRY, b"bytes", &signature), Ok(()));
-        assert_eq!(public.verify(LABEL_BEACON, b"bytes", &signature), Err(VerifyError::BadSignature));
-        assert_eq!(public.verify(LABEL_ENTRY, b"other", &signature), Err(VerifyError::BadSignature));
+        assert_eq!(
+            public.verify(LABEL_BEACON, b"bytes", &signature),
+            Err(VerifyError::BadSignature)
+        );
+        assert_eq!(
+            public.verify(LABEL_ENTRY, b"other", &signature),
+            Err(VerifyError::BadSignature)
+        );
     }
 
     /// A trivial checksum scheme, sufficient to show which scheme is in use.
@@ -188,10 +223,18 @@ mod tests {
     impl Scheme for ChecksumScheme {
         fn sign(&self, key: &NodeKey, label: &str, bytes: &[u8]) -> SignatureBytes {
             let sum = |part: &[u8]| part.iter().fold(0_u8, |sum, byte| sum.wrapping_add(*byte));
-            [sum(&key.0).wrapping_add(sum(label.as_bytes())).wrapping_add(sum(bytes)); SIGNATURE_LEN]
+            [sum(&key.0)
+                .wrapping_add(sum(label.as_bytes()))
+                .wrapping_add(sum(bytes)); SIGNATURE_LEN]
         }
 
-        fn verifies(&self, key: &[u8; 32], label: &str, bytes: &[u8], signature: &SignatureBytes) -> bool {
+        fn verifies(
+            &self,
+            key: &[u8; 32],
+            label: &str,
+            bytes: &[u8],
+            signature: &SignatureBytes,
+        ) -> bool {
             self.sign(&NodeKey(*key), label, bytes) == *signature
         }
     }
@@ -205,9 +248,18 @@ mod tests {
         let inside = public.clone().with_scheme(simulated.scheme());
         let signature = simulated.sign(LABEL_ENTRY, b"bytes");
         assert_eq!(inside.verify(LABEL_ENTRY, b"bytes", &signature), Ok(()));
-        assert_eq!(inside.verify(LABEL_ENTRY, b"other", &signature), Err(VerifyError::BadSignature));
-        assert_eq!(public.verify(LABEL_ENTRY, b"bytes", &signature), Err(VerifyError::BadSignature));
-        assert_eq!(public.verify(LABEL_ENTRY, b"bytes", &real.sign(LABEL_ENTRY, b"bytes")), Ok(()));
+        assert_eq!(
+            inside.verify(LABEL_ENTRY, b"other", &signature),
+            Err(VerifyError::BadSignature)
+        );
+        assert_eq!(
+            public.verify(LABEL_ENTRY, b"bytes", &signature),
+            Err(VerifyError::BadSignature)
+        );
+        assert_eq!(
+            public.verify(LABEL_ENTRY, b"bytes", &real.sign(LABEL_ENTRY, b"bytes")),
+            Ok(())
+        );
         assert_ne!(public, inside);
     }
 

@@ -99,14 +99,16 @@ pub mod pack;
 mod cbor;
 
 pub use audience::Audience;
-pub use change::{Change, ChangeError, Create, Edit, IdSource, Op, RecordKind, SectionId, Value, record_id};
+pub use change::{
+    Change, ChangeError, Create, Edit, IdSource, Op, RecordKind, SectionId, Value, record_id,
+};
 pub use class::Class;
 pub use entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot};
 pub use fork::{ForkProof, SignedHeader};
 pub use frontier::{Frontier, Head};
 pub use ids::{
-    ChangeId, EntryHash, Incarnation, KeyId, LogId, MemberCode, NodeKey, Position, Realm, RecordId, RecordPrefix,
-    RootKey, Seq,
+    ChangeId, EntryHash, Incarnation, KeyId, LogId, MemberCode, NodeKey, Position, Realm, RecordId,
+    RecordPrefix, RootKey, Seq,
 };
 pub use keys::{InjectedScheme, Public, Scheme, Secret, SignatureBytes, VerifyError};
 pub use range::SeqRange;

@@ -30,9 +30,9 @@ const DOMAIN_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 /// Common file name extensions that are not top-level domains.
 const FILE_EXTENSIONS: &[&str] = &[
-    "apk", "bat", "bin", "cmd", "dat", "dll", "doc", "docm", "docx", "elf", "exe", "hta", "htm", "html", "iso", "jar",
-    "jpg", "js", "lnk", "msi", "pdf", "php", "png", "ps1", "rar", "rtf", "scr", "sys", "tmp", "txt", "vbs", "xls",
-    "xlsm", "xlsx",
+    "apk", "bat", "bin", "cmd", "dat", "dll", "doc", "docm", "docx", "elf", "exe", "hta", "htm",
+    "html", "iso", "jar", "jpg", "js", "lnk", "msi", "pdf", "php", "png", "ps1", "rar", "rtf",
+    "scr", "sys", "tmp", "txt", "vbs", "xls", "xlsm", "xlsx",
 ];
 
 /// A valid value in its normal form, which [`Display`](fmt::Display) writes.
@@ -77,8 +77,16 @@ pub enum HashAlgorithm {
 
 impl HashAlgorithm {
     /// All algorithms. Of two with the same length, the more common one comes first.
-    pub const ALL: [HashAlgorithm; 8] =
-        [Self::Md5, Self::Sha1, Self::Sha224, Self::Sha256, Self::Sha384, Self::Sha512, Self::Sha3_256, Self::Sha3_512];
+    pub const ALL: [HashAlgorithm; 8] = [
+        Self::Md5,
+        Self::Sha1,
+        Self::Sha224,
+        Self::Sha256,
+        Self::Sha384,
+        Self::Sha512,
+        Self::Sha3_256,
+        Self::Sha3_512,
+    ];
 
     /// Returns the indicator type, such as `sha256`.
     #[must_use]
@@ -132,14 +140,22 @@ impl ValueType {
     pub fn parse(self, text: &str) -> Option<Observable> {
         let text = trim(text)?;
         // A file name can contain brackets, so it counts as defanged only if it has the usual mark.
-        let text = if self == ValueType::FileName && !text.contains("[.]") { text.into() } else { refang(text) };
+        let text = if self == ValueType::FileName && !text.contains("[.]") {
+            text.into()
+        } else {
+            refang(text)
+        };
         match self {
             ValueType::Ip => ip(&text),
-            ValueType::Domain => domain(text.strip_prefix("*.").unwrap_or(&text)).map(Observable::Domain),
+            ValueType::Domain => {
+                domain(text.strip_prefix("*.").unwrap_or(&text)).map(Observable::Domain)
+            }
             ValueType::Url => url(&text),
             ValueType::Email => email(&text),
             ValueType::Hash(algorithm) => hash(algorithm, &text),
-            ValueType::FileName => (!text.contains(char::is_control)).then(|| Observable::FileName(text.into_owned())),
+            ValueType::FileName => {
+                (!text.contains(char::is_control)).then(|| Observable::FileName(text.into_owned()))
+            }
         }
     }
 }
@@ -154,16 +170,29 @@ impl Observable {
         let text = &*text;
         if let Some((before, after)) = text.split_once('/') {
             // A network with an invalid prefix length is not a URL.
-            let is_network = before.parse::<IpAddr>().is_ok() && after.bytes().all(|byte| byte.is_ascii_digit());
+            let is_network =
+                before.parse::<IpAddr>().is_ok() && after.bytes().all(|byte| byte.is_ascii_digit());
             return if is_network { ip(text) } else { url(text) };
         }
         if text.contains('@') {
             return email(text);
         }
-        let is_name = |name: &String| name.rsplit('.').next().is_some_and(|last| !FILE_EXTENSIONS.contains(&last));
+        let is_name = |name: &String| {
+            name.rsplit('.')
+                .next()
+                .is_some_and(|last| !FILE_EXTENSIONS.contains(&last))
+        };
         ip(text)
-            .or_else(|| HashAlgorithm::ALL.into_iter().find_map(|algorithm| hash(algorithm, text)))
-            .or_else(|| domain(text.strip_prefix("*.").unwrap_or(text)).filter(is_name).map(Observable::Domain))
+            .or_else(|| {
+                HashAlgorithm::ALL
+                    .into_iter()
+                    .find_map(|algorithm| hash(algorithm, text))
+            })
+            .or_else(|| {
+                domain(text.strip_prefix("*.").unwrap_or(text))
+                    .filter(is_name)
+                    .map(Observable::Domain)
+            })
     }
 
     /// Returns the canonical indicator type. As in STIX, a network has the type of its addresses.
@@ -196,7 +225,9 @@ impl Observable {
     /// Returns the address or domain name of a URL, or `None` for any other value.
     #[must_use]
     pub fn host(&self) -> Option<Observable> {
-        let Observable::Url(text) = self else { return None };
+        let Observable::Url(text) = self else {
+            return None;
+        };
         host(Url::parse(text).ok()?.host_str()?)
     }
 
@@ -237,19 +268,31 @@ impl fmt::Display for Observable {
 /// Removes the whitespace and zero-width characters that copying leaves around a value. Returns `None` if the rest is
 /// empty or too long.
 fn trim(text: &str) -> Option<&str> {
-    let text = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{feff}'));
-    (1..=PATTERN_BYTES_MAX).contains(&text.len()).then_some(text)
+    let text = text.trim_matches(|c: char| {
+        c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{feff}')
+    });
+    (1..=PATTERN_BYTES_MAX)
+        .contains(&text.len())
+        .then_some(text)
 }
 
 fn ip(text: &str) -> Option<Observable> {
     // The standard library parses the address, because it rejects leading zeros, which some tools read as octal.
     let Some((address, bits)) = text.split_once('/') else {
-        return Some(Observable::Address(text.parse::<IpAddr>().ok()?.to_canonical()));
+        return Some(Observable::Address(
+            text.parse::<IpAddr>().ok()?.to_canonical(),
+        ));
     };
-    let network = IpNet::new(address.parse().ok()?, bits.parse().ok()?).ok()?.trunc();
+    let network = IpNet::new(address.parse().ok()?, bits.parse().ok()?)
+        .ok()?
+        .trunc();
     let address = network.addr().to_canonical();
     let mapping_bits = if address == network.addr() { 0 } else { 96 };
-    Some(IpNet::new(address, network.prefix_len().checked_sub(mapping_bits)?).ok()?.into())
+    Some(
+        IpNet::new(address, network.prefix_len().checked_sub(mapping_bits)?)
+            .ok()?
+            .into(),
+    )
 }
 
 fn domain(text: &str) -> Option<String> {
@@ -261,18 +304,28 @@ fn domain(text: &str) -> Option<String> {
     let name = ascii.strip_suffix('.').unwrap_or(&ascii);
     let is_label = |label: &str| {
         (1..=LABEL_BYTES_MAX).contains(&label.len())
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+            && label
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
     // This excludes mistyped addresses, and the labels that select other triggers in a policy zone, such as `rpz-ip`.
     let (_, top) = name.rsplit_once('.')?;
     let is_top_level = top.starts_with("xn--")
-        || (top.len() > 1 && top.starts_with(|c: char| c.is_ascii_alphabetic()) && !top.contains(['-', '_']));
-    (is_top_level && name.len() <= DOMAIN_BYTES_MAX && name.split('.').all(is_label)).then(|| name.to_owned())
+        || (top.len() > 1
+            && top.starts_with(|c: char| c.is_ascii_alphabetic())
+            && !top.contains(['-', '_']));
+    (is_top_level && name.len() <= DOMAIN_BYTES_MAX && name.split('.').all(is_label))
+        .then(|| name.to_owned())
 }
 
 /// Parses an address, which may be in brackets, or a domain name.
 fn host(text: &str) -> Option<Observable> {
-    match text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text).parse::<IpAddr>() {
+    match text
+        .strip_prefix('[')
+        .and_then(|text| text.strip_suffix(']'))
+        .unwrap_or(text)
+        .parse::<IpAddr>()
+    {
         Ok(address) => Some(Observable::Address(address.to_canonical())),
         Err(_) => domain(text).map(Observable::Domain),
     }
@@ -303,12 +356,20 @@ fn url(text: &str) -> Option<Observable> {
 }
 
 fn email(text: &str) -> Option<Observable> {
-    let (local, name) = text.strip_prefix("mailto:").unwrap_or(text).rsplit_once('@')?;
+    let (local, name) = text
+        .strip_prefix("mailto:")
+        .unwrap_or(text)
+        .rsplit_once('@')?;
     let is_valid = EmailAddress::is_valid_local_part(local) && !local.contains(char::is_control);
-    Some(Observable::Email(format!("{}@{}", local.to_ascii_lowercase(), domain(name).filter(|_| is_valid)?)))
+    Some(Observable::Email(format!(
+        "{}@{}",
+        local.to_ascii_lowercase(),
+        domain(name).filter(|_| is_valid)?
+    )))
 }
 
 fn hash(algorithm: HashAlgorithm, text: &str) -> Option<Observable> {
-    let is_valid = text.len() == algorithm.digits() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_valid =
+        text.len() == algorithm.digits() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_valid.then(|| Observable::Hash(algorithm, text.to_ascii_lowercase()))
 }

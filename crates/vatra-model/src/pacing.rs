@@ -24,7 +24,10 @@ pub struct TokenBucket {
 
 impl Default for TokenBucket {
     fn default() -> TokenBucket {
-        TokenBucket { balance: i64::MAX, used_at: MonoMs::default() }
+        TokenBucket {
+            balance: i64::MAX,
+            used_at: MonoMs::default(),
+        }
     }
 }
 
@@ -43,11 +46,19 @@ impl TokenBucket {
     ///
     /// # Errors
     /// Fails like [`TokenBucket::take`].
-    pub fn take_if_available(&mut self, now: MonoMs, rate: Rate, cost: u64, required: u64) -> Result<(), Duration> {
+    pub fn take_if_available(
+        &mut self,
+        now: MonoMs,
+        rate: Rate,
+        cost: u64,
+        required: u64,
+    ) -> Result<(), Duration> {
         (self.balance, self.used_at) = (self.balance_at(now, rate), self.used_at.max(now));
         if self.balance < thousandths(required) {
             let missing = self.balance.abs_diff(thousandths(required));
-            return Err(Duration::from_millis(missing.div_ceil(rate.per_second.max(1))));
+            return Err(Duration::from_millis(
+                missing.div_ceil(rate.per_second.max(1)),
+            ));
         }
         self.balance -= thousandths(cost);
         Ok(())
@@ -67,7 +78,9 @@ impl TokenBucket {
 
     fn balance_at(&self, now: MonoMs, rate: Rate) -> i64 {
         let refill = now.since(self.used_at).saturating_mul(rate.per_second);
-        self.balance.saturating_add_unsigned(refill).min(thousandths(rate.burst))
+        self.balance
+            .saturating_add_unsigned(refill)
+            .min(thousandths(rate.burst))
     }
 }
 
@@ -88,7 +101,9 @@ impl Backoff {
     /// Returns the delay in milliseconds that follows `retries` earlier delays.
     #[must_use]
     pub fn delay_ms(self, retries: u32) -> u64 {
-        self.min_ms.saturating_mul(2_u64.saturating_pow(retries)).min(self.max_ms)
+        self.min_ms
+            .saturating_mul(2_u64.saturating_pow(retries))
+            .min(self.max_ms)
     }
 
     /// Returns the delay that follows `retries` earlier delays.
@@ -102,13 +117,19 @@ impl Backoff {
 mod tests {
     use super::*;
 
-    const RATE: Rate = Rate { burst: 10, per_second: 4 };
+    const RATE: Rate = Rate {
+        burst: 10,
+        per_second: 4,
+    };
 
     #[test]
     fn bucket_allows_burst_then_refills_up_to_capacity() {
         let mut bucket = TokenBucket::default();
         assert_eq!(bucket.take(MonoMs(0), RATE, 10), Ok(()));
-        assert_eq!(bucket.take(MonoMs(100), RATE, 1), Err(Duration::from_millis(150)));
+        assert_eq!(
+            bucket.take(MonoMs(100), RATE, 1),
+            Err(Duration::from_millis(150))
+        );
         assert_eq!(bucket.take(MonoMs(250), RATE, 1), Ok(()));
         assert!(!bucket.is_full(MonoMs(2_749), RATE) && bucket.is_full(MonoMs(2_750), RATE));
         assert!(bucket.take(MonoMs(u64::MAX), RATE, 11).is_err());
@@ -117,14 +138,25 @@ mod tests {
     #[test]
     fn reserve_is_kept_and_overdraft_is_repaid() {
         let mut bucket = TokenBucket::default();
-        assert_eq!((0..10).filter(|_| bucket.take_if_available(MonoMs(0), RATE, 1, 7).is_ok()).count(), 4);
+        assert_eq!(
+            (0..10)
+                .filter(|_| bucket.take_if_available(MonoMs(0), RATE, 1, 7).is_ok())
+                .count(),
+            4
+        );
         assert_eq!(bucket.take_if_available(MonoMs(0), RATE, 13, 1), Ok(()));
         assert_eq!(bucket.take(MonoMs(0), RATE, 1), Err(Duration::from_secs(2)));
     }
 
     #[test]
     fn backoff_doubles_up_to_maximum() {
-        let backoff = Backoff { min_ms: 250, max_ms: 1_500 };
-        assert_eq!([0, 1, 2, 3, 64, u32::MAX].map(|n| backoff.delay_ms(n)), [250, 500, 1_000, 1_500, 1_500, 1_500]);
+        let backoff = Backoff {
+            min_ms: 250,
+            max_ms: 1_500,
+        };
+        assert_eq!(
+            [0, 1, 2, 3, 64, u32::MAX].map(|n| backoff.delay_ms(n)),
+            [250, 500, 1_000, 1_500, 1_500, 1_500]
+        );
     }
 }

@@ -87,7 +87,9 @@ impl Packer {
     fn pack_with(&mut self, bytes: &[u8], effort: Effort) -> Vec<u8> {
         let (tag, packed) = match bytes.len() {
             0..PACK_BYTES_MIN => (PLAIN, None),
-            PACK_BYTES_MIN..=DICTIONARY_BYTES_MAX => (ZSTD_ALERT_1, self.compress_alert.compress(bytes).ok()),
+            PACK_BYTES_MIN..=DICTIONARY_BYTES_MAX => {
+                (ZSTD_ALERT_1, self.compress_alert.compress(bytes).ok())
+            }
             _ => match effort {
                 Effort::Fast => (ZSTD, self.compress.compress(bytes).ok()),
                 Effort::Tight => (ZSTD, self.compress_tight.compress(bytes).ok()),
@@ -111,11 +113,25 @@ impl Packer {
             PLAIN => Err(corrupt),
             ZSTD | ZSTD_ALERT_1 => {
                 // Check the declared size before allocating, so that a decompression bomb costs nothing.
-                let claimed = zstd::zstd_safe::get_frame_content_size(rest).ok().flatten().ok_or(corrupt)?;
-                let len = usize::try_from(claimed).ok().filter(|&len| len <= limit).ok_or(corrupt)?;
-                let decompress = if tag == ZSTD { &mut self.decompress } else { &mut self.decompress_alert };
+                let claimed = zstd::zstd_safe::get_frame_content_size(rest)
+                    .ok()
+                    .flatten()
+                    .ok_or(corrupt)?;
+                let len = usize::try_from(claimed)
+                    .ok()
+                    .filter(|&len| len <= limit)
+                    .ok_or(corrupt)?;
+                let decompress = if tag == ZSTD {
+                    &mut self.decompress
+                } else {
+                    &mut self.decompress_alert
+                };
                 let bytes = decompress.decompress(rest, len).map_err(|_| corrupt)?;
-                if bytes.len() == len { Ok(bytes) } else { Err(corrupt) }
+                if bytes.len() == len {
+                    Ok(bytes)
+                } else {
+                    Err(corrupt)
+                }
             }
             _ => Err(UnpackError::Tag),
         }
@@ -124,12 +140,16 @@ impl Packer {
 
 /// Compresses a large value as one zstd frame without a dictionary. It needs no [`Packer`], whose contexts save little here.
 pub(crate) fn pack_frame(bytes: &[u8]) -> Option<Vec<u8>> {
-    zstd::bulk::compress(bytes, LEVEL_FAST).ok().map(|frame| prefixed(ZSTD, &frame))
+    zstd::bulk::compress(bytes, LEVEL_FAST)
+        .ok()
+        .map(|frame| prefixed(ZSTD, &frame))
 }
 
 /// Decompresses the output of [`pack_frame`], whose content must have exactly `len` bytes.
 pub(crate) fn unpack_frame(packed: &[u8], len: usize) -> Option<Vec<u8>> {
-    zstd::bulk::decompress(packed.strip_prefix(&[ZSTD])?, len).ok().filter(|bytes| bytes.len() == len)
+    zstd::bulk::decompress(packed.strip_prefix(&[ZSTD])?, len)
+        .ok()
+        .filter(|bytes| bytes.len() == len)
 }
 
 /// Wraps `bytes` as an uncompressed packed value, which avoids the cost of compression.
@@ -155,7 +175,9 @@ pub fn unpacked_len(packed: &[u8]) -> Option<usize> {
 
 /// Returns whether a packed value consists of exactly one zstd frame without a dictionary.
 pub(crate) fn is_single_frame(packed: &[u8]) -> bool {
-    packed.strip_prefix(&[ZSTD]).is_some_and(|rest| zstd::zstd_safe::find_frame_compressed_size(rest) == Ok(rest.len()))
+    packed
+        .strip_prefix(&[ZSTD])
+        .is_some_and(|rest| zstd::zstd_safe::find_frame_compressed_size(rest) == Ok(rest.len()))
 }
 
 impl std::fmt::Debug for Packer {
@@ -182,7 +204,10 @@ mod tests {
         let mut packer = Packer::new();
         let bomb = packer.pack(&vec![0; 10_000_000]);
         assert!(bomb.len() < 10_000);
-        assert_eq!(packer.unpack(&bomb, 1_000_000), Err(UnpackError::Corrupt { limit: 1_000_000 }));
+        assert_eq!(
+            packer.unpack(&bomb, 1_000_000),
+            Err(UnpackError::Corrupt { limit: 1_000_000 })
+        );
     }
 
     #[test]

@@ -24,7 +24,9 @@ pub struct PartName {
 impl fmt::Display for PartName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "part:{}:{}", self.alert, self.number)?;
-        self.file.iter().try_for_each(|file| write!(f, ":{}", hex::encode(file)))
+        self.file
+            .iter()
+            .try_for_each(|file| write!(f, ":{}", hex::encode(file)))
     }
 }
 
@@ -38,13 +40,19 @@ impl PartName {
     /// Parses the id source of a create. Returns `None` unless it is a part name in canonical form.
     #[must_use]
     pub fn from_id_source(id_source: &IdSource) -> Option<PartName> {
-        let IdSource::External(text) = id_source else { return None };
+        let IdSource::External(text) = id_source else {
+            return None;
+        };
         let (alert, number) = text.strip_prefix("part:")?.split_once(':')?;
         let (number, file) = match number.split_once(':') {
             Some((number, file)) => (number, Some(hex::FromHex::from_hex(file).ok()?)),
             None => (number, None),
         };
-        let name = PartName { alert: alert.parse().ok()?, file, number: number.parse().ok()? };
+        let name = PartName {
+            alert: alert.parse().ok()?,
+            file,
+            number: number.parse().ok()?,
+        };
         (name.number > 0 && name.to_string() == *text).then_some(name)
     }
 }
@@ -66,7 +74,12 @@ pub struct PartRef {
 
 /// Derives the record id of a part. A part has the same writers as its alert, so no other member can create or edit it.
 #[must_use]
-pub fn part_id(name: PartName, writers: &[MemberCode], owner: MemberCode, audience: Option<Audience>) -> RecordId {
+pub fn part_id(
+    name: PartName,
+    writers: &[MemberCode],
+    owner: MemberCode,
+    audience: Option<Audience>,
+) -> RecordId {
     let create = Create {
         kind: RecordKind::Part,
         writers: writers.to_vec(),
@@ -84,14 +97,26 @@ mod tests {
 
     #[test]
     fn only_canonical_part_names_parse() {
-        let name = PartName { alert: RecordId([0xab; 16]), file: None, number: 7 };
+        let name = PartName {
+            alert: RecordId([0xab; 16]),
+            file: None,
+            number: 7,
+        };
         assert_eq!(name.to_string(), format!("part:{}:7", "ab".repeat(16)));
         assert_eq!(PartName::from_id_source(&name.id_source()), Some(name));
         let id = "ab".repeat(16);
-        for other in
-            [format!("part:{id}:07"), format!("part:{id}:0"), format!("part:{id}"), id.clone(), format!("part:{id}:+7")]
-        {
-            assert_eq!(PartName::from_id_source(&IdSource::External(other.clone())), None, "{other}");
+        for other in [
+            format!("part:{id}:07"),
+            format!("part:{id}:0"),
+            format!("part:{id}"),
+            id.clone(),
+            format!("part:{id}:+7"),
+        ] {
+            assert_eq!(
+                PartName::from_id_source(&IdSource::External(other.clone())),
+                None,
+                "{other}"
+            );
         }
         assert_eq!(PartName::from_id_source(&IdSource::Nonce([0; 16])), None);
     }

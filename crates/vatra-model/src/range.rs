@@ -44,7 +44,10 @@ impl SeqRange {
 
     /// Returns the non-empty parts of the range before and after `cut`.
     pub fn without(self, cut: SeqRange) -> impl Iterator<Item = SeqRange> {
-        let parts = [SeqRange::new(self.from, self.to.min(cut.from)), SeqRange::new(self.from.max(cut.to), self.to)];
+        let parts = [
+            SeqRange::new(self.from, self.to.min(cut.from)),
+            SeqRange::new(self.from.max(cut.to), self.to),
+        ];
         parts.into_iter().filter(|part| !part.is_empty())
     }
 }
@@ -56,9 +59,18 @@ mod tests {
     #[test]
     fn without_removes_overlap() {
         let range = SeqRange::new;
-        assert_eq!(Vec::from_iter(range(0, 10).without(range(3, 5))), [range(0, 3), range(5, 10)]);
+        assert_eq!(
+            Vec::from_iter(range(0, 10).without(range(3, 5))),
+            [range(0, 3), range(5, 10)]
+        );
         assert_eq!(Vec::from_iter(range(0, 10).without(range(0, 10))), []);
-        assert_eq!(Vec::from_iter(range(0, 10).without(range(20, 30))), [range(0, 10)]);
-        assert_eq!(Vec::from_iter(range(5, 10).without(range(0, 7))), [range(7, 10)]);
+        assert_eq!(
+            Vec::from_iter(range(0, 10).without(range(20, 30))),
+            [range(0, 10)]
+        );
+        assert_eq!(
+            Vec::from_iter(range(5, 10).without(range(0, 7))),
+            [range(7, 10)]
+        );
     }
 }

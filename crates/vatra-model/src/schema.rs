@@ -131,7 +131,10 @@ impl SectionSchema {
     #[must_use]
     pub fn rule(self, name: &str) -> Option<Rule> {
         // Most names differ in length, so a scan compares fewer strings than a binary search would.
-        self.rules().iter().find(|(known, _)| *known == name).map(|(_, rule)| *rule)
+        self.rules()
+            .iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, rule)| *rule)
     }
 }
 
@@ -249,9 +252,17 @@ mod tests {
 
     #[test]
     fn rules_are_sorted_and_found_by_name() {
-        for schema in [SectionSchema::Alert, SectionSchema::Response, SectionSchema::Contact, SectionSchema::Part] {
+        for schema in [
+            SectionSchema::Alert,
+            SectionSchema::Response,
+            SectionSchema::Contact,
+            SectionSchema::Part,
+        ] {
             let rules = schema.rules();
-            assert!(rules.is_sorted_by(|a, b| a.0 < b.0), "{schema:?} is not sorted");
+            assert!(
+                rules.is_sorted_by(|a, b| a.0 < b.0),
+                "{schema:?} is not sorted"
+            );
             for (name, rule) in rules {
                 assert_eq!(schema.rule(name), Some(*rule));
             }

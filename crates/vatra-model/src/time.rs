@@ -10,11 +10,35 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use crate::schema::string_schemas::inline_schema;
 
 /// Wall-clock time in milliseconds since the Unix epoch. Serialised as RFC 3339 in UTC with three fractional digits.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode, bincode::Decode)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    bincode::Encode,
+    bincode::Decode,
+)]
 pub struct WallMs(pub u64);
 
 /// Monotonic time in milliseconds since an arbitrary origin.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode, bincode::Decode)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    bincode::Encode,
+    bincode::Decode,
+)]
 pub struct MonoMs(pub u64);
 
 impl MonoMs {
@@ -65,9 +89,14 @@ impl WallMs {
 
     /// Formats the UTC time with three fractional digits, followed by `suffix`.
     pub(crate) fn to_rfc3339(self, suffix: &str) -> Result<String, fmt::Error> {
-        let at = EPOCH.checked_add(Duration::from_millis(self.0.min(WALL_MS_MAX))).map_err(|_| fmt::Error)?;
+        let at = EPOCH
+            .checked_add(Duration::from_millis(self.0.min(WALL_MS_MAX)))
+            .map_err(|_| fmt::Error)?;
         let mut text = String::with_capacity(32);
-        DateTimePrinter::new().precision(Some(3)).print_datetime(&at, &mut text).map_err(|_| fmt::Error)?;
+        DateTimePrinter::new()
+            .precision(Some(3))
+            .print_datetime(&at, &mut text)
+            .map_err(|_| fmt::Error)?;
         Ok(text + suffix)
     }
 }
@@ -88,7 +117,9 @@ impl<'de> Deserialize<'de> for WallMs {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = <std::borrow::Cow<'de, str>>::deserialize(deserializer)?;
         WallMs::parse(&text).ok_or_else(|| {
-            de::Error::custom(format!("the time must be in RFC 3339 format and between 1970 and 9999, not {text:?}"))
+            de::Error::custom(format!(
+                "the time must be in RFC 3339 format and between 1970 and 9999, not {text:?}"
+            ))
         })
     }
 }
@@ -100,7 +131,19 @@ inline_schema!(WallMs, {
 
 /// Hybrid logical clock timestamp: 48 bits of wall-clock milliseconds and a 16-bit counter (Kulkarni et al., "Logical
 /// Physical Clocks", 2014).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, bincode::Encode, bincode::Decode)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    bincode::Encode,
+    bincode::Decode,
+)]
 pub struct Hlc(pub u64);
 
 /// Maximum amount by which a remote timestamp can advance the local HLC beyond the wall clock, in milliseconds.
@@ -163,7 +206,10 @@ mod tests {
             assert_eq!(WallMs::parse(text), None, "{text}");
         }
         let last = "9999-12-31T23:59:59.999Z";
-        assert_eq!((WallMs::parse(last), WallMs(u64::MAX).to_string().as_str()), (Some(WallMs(WALL_MS_MAX)), last));
+        assert_eq!(
+            (WallMs::parse(last), WallMs(u64::MAX).to_string().as_str()),
+            (Some(WallMs(WALL_MS_MAX)), last)
+        );
     }
 
     #[test]

@@ -57,7 +57,10 @@ impl JsonSchema for View {
 /// Adds the `record` tag, which [`View`] inserts in the JSON, to the schema of a variant.
 fn add_record_tag(schema: &mut Schema, name: &str) {
     if let Some(serde_json::Value::Object(properties)) = schema.get_mut("properties") {
-        properties.insert("record".to_owned(), serde_json::json!({"type": "string", "const": name}));
+        properties.insert(
+            "record".to_owned(),
+            serde_json::json!({"type": "string", "const": name}),
+        );
     }
     if let Some(serde_json::Value::Array(required)) = schema.get_mut("required") {
         required.push("record".into());
@@ -159,7 +162,8 @@ impl View {
     #[must_use]
     pub fn canonical_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(2048);
-        serde_json::to_writer(&mut bytes, self).expect("views have string keys and writing to a Vec cannot fail");
+        serde_json::to_writer(&mut bytes, self)
+            .expect("views have string keys and writing to a Vec cannot fail");
         bytes
     }
 
@@ -176,7 +180,10 @@ impl View {
         if self.audience().is_some() {
             return [0; 32];
         }
-        self.without_charter().map_or_else(|| Digest::item(self.id(), canonical), |view| view.digest_item())
+        self.without_charter().map_or_else(
+            || Digest::item(self.id(), canonical),
+            |view| view.digest_item(),
+        )
     }
 
     /// Returns the compact summary that lists and filters use.
@@ -214,7 +221,10 @@ impl WallUs {
     /// Combines a time in milliseconds with three more fractional digits, taken modulo 1000.
     #[must_use]
     pub fn new(at: WallMs, digits: u16) -> WallUs {
-        WallUs(at.0.saturating_mul(1000).saturating_add(u64::from(digits % 1000)))
+        WallUs(
+            at.0.saturating_mul(1000)
+                .saturating_add(u64::from(digits % 1000)),
+        )
     }
 
     /// Truncates the time to milliseconds.
@@ -241,10 +251,16 @@ inline_schema!(WallUs, {"type": "string", "format": "date-time"});
 impl<'de> Deserialize<'de> for WallUs {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = <std::borrow::Cow<'de, str>>::deserialize(deserializer)?;
-        let digits = text.strip_suffix('Z').and_then(|text| text.get(text.len().checked_sub(3)?..)?.parse().ok());
-        let parsed = WallMs::parse(&text).zip(digits).map(|(at, digits)| WallUs::new(at, digits));
+        let digits = text
+            .strip_suffix('Z')
+            .and_then(|text| text.get(text.len().checked_sub(3)?..)?.parse().ok());
+        let parsed = WallMs::parse(&text)
+            .zip(digits)
+            .map(|(at, digits)| WallUs::new(at, digits));
         parsed.ok_or_else(|| {
-            de::Error::custom(format!("the time must be in RFC 3339 format with six fractional digits, not {text:?}"))
+            de::Error::custom(format!(
+                "the time must be in RFC 3339 format with six fractional digits, not {text:?}"
+            ))
         })
     }
 }
@@ -268,7 +284,8 @@ pub fn version_tag(version: &[ChangeId]) -> String {
 pub fn with_field(mut object: Vec<u8>, name: &str, value: &impl Serialize) -> Vec<u8> {
     if object.pop_if(|last| *last == b'}').is_some() {
         object.extend_from_slice(format!(",\"{name}\":").as_bytes());
-        serde_json::to_writer(&mut object, value).expect("keys are strings and writing to a Vec cannot fail");
+        serde_json::to_writer(&mut object, value)
+            .expect("keys are strings and writing to a Vec cannot fail");
         object.push(b'}');
     }
     object

@@ -279,8 +279,13 @@ mod tests {
     fn maximum_log_count_fits_in_one_message() {
         // Real ids and hashes are incompressible, so the uncompressed size is the size on the wire.
         let log = |number: usize| LogId([u8::try_from(number % 251).expect("small"); 16]);
-        let heads = (0..MESSAGE_LOGS_MAX).map(|n| (log(n), u64::MAX, EntryHash([7; 32]))).collect();
-        let frontier = Message::Frontier(FrontierDigest { complete: true, heads });
+        let heads = (0..MESSAGE_LOGS_MAX)
+            .map(|n| (log(n), u64::MAX, EntryHash([7; 32])))
+            .collect();
+        let frontier = Message::Frontier(FrontierDigest {
+            complete: true,
+            heads,
+        });
         let heights: Vec<_> = (0..MESSAGE_LOGS_MAX).map(|n| (log(n), u64::MAX)).collect();
         assert!(codec::encode(&frontier).len() < FRAME_BYTES_MAX / 2);
         assert!(codec::encode(&Message::Have { heights }).len() < FRAME_BYTES_MAX / 2);

@@ -70,7 +70,13 @@ pub struct AuditLine {
 
 impl AuditLine {
     fn compute_hash(&self) -> String {
-        hex::encode(Sha256::digest(AuditLine { hash: String::new(), ..self.clone() }.to_json()))
+        hex::encode(Sha256::digest(
+            AuditLine {
+                hash: String::new(),
+                ..self.clone()
+            }
+            .to_json(),
+        ))
     }
 
     fn to_json(&self) -> Vec<u8> {
@@ -87,8 +93,13 @@ impl AuditLine {
     fn chain_error(&self, previous: Option<&AuditLine>) -> Option<String> {
         match previous {
             _ if self.hash != self.compute_hash() => Some(format!("line {} was modified", self.n)),
-            Some(previous) if previous.n.checked_add(1) != Some(self.n) || previous.hash != self.prev => {
-                Some(format!("line {} does not follow line {}", self.n, previous.n))
+            Some(previous)
+                if previous.n.checked_add(1) != Some(self.n) || previous.hash != self.prev =>
+            {
+                Some(format!(
+                    "line {} does not follow line {}",
+                    self.n, previous.n
+                ))
             }
             _ => None,
         }
@@ -100,8 +111,13 @@ impl AuditLine {
 /// # Errors
 /// Fails if `dir/audit` does not exist or cannot be read.
 pub fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut files = fs::read_dir(dir.join("audit"))?.map(|item| Ok(item?.path())).collect::<io::Result<Vec<_>>>()?;
-    files.retain(|path| path.extension().is_some_and(|extension| extension == "jsonl"));
+    let mut files = fs::read_dir(dir.join("audit"))?
+        .map(|item| Ok(item?.path()))
+        .collect::<io::Result<Vec<_>>>()?;
+    files.retain(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "jsonl")
+    });
     files.sort();
     Ok(files)
 }
@@ -126,7 +142,11 @@ pub fn read(file: &Path, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> io::R
 /// # Errors
 /// Returns any file system error.
 pub fn append(dir: &Path, at: WallMs, events: &[AuditEvent], sync: bool) -> io::Result<()> {
-    let entries = Vec::from_iter(events.iter().map(|event| Entry { at, source: None, event: event.clone() }));
+    let entries = Vec::from_iter(events.iter().map(|event| Entry {
+        at,
+        source: None,
+        event: event.clone(),
+    }));
     Appender::new(dir.to_owned()).append(&entries, at, sync)
 }
 
@@ -150,7 +170,12 @@ struct Appender {
 
 impl Appender {
     fn new(dir: PathBuf) -> Appender {
-        Appender { dir, file_bytes: FILE_BYTES, written: AuditLine::default(), excess_files: 0 }
+        Appender {
+            dir,
+            file_bytes: FILE_BYTES,
+            written: AuditLine::default(),
+            excess_files: 0,
+        }
     }
 
     /// Appends `entries`, and deletes the files that have expired at the time `now`.
@@ -165,10 +190,19 @@ impl Appender {
         // concurrent writers would fork the chain.
         audit_dir.lock()?;
         let files = files(&self.dir)?;
-        let stored = files.iter().rev().find_map(|file| last_line(file).transpose()).transpose()?;
+        let stored = files
+            .iter()
+            .rev()
+            .find_map(|file| last_line(file).transpose())
+            .transpose()?;
         // If lines were removed from the end, continue after them, so that the gap fails verification.
-        let mut last = stored.filter(|stored| stored.n > self.written.n).unwrap_or_else(|| self.written.clone());
-        let is_below_limit = |file: &&PathBuf| file.metadata().is_ok_and(|file| file.len() < self.file_bytes);
+        let mut last = stored
+            .filter(|stored| stored.n > self.written.n)
+            .unwrap_or_else(|| self.written.clone());
+        let is_below_limit = |file: &&PathBuf| {
+            file.metadata()
+                .is_ok_and(|file| file.len() < self.file_bytes)
+        };
         let path = files
             .last()
             .filter(is_below_limit)
@@ -178,7 +212,11 @@ impl Appender {
         let excess_files = (files.len() + usize::from(is_new)).saturating_sub(FILES_MAX);
         // A file has expired if the next one starts with an old enough line, which `Verifier` can check afterwards.
         let is_old = |line: &AuditLine| line.at.plus(RETENTION_MS) <= now;
-        let successors = files.iter().skip(1).take(excess_files).map_while(|file| first_line(file).filter(is_old));
+        let successors = files
+            .iter()
+            .skip(1)
+            .take(excess_files)
+            .map_while(|file| first_line(file).filter(is_old));
         let successors = Vec::from_iter(successors);
         let rotations = Vec::from_iter(successors.iter().map(|first| Entry {
             at: now,
@@ -187,7 +225,11 @@ impl Appender {
         }));
         let mut bytes = Vec::new();
         for Entry { at, source, event } in entries.iter().chain(&rotations) {
-            for subjects in event.subjects.chunks(SUBJECTS_MAX).chain(event.subjects.is_empty().then_some(&[][..])) {
+            for subjects in event
+                .subjects
+                .chunks(SUBJECTS_MAX)
+                .chain(event.subjects.is_empty().then_some(&[][..]))
+            {
                 last = AuditLine {
                     n: last.n.saturating_add(1),
                     at: *at,
@@ -209,12 +251,19 @@ impl Appender {
         let written = file.write_all(&bytes).and_then(|()| {
             // The record of a rotation must be durable before its file is deleted.
             let must_sync = sync || !is_below_limit(&&path) || !rotations.is_empty();
-            if must_sync { file.sync_data().and_then(|()| audit_dir.sync_all()) } else { Ok(()) }
+            if must_sync {
+                file.sync_data().and_then(|()| audit_dir.sync_all())
+            } else {
+                Ok(())
+            }
         });
         // Undo a partial write, so that a retry does not repeat lines. If that fails too, they are merely repeated.
         written.inspect_err(|_| drop(file.set_len(length)))?;
         // The entries are written, so a file that cannot be deleted is not an error. It is reported as an excess file.
-        let deleted = files[..rotations.len()].iter().take_while(|file| fs::remove_file(file).is_ok()).count();
+        let deleted = files[..rotations.len()]
+            .iter()
+            .take_while(|file| fs::remove_file(file).is_ok())
+            .count();
         (self.written, self.excess_files) = (last, excess_files - deleted);
         Ok(())
     }
@@ -244,11 +293,19 @@ fn last_line(path: &Path) -> io::Result<Option<AuditLine>> {
     let mut file = open(path)?;
     // Read progressively longer tails, so that the common case does not read the whole file.
     for tail_bytes in [8 << 10, 512 << 10, u64::MAX] {
-        let (from, mut tail) = (file.metadata()?.len().saturating_sub(tail_bytes), Vec::new());
+        let (from, mut tail) = (
+            file.metadata()?.len().saturating_sub(tail_bytes),
+            Vec::new(),
+        );
         file.seek(SeekFrom::Start(from))?;
         file.read_to_end(&mut tail)?;
-        let end = tail.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        let line = tail[..end].rsplit(|byte| *byte == b'\n').find_map(|line| serde_json::from_slice(line).ok());
+        let end = tail
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |end| end + 1);
+        let line = tail[..end]
+            .rsplit(|byte| *byte == b'\n')
+            .find_map(|line| serde_json::from_slice(line).ok());
         if line.is_some() || from == 0 {
             if end < tail.len() {
                 file.set_len(from + end as u64)?;

@@ -44,7 +44,10 @@ pub(crate) struct Bundles {
 }
 
 impl Bundles {
-    pub(crate) fn new(shared: Arc<DriverHandle>, running: watch::Receiver<Arc<NodeConfig>>) -> Bundles {
+    pub(crate) fn new(
+        shared: Arc<DriverHandle>,
+        running: watch::Receiver<Arc<NodeConfig>>,
+    ) -> Bundles {
         let config = running.borrow().clone();
         Bundles {
             shared,
@@ -76,7 +79,10 @@ impl Bundles {
     /// Queries the core for the local frontier and, if `member` is given, the log heights that this member is known to
     /// store.
     fn inventory(&self, member: Option<MemberCode>) -> Result<LogInventory, ServiceError> {
-        let response = self.shared.query(move |core, _| core.inventory(member)).ok_or_else(shutdown_error)?;
+        let response = self
+            .shared
+            .query(move |core, _| core.inventory(member))
+            .ok_or_else(shutdown_error)?;
         response.blocking_recv().map_err(|_| shutdown_error())
     }
 }
@@ -84,8 +90,11 @@ impl Bundles {
 /// Logs a failure to read the store or its disk, and converts it into an API error.
 fn store_read_error(error: &anyhow::Error) -> ServiceError {
     tracing::error!(error = format!("{error:#}"), "failed to process bundle");
-    ServiceError::new(ServiceErrorKind::Fault, format!("failed to read the store: {error:#}"))
-        .with_remedy("stop the node and run `vatra fsck`")
+    ServiceError::new(
+        ServiceErrorKind::Fault,
+        format!("failed to read the store: {error:#}"),
+    )
+    .with_remedy("stop the node and run `vatra fsck`")
 }
 
 #[cfg(test)]

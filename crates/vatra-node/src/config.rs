@@ -184,7 +184,9 @@ pub struct TokenConfig {
 impl TokenConfig {
     /// Returns whether `revoked` lists this token's name with a time at or after its creation.
     pub fn is_revoked(&self, revoked: &BTreeMap<String, WallMs>) -> bool {
-        revoked.get(&self.name).is_some_and(|at| self.created <= Some(*at))
+        revoked
+            .get(&self.name)
+            .is_some_and(|at| self.created <= Some(*at))
     }
 }
 
@@ -224,9 +226,16 @@ pub struct PeerConfig {
 
 impl PeerConfig {
     /// Returns whether this entry only introduced a node of the same site, whose key has since been rotated or revoked.
-    pub(crate) fn is_obsolete(&self, own: &NodeCertificate, source: PeerSource, charter: &Charter) -> bool {
+    pub(crate) fn is_obsolete(
+        &self,
+        own: &NodeCertificate,
+        source: PeerSource,
+        charter: &Charter,
+    ) -> bool {
         let peer = self.certificate.certificate();
-        source == PeerSource::Charter && is_sibling(own, peer) && charter.is_revoked(peer.member, &peer.key)
+        source == PeerSource::Charter
+            && is_sibling(own, peer)
+            && charter.is_revoked(peer.member, &peer.key)
     }
 }
 
@@ -242,7 +251,9 @@ pub struct AttentionConfig {
 impl AttentionConfig {
     /// Returns the acknowledgement deadline for alerts of `class` in milliseconds, if they have one.
     pub fn deadline_ms(&self, class: vatra_model::Class) -> Option<u64> {
-        [self.flash_deadline_s, self.priority_deadline_s].get(class as usize).map(|seconds| u64::from(*seconds) * 1000)
+        [self.flash_deadline_s, self.priority_deadline_s]
+            .get(class as usize)
+            .map(|seconds| u64::from(*seconds) * 1000)
     }
 }
 
@@ -283,7 +294,9 @@ impl NodeConfig {
     pub fn load(dir: &Path) -> anyhow::Result<NodeConfig> {
         let config = NodeConfig::load_unadmitted(dir)?;
         if let Err(error) = NotAdmitted::check(&config.charter, &config.certificate) {
-            return Err(ConfigFile::read(dir)?.certificate_error(&format!("{error}; {}", error.remedy())).into());
+            return Err(ConfigFile::read(dir)?
+                .certificate_error(&format!("{error}; {}", error.remedy()))
+                .into());
         }
         Ok(config)
     }
@@ -305,30 +318,47 @@ impl NodeConfig {
     /// Loads an extracted backup, in which the key and the charter have their default names.
     pub(crate) fn load_archived(dir: &Path) -> anyhow::Result<NodeConfig> {
         let file = ConfigFile::read(dir)?;
-        let identity =
-            file::Identity { key_file: KEY_FILE.into(), charter_file: CHARTER_FILE.into(), ..file.identity()? };
+        let identity = file::Identity {
+            key_file: KEY_FILE.into(),
+            charter_file: CHARTER_FILE.into(),
+            ..file.identity()?
+        };
         NodeConfig::from_file(dir, &file, identity)
     }
 
-    fn from_file(dir: &Path, file: &ConfigFile, identity: file::Identity) -> anyhow::Result<NodeConfig> {
+    fn from_file(
+        dir: &Path,
+        file: &ConfigFile,
+        identity: file::Identity,
+    ) -> anyhow::Result<NodeConfig> {
         let key = Key::load(&dir.join(&identity.key_file), KeyKind::Node)?;
         let certified = identity.certificate.certificate();
         if certified.key.0 != key.public() {
-            return Err(file.certificate_error("the certificate does not match the key in key_file").into());
+            return Err(file
+                .certificate_error("the certificate does not match the key in key_file")
+                .into());
         }
         let charter_file = dir.join(&identity.charter_file);
         let charter = read_charter(&charter_file).map_err(|error| match error {
             ConfigError::Read { file, source } if source.kind() == io::ErrorKind::NotFound => {
-                ConfigError::NoCharter { file, dir: dir.to_owned() }
+                ConfigError::NoCharter {
+                    file,
+                    dir: dir.to_owned(),
+                }
             }
             error => error,
         })?;
         let peers = file.peers(certified.key)?;
         // Only warn about these peers and still try them, because a newer charter may admit them.
         let mesh = file.mesh(dir)?;
-        let listed = peers.iter().filter(|peer| !peer.is_obsolete(certified, mesh.peers, &charter));
+        let listed = peers
+            .iter()
+            .filter(|peer| !peer.is_obsolete(certified, mesh.peers, &charter));
         let not_admitted = listed.filter_map(|peer| {
-            let (error, peer) = (charter.admit(&peer.certificate).err()?, peer.certificate.certificate());
+            let (error, peer) = (
+                charter.admit(&peer.certificate).err()?,
+                peer.certificate.certificate(),
+            );
             Some(format!(
                 "peer {} of {} is not admitted by charter epoch {}: {error}",
                 peer.node,
@@ -341,7 +371,10 @@ impl NodeConfig {
         TokensFile::read(dir)?.add_to(&mut api.tokens)?;
         Ok(NodeConfig {
             dir: dir.to_owned(),
-            sealing: SealingConfig { keys: sealing::load(dir)?, hold: file.hold(identity.member, &charter)? },
+            sealing: SealingConfig {
+                keys: sealing::load(dir)?,
+                hold: file.hold(identity.member, &charter)?,
+            },
             is_relay_only: file.is_relay_only(),
             backup_recipients: file.backup_recipients()?,
             root_keys: Vec::new(),
@@ -367,26 +400,41 @@ impl NodeConfig {
 
     /// Returns the node keys of the configured peers.
     pub fn peer_keys(&self) -> impl Iterator<Item = NodeKey> {
-        self.peers.iter().map(|peer| peer.certificate.certificate().key)
+        self.peers
+            .iter()
+            .map(|peer| peer.certificate.certificate().key)
     }
 }
 
 /// Reads and verifies a charter file.
 pub fn read_charter(path: &Path) -> Result<Charter, ConfigError> {
-    let read = |source| ConfigError::Read { file: path.to_owned(), source };
+    let read = |source| ConfigError::Read {
+        file: path.to_owned(),
+        source,
+    };
     let bytes = read_file(path, CHARTER_BYTES_MAX).map_err(read)?;
     Charter::decode(&bytes).map_err(|source| {
-        let invalid = ConfigError::Charter { file: path.to_owned(), source };
-        FileKind::Charter.mismatch_error(path, &bytes).unwrap_or(invalid)
+        let invalid = ConfigError::Charter {
+            file: path.to_owned(),
+            source,
+        };
+        FileKind::Charter
+            .mismatch_error(path, &bytes)
+            .unwrap_or(invalid)
     })
 }
 
 /// Reads a file. Fails with [`io::ErrorKind::InvalidData`] if it is larger than `bytes_max` bytes.
 pub fn read_file(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
+    File::open(path)?
+        .take(bytes_max as u64 + 1)
+        .read_to_end(&mut bytes)?;
     if bytes.len() > bytes_max {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("file exceeds the limit of {bytes_max} bytes")));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("file exceeds the limit of {bytes_max} bytes"),
+        ));
     }
     Ok(bytes)
 }

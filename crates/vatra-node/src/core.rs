@@ -37,7 +37,9 @@ use std::sync::Arc;
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::view::Summary;
 use vatra_model::wire::{Message, Want};
-use vatra_model::{CheckedEntry, Class, EntryHash, LogId, MonoMs, NodeKey, Position, RecordId, Seq, WallMs};
+use vatra_model::{
+    CheckedEntry, Class, EntryHash, LogId, MonoMs, NodeKey, Position, RecordId, Seq, WallMs,
+};
 use vatra_projection::pending;
 use vatra_projection::projector::Projector;
 use vatra_projection::quarantine::Quarantine;
@@ -94,7 +96,11 @@ pub enum Output {
     /// Send a message to a peer on the control lane.
     Send { peer: NodeKey, message: Message },
     /// Push durable entries to peers on the lane of their class.
-    Push { peers: Vec<NodeKey>, class: Class, entries: Vec<Arc<CheckedEntry>> },
+    Push {
+        peers: Vec<NodeKey>,
+        class: Class,
+        entries: Vec<Arc<CheckedEntry>>,
+    },
     /// Serve a peer's catch-up request from the store.
     Serve { peer: NodeKey, request: Request },
     /// Close the link to a peer.
@@ -128,7 +134,11 @@ pub enum Request {
     /// A request for a range of a log.
     Range(Want),
     /// A request for strays of a forked log, identified by sequence number and hash.
-    Strays { request: u32, log: LogId, items: Vec<(u64, EntryHash)> },
+    Strays {
+        request: u32,
+        log: LogId,
+        items: Vec<(u64, EntryHash)>,
+    },
 }
 
 impl Request {
@@ -233,8 +243,16 @@ impl NodeCore {
         for input in inputs {
             match input {
                 CoreInput::Replica(input) => self.replica.handle(now, input, &mut effects),
-                CoreInput::Call { call, ops, options: terms } => self.begin_call(now, call, ops, terms, &mut effects),
-                CoreInput::Import { import, logs, entries } => self.import(now, import, logs, entries, &mut effects),
+                CoreInput::Call {
+                    call,
+                    ops,
+                    options: terms,
+                } => self.begin_call(now, call, ops, terms, &mut effects),
+                CoreInput::Import {
+                    import,
+                    logs,
+                    entries,
+                } => self.import(now, import, logs, entries, &mut effects),
             }
         }
         self.calls.snapshot = None;
@@ -269,7 +287,9 @@ impl NodeCore {
             return now.mono;
         }
         let due = self.replica.deadline().min(self.disk.deadline(now));
-        self.backlog_deadline(now).map_or(due, |backlog| due.min(backlog)).max(now.mono)
+        self.backlog_deadline(now)
+            .map_or(due, |backlog| due.min(backlog))
+            .max(now.mono)
     }
 
     pub(crate) fn member(&self) -> vatra_model::MemberCode {
@@ -350,17 +370,38 @@ impl NodeCore {
     /// Fails if the store cannot be read.
     pub(crate) fn stream_point(&self) -> Result<StreamPoint, ReadError> {
         let frontier = self.replica.frontier();
-        let mut heights = BTreeMap::from_iter(frontier.0.iter().map(|(log, head)| (*log, head.height)));
+        let mut heights =
+            BTreeMap::from_iter(frontier.0.iter().map(|(log, head)| (*log, head.height)));
         let snapshot = self.views().reader.snapshot()?;
         for change in pending::all(&snapshot)? {
-            heights.entry(change.log).and_modify(|height| *height = change.seq.0.min(*height));
+            heights
+                .entry(change.log)
+                .and_modify(|height| *height = change.seq.0.min(*height));
         }
-        self.backlog.origin_quarantine.exclude_withheld(self.views(), &mut heights);
+        self.backlog
+            .origin_quarantine
+            .exclude_withheld(self.views(), &mut heights);
         // While decryption is in progress, the stream may lack sealed events for any key.
         let is_complete = !self.projector.is_unsealing();
-        let keys = self.projector.keys().public().filter(|_| is_complete).map(vatra_stream::KeyTag::of).collect();
-        let lineage = Arc::new(vatra_projection::lineage::Lineage::load(self.views(), &snapshot, None));
-        Ok(StreamPoint { position: self.last_position(), heights, lineage, keys, carried: Vec::new() })
+        let keys = self
+            .projector
+            .keys()
+            .public()
+            .filter(|_| is_complete)
+            .map(vatra_stream::KeyTag::of)
+            .collect();
+        let lineage = Arc::new(vatra_projection::lineage::Lineage::load(
+            self.views(),
+            &snapshot,
+            None,
+        ));
+        Ok(StreamPoint {
+            position: self.last_position(),
+            heights,
+            lineage,
+            keys,
+            carried: Vec::new(),
+        })
     }
 
     /// Returns the portable cursor of a subscriber that has consumed the whole stream, if it fits the size limit.
@@ -389,11 +430,17 @@ impl NodeCore {
     fn refetch_corrupt(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let mut corrupt: BTreeMap<LogId, Vec<Seq>> = BTreeMap::new();
         // Read errors are reported elsewhere.
-        for (log, seq) in self.views().reader.take_corrupt_entries().unwrap_or_default() {
+        for (log, seq) in self
+            .views()
+            .reader
+            .take_corrupt_entries()
+            .unwrap_or_default()
+        {
             corrupt.entry(log).or_default().push(seq);
         }
         for (log, seqs) in corrupt {
-            self.replica.handle(now, Input::Corrupt { log, seqs }, effects);
+            self.replica
+                .handle(now, Input::Corrupt { log, seqs }, effects);
         }
     }
 }

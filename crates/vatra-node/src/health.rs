@@ -28,7 +28,8 @@ mod stopped;
 pub use self::configuration::exposed_root_keys;
 pub(crate) use self::configuration::review;
 pub(crate) use self::facts::{
-    ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, TrafficCounters, free_space, old_copies,
+    ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, TrafficCounters,
+    free_space, old_copies,
 };
 pub(crate) use self::limits::LimitUsage;
 pub(crate) use self::network::NetworkFacts;
@@ -37,7 +38,9 @@ pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
 pub use self::stopped::{RUNNING, SILENT, diagnose_offline};
 
-use vatra_api_types::{Diagnosis, Finding, IssueSeverity, QuarantinedOrigin, Reachability, RunState};
+use vatra_api_types::{
+    Diagnosis, Finding, IssueSeverity, QuarantinedOrigin, Reachability, RunState,
+};
 use vatra_model::WallMs;
 
 use vatra_projection::incarnations::IncarnationInfo;
@@ -66,21 +69,43 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     sinks::check_site_state(facts, &mut findings);
     sources::check(&facts.sources, &mut findings);
     if facts.lacks_site_quorum && !facts.is_in_grace_period() {
-        let message =
-            "this node cannot reach a majority of its site; alerts and streams still work, but claims are rejected";
-        let remedy =
-            "start the other nodes of the site; if one is permanently gone, revoke it with `vatra node revoke`";
-        findings.add(finding(IssueSeverity::Warning, "site-quorum", message, remedy));
+        let message = "this node cannot reach a majority of its site; alerts and streams still work, but claims are rejected";
+        let remedy = "start the other nodes of the site; if one is permanently gone, revoke it with `vatra node revoke`";
+        findings.add(finding(
+            IssueSeverity::Warning,
+            "site-quorum",
+            message,
+            remedy,
+        ));
     }
     if let Some(problem) = &facts.search_problem {
-        let message = format!("searches may miss alerts, because the search index cannot be updated: {problem}");
+        let message = format!(
+            "searches may miss alerts, because the search index cannot be updated: {problem}"
+        );
         let remedy = "check the free space and permissions of the node directory; the index is rebuilt automatically";
-        findings.add(finding(IssueSeverity::Warning, "search-index", message, remedy));
+        findings.add(finding(
+            IssueSeverity::Warning,
+            "search-index",
+            message,
+            remedy,
+        ));
     }
-    for QuarantinedOrigin { origin, since, by, .. } in &facts.quarantined_origins {
-        let message = format!("{by} has quarantined {origin}; its new alerts are withheld from this site's users");
-        let remedy = format!("once it can be trusted again or is revoked, run `vatra quarantine release {origin}`");
-        let warning = finding(IssueSeverity::Warning, "origin-quarantined", message, remedy);
+    for QuarantinedOrigin {
+        origin, since, by, ..
+    } in &facts.quarantined_origins
+    {
+        let message = format!(
+            "{by} has quarantined {origin}; its new alerts are withheld from this site's users"
+        );
+        let remedy = format!(
+            "once it can be trusted again or is revoked, run `vatra quarantine release {origin}`"
+        );
+        let warning = finding(
+            IssueSeverity::Warning,
+            "origin-quarantined",
+            message,
+            remedy,
+        );
         findings.add(warning.about(origin).since(Some(*since)));
     }
     let (node, name, member) = facts.identity.clone();
@@ -89,7 +114,12 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     if surplus > 0 {
         diagnosis.findings.truncate(FINDINGS_MAX);
         let message = format!("{surplus} more findings of the lowest severity were omitted");
-        diagnosis.findings.push(finding(IssueSeverity::Note, "more", message, "resolve the findings above first"));
+        diagnosis.findings.push(finding(
+            IssueSeverity::Note,
+            "more",
+            message,
+            "resolve the findings above first",
+        ));
     }
     diagnosis
 }
@@ -100,11 +130,17 @@ fn run_state(facts: &Facts) -> RunState {
     if facts.running_since.is_none() {
         return RunState::Stopped;
     }
-    let expected =
-        facts.members.iter().filter(|member| member.reachability != Reachability::Own && !facts.cuts_off(member));
+    let expected = facts
+        .members
+        .iter()
+        .filter(|member| member.reachability != Reachability::Own && !facts.cuts_off(member));
     let mut nodes = facts.members.iter().flat_map(|member| &member.nodes);
     let is_alone = !nodes.any(|node| node.reachability == Reachability::Linked);
-    if facts.is_in_grace_period() && is_alone && expected.count() > 0 { RunState::Starting } else { RunState::Running }
+    if facts.is_in_grace_period() && is_alone && expected.count() > 0 {
+        RunState::Starting
+    } else {
+        RunState::Running
+    }
 }
 
 /// The findings collected so far.

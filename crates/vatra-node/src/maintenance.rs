@@ -10,8 +10,9 @@ mod stopped;
 
 pub(crate) use self::backup::earlier_repair;
 pub use self::backup::{
-    BackupSource, Manifest, RepairOutcome, Restoration, StoreOwner, back_up, back_up_snapshot, clone_store,
-    external_files, rebuild, record_backup, repair, restore_archive, restore_copy, verify_backup,
+    BackupSource, Manifest, RepairOutcome, Restoration, StoreOwner, back_up, back_up_snapshot,
+    clone_store, external_files, rebuild, record_backup, repair, restore_archive, restore_copy,
+    verify_backup,
 };
 pub(crate) use self::fsck::has_non_entry_corruption;
 pub use self::fsck::{FsckOutcome, fsck};
@@ -20,5 +21,7 @@ pub use self::rekey::mark_own_logs_complete;
 pub use self::rekey::retire_key;
 pub use self::stopped::{StoppedStore, has_lost_store, inspect, not_admitted};
 
-pub(crate) use self::backup::{BackupCollector, LatestBackup, check_space, remove_snapshots, write_snapshot};
+pub(crate) use self::backup::{
+    BackupCollector, LatestBackup, check_space, remove_snapshots, write_snapshot,
+};
 pub(crate) use self::rekey::are_own_logs_complete;

@@ -48,7 +48,13 @@ pub fn disable_core_dumps() -> io::Result<()> {
     process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     // The systemd units set the limit themselves, and filter the system calls that change limits.
     if process::getrlimit(Resource::Core).maximum != Some(0) {
-        process::setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
+        process::setrlimit(
+            Resource::Core,
+            Rlimit {
+                current: Some(0),
+                maximum: Some(0),
+            },
+        )?;
     }
     Ok(())
 }
@@ -64,7 +70,9 @@ pub fn become_node_user(dir: &Path) -> anyhow::Result<()> {
     if can_switch()
         && let Some(user) = control::node_user(dir)?
     {
-        user.assume().with_context(|| format!("failed to switch to {user}; run this command as that user"))?;
+        user.assume().with_context(|| {
+            format!("failed to switch to {user}; run this command as that user")
+        })?;
         NODE.get_or_init(|| (dir.to_owned(), user));
     }
     Ok(())
@@ -76,13 +84,18 @@ pub fn become_node_user(dir: &Path) -> anyhow::Result<()> {
 ///
 /// Fails if the process may not change its credentials.
 pub fn renounce_root() -> anyhow::Result<()> {
-    let Some((_, user)) = NODE.get() else { return Ok(()) };
-    user.assume_permanently().with_context(|| format!("failed to switch to {user}; run this command as that user"))
+    let Some((_, user)) = NODE.get() else {
+        return Ok(());
+    };
+    user.assume_permanently()
+        .with_context(|| format!("failed to switch to {user}; run this command as that user"))
 }
 
 /// Returns the ID of the user who started the command.
 pub fn operator_uid() -> u32 {
-    NODE.get().map_or_else(process::getuid, |_| Uid::ROOT).as_raw()
+    NODE.get()
+        .map_or_else(process::getuid, |_| Uid::ROOT)
+        .as_raw()
 }
 
 /// Describes the user that [`become_node_user`] has switched to, such as `user vatra (uid 998)`.
@@ -98,8 +111,15 @@ pub fn node_user() -> Option<String> {
 ///
 /// Returns the error of `access`, with a remedy if it was denied to another user than root. Also fails if the process
 /// may not change its credentials.
-pub fn as_owner<T, E: Into<anyhow::Error>>(path: &Path, access: impl FnOnce() -> Result<T, E>) -> anyhow::Result<T> {
-    as_user(path, || Ok(control::of(path)?.map(|control| control.user)), access)
+pub fn as_owner<T, E: Into<anyhow::Error>>(
+    path: &Path,
+    access: impl FnOnce() -> Result<T, E>,
+) -> anyhow::Result<T> {
+    as_user(
+        path,
+        || Ok(control::of(path)?.map(|control| control.user)),
+        access,
+    )
 }
 
 /// Like [`as_owner`], but for a directory that may be a node directory: selects the user as [`become_node_user`] does.
@@ -107,13 +127,18 @@ pub fn as_owner<T, E: Into<anyhow::Error>>(path: &Path, access: impl FnOnce() ->
 /// # Errors
 ///
 /// Fails in the same cases as those two functions.
-pub fn as_node_user<T, E: Into<anyhow::Error>>(dir: &Path, access: impl FnOnce() -> Result<T, E>) -> anyhow::Result<T> {
+pub fn as_node_user<T, E: Into<anyhow::Error>>(
+    dir: &Path,
+    access: impl FnOnce() -> Result<T, E>,
+) -> anyhow::Result<T> {
     as_user(dir, || control::node_user(dir), access)
 }
 
 /// Returns whether one of the causes of `error` is a denied access.
 pub fn is_denied(error: &anyhow::Error) -> bool {
-    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let mut causes = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<io::Error>());
     causes.any(|cause| cause.kind() == ErrorKind::PermissionDenied)
 }
 
@@ -130,34 +155,50 @@ pub fn make_reachable(path: &Path) -> anyhow::Result<bool> {
     let _previous = Account::root().assume_for_scope()?;
     let (user, directory, rest) = match (control::of(path)?, NODE.get()) {
         (Some(control), _) => (control.user, control.directory, control.rest),
-        (None, Some((dir, user))) if dir == path => {
-            (user.clone(), rustix::fs::open(dir, OFlags::PATH | OFlags::DIRECTORY, Mode::empty())?, PathBuf::new())
-        }
+        (None, Some((dir, user))) if dir == path => (
+            user.clone(),
+            rustix::fs::open(dir, OFlags::PATH | OFlags::DIRECTORY, Mode::empty())?,
+            PathBuf::new(),
+        ),
         (None, _) => return Ok(false),
     };
     let mut alias = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
     alias.extend(&rest);
-    user.assume().with_context(|| format!("failed to switch to {user}; run this command as that user"))?;
-    let is_denied = |path: &Path| fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    user.assume()
+        .with_context(|| format!("failed to switch to {user}; run this command as that user"))?;
+    let is_denied = |path: &Path| {
+        fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
     if !is_denied(path) || is_denied(&alias) {
         return Ok(false);
     }
     // A node re-executes itself to rebuild its store, and then needs the alias again.
     fcntl_setfd(&directory, FdFlags::empty())?;
-    aliases().push(Alias { original: path.to_owned(), path: alias, _directory: directory });
+    aliases().push(Alias {
+        original: path.to_owned(),
+        path: alias,
+        _directory: directory,
+    });
     Ok(true)
 }
 
 /// Returns the alias that [`make_reachable`] has created for `path`, or else `path` itself.
 pub fn alias(path: &Path) -> PathBuf {
-    aliases().iter().find(|alias| alias.original == path).map_or(path, |alias| &alias.path).to_owned()
+    aliases()
+        .iter()
+        .find(|alias| alias.original == path)
+        .map_or(path, |alias| &alias.path)
+        .to_owned()
 }
 
 /// Replaces each [`alias`] in `text` with the path that the operator named.
 pub fn without_aliases(text: &str) -> String {
     // Later aliases have higher descriptors. Replace them first, because `fd/3` is a prefix of `fd/30`.
     aliases().iter().rev().fold(text.to_owned(), |text, alias| {
-        text.replace(&*alias.path.to_string_lossy(), &alias.original.to_string_lossy())
+        text.replace(
+            &*alias.path.to_string_lossy(),
+            &alias.original.to_string_lossy(),
+        )
     })
 }
 
@@ -179,8 +220,11 @@ fn as_user<T, E: Into<anyhow::Error>>(
         return access().map_err(Into::into);
     }
     let _previous = Account::root().assume_for_scope()?;
-    let Some(user) = select()? else { return access().map_err(Into::into) };
-    user.assume().with_context(|| format!("failed to switch to {user}; run this command as that user"))?;
+    let Some(user) = select()? else {
+        return access().map_err(Into::into);
+    };
+    user.assume()
+        .with_context(|| format!("failed to switch to {user}; run this command as that user"))?;
     access().map_err(|error| match error.into() {
         error if is_denied(&error) => error.context(format!(
             "{user} controls the path {}, so root accesses it only as that user; give it to that user, or use a \

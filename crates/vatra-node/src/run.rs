@@ -82,18 +82,33 @@ enum StopReason {
 ///
 /// # Errors
 /// Fails if the node cannot start, or if one of its threads or tasks terminates unexpectedly.
-pub fn run(config: NodeConfig, format: LogFormat, version: &'static str) -> anyhow::Result<ExitCode> {
+pub fn run(
+    config: NodeConfig,
+    format: LogFormat,
+    version: &'static str,
+) -> anyhow::Result<ExitCode> {
     let log = logging::start(format, config.log_level)?;
     // Repair before listening, so that clients fail over to other nodes, and before installing signal handlers, so that
     // a signal can still terminate the process.
     let repairs = AutoRepair::begin(&config);
     let runtime = build_runtime("vatra-mesh")?;
     let api_runtime = self::build_runtime("vatra-api")?;
-    let result = runtime.block_on(serve(config, version, log, api_runtime.handle().clone(), repairs));
+    let result = runtime.block_on(serve(
+        config,
+        version,
+        log,
+        api_runtime.handle().clone(),
+        repairs,
+    ));
     api_runtime.shutdown_timeout(Duration::from_millis(250));
     runtime.shutdown_timeout(Duration::from_millis(250));
-    let result = result
-        .and_then(|reason| if reason == StopReason::StoreCorrupt { Err(repair::restart_for_repair()) } else { Ok(()) });
+    let result = result.and_then(|reason| {
+        if reason == StopReason::StoreCorrupt {
+            Err(repair::restart_for_repair())
+        } else {
+            Ok(())
+        }
+    });
     if let Err(error) = &result {
         tracing::error!(error = format!("{error:#}"), "node stopped with an error");
     }
@@ -102,8 +117,13 @@ pub fn run(config: NodeConfig, format: LogFormat, version: &'static str) -> anyh
 
 fn build_runtime(name: &str) -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(RUNTIME_THREADS).thread_name(name).enable_all();
-    builder.build().with_context(|| format!("failed to start runtime {name}"))
+    builder
+        .worker_threads(RUNTIME_THREADS)
+        .thread_name(name)
+        .enable_all();
+    builder
+        .build()
+        .with_context(|| format!("failed to start runtime {name}"))
 }
 
 async fn serve(
@@ -136,18 +156,31 @@ async fn serve(
             tracing::error!(error = format!("{error:#}"), "failed to open store");
             return Ok(StopReason::StoreCorrupt);
         }
-        started => Node { version, ..started? },
+        started => Node {
+            version,
+            ..started?
+        },
     };
     crate::maintenance::remove_snapshots(&config);
     node.shared.serials.wait_for_first_block().await;
     ledger_file::apply_restored_revocations(&config.dir, &node.shared.site).await;
     // Subscribe before reading, so that no revocation is missed.
     let revocations = node.shared.site.token_revocations();
-    config.api.apply_revocations(node.shared.site.read(|state| state.revoked_tokens.clone()));
+    config
+        .api
+        .apply_revocations(node.shared.site.read(|state| state.revoked_tokens.clone()));
     let config = Arc::new(config);
     let running = watch::Sender::new(config.clone());
     let (reloads, reload_requests) = mpsc::channel(reload::QUEUE_MAX);
-    let api = ApiTask::start(&api_runtime, &node, &running, reloads, listeners, helper.as_ref(), registry);
+    let api = ApiTask::start(
+        &api_runtime,
+        &node,
+        &running,
+        reloads,
+        listeners,
+        helper.as_ref(),
+        registry,
+    );
     let reloader = Reloader {
         shared: node.shared.clone(),
         origin_rate: node.origin_rate.clone(),
@@ -167,7 +200,11 @@ async fn serve(
         took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
         "serving"
     );
-    node.shared.audit.record(AuditEvent::done("node".into(), "start", vec![version.to_owned()]));
+    node.shared.audit.record(AuditEvent::done(
+        "node".into(),
+        "start",
+        vec![version.to_owned()],
+    ));
     notify(&[NotifyState::Ready]);
     repairs.finish_startup();
     let watchdog = tokio::spawn(feed_watchdog(node.shared.clone()));
@@ -189,7 +226,9 @@ async fn serve(
     }
     api.stop().await;
     node.shared.audit.summarise();
-    node.shared.audit.record(AuditEvent::done("node".into(), "stop", Vec::new()));
+    node.shared
+        .audit
+        .record(AuditEvent::done("node".into(), "stop", Vec::new()));
     node.shared.audit.flush().await;
     node.stop().await;
     if stop_reason.is_ok() {
@@ -203,11 +242,20 @@ pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, Mes
     let mesh = MeshConfig {
         identity: Identity::from_seed(&mut seed),
         listen: config.mesh.listen,
-        limits: MeshLimits { links_max: config.limits.links, ..MeshLimits::default() },
-        fallback: config.mesh.fallback.as_ref().map(FallbackSettings::load).transpose()?,
+        limits: MeshLimits {
+            links_max: config.limits.links,
+            ..MeshLimits::default()
+        },
+        fallback: config
+            .mesh
+            .fallback
+            .as_ref()
+            .map(FallbackSettings::load)
+            .transpose()?,
     };
-    let (mesh, events) =
-        vatra_transport::start(mesh).await.context("failed to start the transport (check [mesh] in node.toml)")?;
+    let (mesh, events) = vatra_transport::start(mesh)
+        .await
+        .context("failed to start the transport (check [mesh] in node.toml)")?;
     if let Some(error) = mesh.tcp_listen_error() {
         tracing::warn!(error, "accepting links only over QUIC");
     }
@@ -241,7 +289,15 @@ impl Node {
         let (shared, clock) = (driver.shared.clone(), driver.clock);
         let (faults, faults_rx) = watch::channel(None);
         let origin_rate = OriginRate::new(config.limits.origin_entries_per_second.into());
-        let (threads, tasks) = start_threads(&shared, &mesh, events, &origin_rate, driver, &faults, config)?;
+        let (threads, tasks) = start_threads(
+            &shared,
+            &mesh,
+            events,
+            &origin_rate,
+            driver,
+            &faults,
+            config,
+        )?;
         let drills = Arc::new(Drills::new(mesh.clone(), shared.trust.clone()));
         Ok(Node {
             shared,
@@ -266,7 +322,9 @@ impl Node {
         let clock = Clock::start();
         let metrics = Arc::new(Metrics::register(registry));
         mesh_metrics::register(registry, mesh.clone());
-        registry.register_collector(Box::new(crate::maintenance::BackupCollector(config.dir.clone())));
+        registry.register_collector(Box::new(crate::maintenance::BackupCollector(
+            config.dir.clone(),
+        )));
         // Opening the core creates the fence, so check for it first.
         let ledger = ledger_file::load(&config.dir, fence_path(&config.dir).exists());
         let (mut core, store_id) = NodeCore::open(config, metrics.clone(), clock.now())?;
@@ -285,19 +343,29 @@ impl Node {
             reader: reader.clone(),
             packer: Mutex::default(),
         };
-        let reason = incarnations::read(reader)?.pop().and_then(|current| current.reason);
+        let reason = incarnations::read(reader)?
+            .pop()
+            .and_then(|current| current.reason);
         let is_restored = reason.as_deref() == Some(IncarnationRequest::Restored.reason());
-        let history = StoreHistory { incarnation: core.incarnation().number, is_restored, ledger };
+        let history = StoreHistory {
+            incarnation: core.incarnation().number,
+            is_restored,
+            ledger,
+        };
         let site = Arc::new(Site::start(Arc::new(host), me.key, history));
         let serials = Arc::new(SerialNumbers::new(site.clone(), me));
         core.set_serial_allocator(serials.clone());
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         core.set_workers(
-            Workers::start(cores.min(WORKERS_MAX), "vatra-worker").context("failed to start worker threads")?,
+            Workers::start(cores.min(WORKERS_MAX), "vatra-worker")
+                .context("failed to start worker threads")?,
         );
         core.restore_quarantined(site.read(|state| state.quarantined()))?;
         let served = ServedFile::load(&config.dir);
-        let bounds = ClockBounds { not_before: core.not_before(), served: served.get() };
+        let bounds = ClockBounds {
+            not_before: core.not_before(),
+            served: served.get(),
+        };
         let shared = Arc::new(DriverHandle {
             mailbox,
             serve_queue: Arc::new(ServeQueue::default()),
@@ -329,15 +397,24 @@ impl Node {
         let address_book = AddressBook::load(reader)?;
         mesh.restore_names(address_book.names().clone());
         let policy = PeerPolicy::new(config.mesh.peers, &config.peers);
-        Ok((Driver::new(shared, clock, core, mesh.clone(), policy, address_book), store_id))
+        Ok((
+            Driver::new(shared, clock, core, mesh.clone(), policy, address_book),
+            store_id,
+        ))
     }
 
     /// Waits until a thread or task of the node terminates unexpectedly, and returns the error.
     pub(crate) async fn failed(&self) -> anyhow::Error {
         let mut faults = self.faults.clone();
-        match faults.wait_for(Option::is_some).await.map(|component| *component) {
+        match faults
+            .wait_for(Option::is_some)
+            .await
+            .map(|component| *component)
+        {
             Ok(Some(component)) => {
-                anyhow::anyhow!("{component} terminated unexpectedly; this is a bug, see the preceding log messages")
+                anyhow::anyhow!(
+                    "{component} terminated unexpectedly; this is a bug, see the preceding log messages"
+                )
             }
             // Every component holds a sender, so a closed channel means that all of them have exited.
             _ => anyhow::anyhow!(
@@ -361,7 +438,10 @@ impl Node {
                 let _ = thread.join();
             }
         });
-        if tokio::time::timeout(Duration::from_secs(1), joined).await.is_err() {
+        if tokio::time::timeout(Duration::from_secs(1), joined)
+            .await
+            .is_err()
+        {
             tracing::warn!("threads did not stop in time; detaching them");
         }
     }
@@ -371,11 +451,15 @@ impl Node {
 ///
 /// A restart would not help with a stalled disk, and this process can still serve reads.
 async fn feed_watchdog(shared: Arc<DriverHandle>) {
-    let Some(timeout) = sd_notify::watchdog_enabled() else { return };
+    let Some(timeout) = sd_notify::watchdog_enabled() else {
+        return;
+    };
     let mut ticks = tokio::time::interval(timeout / 3);
     loop {
         ticks.tick().await;
-        if shared.pulse.borrow().elapsed() < DRIVER_STALL_TIMEOUT || shared.disk.write_started_at().is_some() {
+        if shared.pulse.borrow().elapsed() < DRIVER_STALL_TIMEOUT
+            || shared.disk.write_started_at().is_some()
+        {
             notify(&[NotifyState::Watchdog]);
         }
     }

@@ -39,14 +39,15 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use vatra_api::{
-    AlertService, Archive, ArchiveService, BundleDownload, BundleProgressSender, BundleRequest, BundleService,
-    BundleUpload, Caller, ClaimRequest, ClaimService, CloseAction, HealthService, HistoryQuery, IndicatorsQuery,
-    LinkService, ListQuery, LogsQuery, LookupQuery, MaintenanceService, NewAlert, Page, Readiness, ViewJson,
+    AlertService, Archive, ArchiveService, BundleDownload, BundleProgressSender, BundleRequest,
+    BundleService, BundleUpload, Caller, ClaimRequest, ClaimService, CloseAction, HealthService,
+    HistoryQuery, IndicatorsQuery, LinkService, ListQuery, LogsQuery, LookupQuery,
+    MaintenanceService, NewAlert, Page, Readiness, ViewJson,
 };
 use vatra_api_types::{
-    BundleImportResult, Claim, ClaimedAlert, ConflictWriters, CutRequest, CutTarget, Diagnosis, HistoryItem, IfMatch,
-    IndicatorPage, LogHead, LookupResult, Preview, Reach, ReaddressRequest, ReaddressResult, Receipt, ReloadResult,
-    ServiceError, ServiceErrorKind, Status,
+    BundleImportResult, Claim, ClaimedAlert, ConflictWriters, CutRequest, CutTarget, Diagnosis,
+    HistoryItem, IfMatch, IndicatorPage, LogHead, LookupResult, Preview, Reach, ReaddressRequest,
+    ReaddressResult, Receipt, ReloadResult, ServiceError, ServiceErrorKind, Status,
 };
 use vatra_model::draft::{AlertDraft, AlertPatch, CommentDraft, Patched, ResponseDraft, SetPatch};
 use vatra_model::schema::alert_elements::TimelineEntry;
@@ -136,7 +137,9 @@ impl NodeService {
             config: running,
             reloads,
         };
-        NodeService { inner: Arc::new(inner) }
+        NodeService {
+            inner: Arc::new(inner),
+        }
     }
 
     /// Submits operations to the driver's mailbox under the given urgency and source, and waits for their results. They
@@ -149,36 +152,69 @@ impl NodeService {
     ) -> Vec<Result<Receipt, ServiceError>> {
         let count = ops.len();
         let changes: usize = ops.iter().map(LocalOp::change_count).sum();
-        let permits = u32::try_from(changes.clamp(1, OPS_IN_FLIGHT_MAX)).expect("value is clamped to fit in u32");
-        let semaphore = if source == Source::IMPORTS { &self.inner.import_permits } else { &self.inner.op_permits };
+        let permits = u32::try_from(changes.clamp(1, OPS_IN_FLIGHT_MAX))
+            .expect("value is clamped to fit in u32");
+        let semaphore = if source == Source::IMPORTS {
+            &self.inner.import_permits
+        } else {
+            &self.inner.op_permits
+        };
         let Ok(_permits) = semaphore.acquire_many(permits).await else {
             return vec![Err(shutdown_error()); count];
         };
         if count > 1 {
             // Reserve serial numbers for all operations in flight, because numbering an alert later costs a second
             // change.
-            self.inner.shared.serials.reserve(OPS_IN_FLIGHT_MAX - semaphore.available_permits()).await;
+            self.inner
+                .shared
+                .serials
+                .reserve(OPS_IN_FLIGHT_MAX - semaphore.available_permits())
+                .await;
         }
         if let Err(error) = self.inner.shared.disk.check() {
             return vec![Err(error); count];
         }
         let (reply, response) = oneshot::channel();
-        let item = DriverInput::Call { ops, options, reply };
+        let item = DriverInput::Call {
+            ops,
+            options,
+            reply,
+        };
         // No byte weight is needed, because both the number and the size of operations are already bounded.
-        let weight = Weight { changes, ..Weight::small(source) };
-        if self.inner.shared.mailbox.try_post(urgency, weight, item).is_err() {
-            let busy = ServiceError::new(ServiceErrorKind::Busy, "the node is overloaded").with_remedy("retry shortly");
+        let weight = Weight {
+            changes,
+            ..Weight::small(source)
+        };
+        if self
+            .inner
+            .shared
+            .mailbox
+            .try_post(urgency, weight, item)
+            .is_err()
+        {
+            let busy = ServiceError::new(ServiceErrorKind::Busy, "the node is overloaded")
+                .with_remedy("retry shortly");
             return vec![Err(busy); count];
         }
         match response.await {
-            Ok(results) => results.into_iter().map(|result| result.map(api_receipt).map_err(api_error)).collect(),
+            Ok(results) => results
+                .into_iter()
+                .map(|result| result.map(api_receipt).map_err(api_error))
+                .collect(),
             Err(_) => vec![Err(shutdown_error()); count],
         }
     }
 
     async fn call_one(&self, op: LocalOp, options: CallOptions) -> Result<Receipt, ServiceError> {
-        let urgency = if op.is_urgent() { Urgency::Urgent } else { Urgency::Local };
-        self.call(vec![op], options, (urgency, Source::LOCAL)).await.pop().unwrap_or_else(|| Err(shutdown_error()))
+        let urgency = if op.is_urgent() {
+            Urgency::Urgent
+        } else {
+            Urgency::Local
+        };
+        self.call(vec![op], options, (urgency, Source::LOCAL))
+            .await
+            .pop()
+            .unwrap_or_else(|| Err(shutdown_error()))
     }
 
     /// Runs a store read on a blocking thread.
@@ -205,9 +241,16 @@ impl NodeService {
     async fn view(&self, id: RecordId, kind: RecordKind) -> Result<Option<ViewJson>, ServiceError> {
         self.read(move |inner| {
             let snapshot = inner.shared.views.reader.snapshot()?;
-            let is_withheld =
-                inner.shared.origin_filter.rule_for(&inner.shared.views, &snapshot, id, Position(0))?.is_some();
-            let view = inner.shared.views.current_item(&snapshot, id)?.map(|item| lists::view_json(&item));
+            let is_withheld = inner
+                .shared
+                .origin_filter
+                .rule_for(&inner.shared.views, &snapshot, id, Position(0))?
+                .is_some();
+            let view = inner
+                .shared
+                .views
+                .current_item(&snapshot, id)?
+                .map(|item| lists::view_json(&item));
             Ok(view.filter(|view| view.summary.record_kind == kind && !is_withheld))
         })
         .await
@@ -215,15 +258,29 @@ impl NodeService {
 }
 
 impl AlertService for NodeService {
-    async fn create_alert(&self, caller: &Caller, alert: NewAlert, if_match: IfMatch) -> Result<Receipt, ServiceError> {
-        self.publish_one(caller, alert, call_options(caller, if_match)).await
+    async fn create_alert(
+        &self,
+        caller: &Caller,
+        alert: NewAlert,
+        if_match: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
+        self.publish_one(caller, alert, call_options(caller, if_match))
+            .await
     }
 
-    async fn create_alerts(&self, caller: &Caller, alerts: Vec<NewAlert>) -> Vec<Result<Receipt, ServiceError>> {
+    async fn create_alerts(
+        &self,
+        caller: &Caller,
+        alerts: Vec<NewAlert>,
+    ) -> Vec<Result<Receipt, ServiceError>> {
         self.publish_group(caller, alerts).await
     }
 
-    async fn preview_alert(&self, caller: &Caller, draft: AlertDraft) -> Result<Preview, ServiceError> {
+    async fn preview_alert(
+        &self,
+        caller: &Caller,
+        draft: AlertDraft,
+    ) -> Result<Preview, ServiceError> {
         self.preview_of(caller, draft).await
     }
 
@@ -246,7 +303,16 @@ impl AlertService for NodeService {
     ) -> Result<Receipt, ServiceError> {
         self.check_exercise_control(caller, id).await?;
         let tlp = patch.tlp.as_new().copied();
-        self.patch(caller, LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, tlp, if_match).await
+        self.patch(
+            caller,
+            LocalOp::PatchAlert {
+                record: id,
+                patch: Box::new(patch),
+            },
+            tlp,
+            if_match,
+        )
+        .await
     }
 
     async fn respond(
@@ -258,8 +324,17 @@ impl AlertService for NodeService {
     ) -> Result<Receipt, ServiceError> {
         // A note replaces the previous one, so keep each in the thread too.
         if let Some(text) = response.note.as_new().cloned() {
-            let by = response.acknowledged.as_new().map_or(caller.name(), |it| &it.by).to_owned();
-            response.comment = Some(CommentDraft { id: None, by, to: None, text });
+            let by = response
+                .acknowledged
+                .as_new()
+                .map_or(caller.name(), |it| &it.by)
+                .to_owned();
+            response.comment = Some(CommentDraft {
+                id: None,
+                by,
+                to: None,
+                text,
+            });
         }
         if let Some(to) = response.comment.as_ref().and_then(|comment| comment.to)
             && self.trust().charter().current().member(to).is_none()
@@ -270,7 +345,14 @@ impl AlertService for NodeService {
                 .with_remedy("correct the code"));
         }
         let options = call_options(caller, if_match);
-        self.call_one(LocalOp::Respond { record: id, draft: Box::new(response) }, options).await
+        self.call_one(
+            LocalOp::Respond {
+                record: id,
+                draft: Box::new(response),
+            },
+            options,
+        )
+        .await
     }
 
     async fn close_alert(
@@ -285,14 +367,31 @@ impl AlertService for NodeService {
             CloseAction::Cancel => AlertStatus::Cancelled,
             CloseAction::Resolve => AlertStatus::Resolved,
         };
-        let mut patch = AlertPatch { status: Patched::To(status), ..AlertPatch::default() };
+        let mut patch = AlertPatch {
+            status: Patched::To(status),
+            ..AlertPatch::default()
+        };
         if let Some(text) = reason {
-            let entry = TimelineEntry { at: wall(), author: Some(caller.name().to_owned()), text };
-            patch.timeline = SetPatch::Change { add: vec![entry], remove: Vec::new() };
+            let entry = TimelineEntry {
+                at: wall(),
+                author: Some(caller.name().to_owned()),
+                text,
+            };
+            patch.timeline = SetPatch::Change {
+                add: vec![entry],
+                remove: Vec::new(),
+            };
         }
         patch.check()?;
         self.check_exercise_control(caller, id).await?;
-        self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, call_options(caller, if_match)).await
+        self.call_one(
+            LocalOp::PatchAlert {
+                record: id,
+                patch: Box::new(patch),
+            },
+            call_options(caller, if_match),
+        )
+        .await
     }
 
     async fn alert(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
@@ -300,21 +399,37 @@ impl AlertService for NodeService {
     }
 
     async fn alerts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
-        self.read(move |inner| lists::records(inner, RecordKind::Alert, &query)).await
+        self.read(move |inner| lists::records(inner, RecordKind::Alert, &query))
+            .await
     }
 
-    async fn indicators(&self, id: RecordId, query: IndicatorsQuery) -> Result<Option<IndicatorPage>, ServiceError> {
-        self.read(move |inner| indicators::page(inner, id, &query)).await
+    async fn indicators(
+        &self,
+        id: RecordId,
+        query: IndicatorsQuery,
+    ) -> Result<Option<IndicatorPage>, ServiceError> {
+        self.read(move |inner| indicators::page(inner, id, &query))
+            .await
     }
 
     async fn look_up(&self, query: LookupQuery) -> Result<LookupResult, ServiceError> {
-        self.read(move |inner| search::lookup(inner, &query)).await?
+        self.read(move |inner| search::lookup(inner, &query))
+            .await?
     }
 
-    async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, ServiceError> {
-        let page = self.read(move |inner| lists::history(inner, id, query)).await?;
+    async fn history(
+        &self,
+        id: RecordId,
+        query: HistoryQuery,
+    ) -> Result<Page<HistoryItem>, ServiceError> {
+        let page = self
+            .read(move |inner| lists::history(inner, id, query))
+            .await?;
         page.ok_or_else(|| {
-            ServiceError::new(ServiceErrorKind::NotFound, format!("record {id} was not found on this node"))
+            ServiceError::new(
+                ServiceErrorKind::NotFound,
+                format!("record {id} was not found on this node"),
+            )
         })
     }
 
@@ -322,13 +437,22 @@ impl AlertService for NodeService {
         self.reach_of(id).await
     }
 
-    async fn conflict_writers(&self, id: RecordId, clearance: Tlp) -> Result<ConflictWriters, ServiceError> {
-        self.read(move |inner| lists::conflict_writers(inner, id, clearance)).await
+    async fn conflict_writers(
+        &self,
+        id: RecordId,
+        clearance: Tlp,
+    ) -> Result<ConflictWriters, ServiceError> {
+        self.read(move |inner| lists::conflict_writers(inner, id, clearance))
+            .await
     }
 }
 
 impl ClaimService for NodeService {
-    async fn claim_alert(&self, id: RecordId, request: ClaimRequest) -> Result<Claim, ServiceError> {
+    async fn claim_alert(
+        &self,
+        id: RecordId,
+        request: ClaimRequest,
+    ) -> Result<Claim, ServiceError> {
         self.claim(id, request).await
     }
 
@@ -362,7 +486,9 @@ impl HealthService for NodeService {
         let mut status = self.report().await?;
         if caller.clearance() < Tlp::Red {
             let clearance = caller.clearance();
-            let counts = self.read(move |inner| Ok(lists::counts(inner, clearance))).await?;
+            let counts = self
+                .read(move |inner| Ok(lists::counts(inner, clearance)))
+                .await?;
             (status.alerts, status.contacts) = counts;
         }
         Ok(status)
@@ -379,10 +505,21 @@ impl HealthService for NodeService {
     async fn readiness(&self) -> Readiness {
         match self.report().await {
             Ok(status) => {
-                let behind_seconds = status.behind.values().map(|behind| behind.seconds).max().unwrap_or(0);
-                Readiness { is_serving: true, behind_seconds }
+                let behind_seconds = status
+                    .behind
+                    .values()
+                    .map(|behind| behind.seconds)
+                    .max()
+                    .unwrap_or(0);
+                Readiness {
+                    is_serving: true,
+                    behind_seconds,
+                }
             }
-            Err(_) => Readiness { is_serving: false, behind_seconds: 0 },
+            Err(_) => Readiness {
+                is_serving: false,
+                behind_seconds: 0,
+            },
         }
     }
 }
@@ -390,7 +527,11 @@ impl HealthService for NodeService {
 impl MaintenanceService for NodeService {
     async fn reload(&self, _caller: &Caller) -> Result<ReloadResult, ServiceError> {
         let (reply, response) = oneshot::channel();
-        self.inner.reloads.send(reply).await.map_err(|_| shutdown_error())?;
+        self.inner
+            .reloads
+            .send(reply)
+            .await
+            .map_err(|_| shutdown_error())?;
         response.await.unwrap_or_else(|_| Err(shutdown_error()))
     }
 
@@ -400,10 +541,19 @@ impl MaintenanceService for NodeService {
 
     async fn write_snapshot(&self) -> Result<(), ServiceError> {
         let config = self.inner.config.borrow().clone();
-        let written =
-            self.read(move |inner| Ok(crate::maintenance::write_snapshot(&config, &inner.shared.views.reader))).await?;
+        let written = self
+            .read(move |inner| {
+                Ok(crate::maintenance::write_snapshot(
+                    &config,
+                    &inner.shared.views.reader,
+                ))
+            })
+            .await?;
         written.map_err(|error| {
-            ServiceError::new(ServiceErrorKind::Conflict, format!("failed to write the snapshot: {error:#}"))
+            ServiceError::new(
+                ServiceErrorKind::Conflict,
+                format!("failed to write the snapshot: {error:#}"),
+            )
         })
     }
 }
@@ -418,14 +568,25 @@ impl LinkService for NodeService {
         for member in &members {
             let known = trust.charter().current().member(*member).is_some();
             if !known || *member == self.inner.member {
-                let problem = if known { "is this node's own member" } else { "is not a member of this federation" };
-                return Err(
-                    ServiceError::new(ServiceErrorKind::Invalid, format!("{member} {problem}")).with_field("members")
-                );
+                let problem = if known {
+                    "is this node's own member"
+                } else {
+                    "is not a member of this federation"
+                };
+                return Err(ServiceError::new(
+                    ServiceErrorKind::Invalid,
+                    format!("{member} {problem}"),
+                )
+                .with_field("members"));
             }
         }
         let by = caller.name().to_owned();
-        self.inner.drills.cut(members.into_iter().collect(), request.seconds, request.reason, by);
+        self.inner.drills.cut(
+            members.into_iter().collect(),
+            request.seconds,
+            request.reason,
+            by,
+        );
         Ok(())
     }
 
@@ -435,7 +596,11 @@ impl LinkService for NodeService {
 }
 
 impl BundleService for NodeService {
-    async fn export_bundle(&self, caller: &Caller, request: BundleRequest) -> Result<BundleDownload, ServiceError> {
+    async fn export_bundle(
+        &self,
+        caller: &Caller,
+        request: BundleRequest,
+    ) -> Result<BundleDownload, ServiceError> {
         // Records above TLP:GREEN remain sealed inside a bundle, so green clearance is sufficient.
         if caller.clearance() < Tlp::Green {
             let detail = format!(
@@ -464,23 +629,31 @@ impl BundleService for NodeService {
 
 /// Returns the engine error behind `error`, unless it reports corrupt data rather than a disk failure.
 fn disk_error(error: &anyhow::Error) -> Option<&EngineError> {
-    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<EngineError>());
+    let mut causes = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<EngineError>());
     causes.find(|error| !matches!(error, EngineError::Corrupt { .. }))
 }
 
 fn store_read_error(error: &anyhow::Error) -> ServiceError {
     if let Some(error) = disk_error(error) {
         let detail = format!("the store is temporarily unreadable: {error}");
-        return ServiceError::new(ServiceErrorKind::Unavailable, detail).with_remedy(ReadOnlyReason::Io.remedy());
+        return ServiceError::new(ServiceErrorKind::Unavailable, detail)
+            .with_remedy(ReadOnlyReason::Io.remedy());
     }
-    ServiceError::new(ServiceErrorKind::Fault, format!("failed to read the store: {error:#}"))
-        .with_remedy("stop the node and run `vatra fsck`")
+    ServiceError::new(
+        ServiceErrorKind::Fault,
+        format!("failed to read the store: {error:#}"),
+    )
+    .with_remedy("stop the node and run `vatra fsck`")
 }
 
 fn nonce(given: Option<[u8; 16]>) -> Result<[u8; 16], ServiceError> {
     match given {
         Some(nonce) => Ok(nonce),
-        None => random().map_err(|error| ServiceError::new(ServiceErrorKind::Fault, error.to_string())),
+        None => {
+            random().map_err(|error| ServiceError::new(ServiceErrorKind::Fault, error.to_string()))
+        }
     }
 }
 
@@ -506,7 +679,9 @@ fn api_error(error: LocalError) -> ServiceError {
         LocalError::NotWriter { .. } | LocalError::Observer(_) | LocalError::NotAdmitted(_) => {
             ServiceErrorKind::NotOwner
         }
-        LocalError::Ended(_) | LocalError::NoEffect | LocalError::ExternalIdTaken => ServiceErrorKind::Conflict,
+        LocalError::Ended(_) | LocalError::NoEffect | LocalError::ExternalIdTaken => {
+            ServiceErrorKind::Conflict
+        }
         LocalError::Erased(_) | LocalError::Tombstoned(_) => ServiceErrorKind::Gone,
         LocalError::TooManyErased | LocalError::NotSealed => ServiceErrorKind::Conflict,
         LocalError::NoSealingKey => ServiceErrorKind::Unavailable,
@@ -546,5 +721,6 @@ fn api_error(error: LocalError) -> ServiceError {
 }
 
 pub(crate) fn shutdown_error() -> ServiceError {
-    ServiceError::new(ServiceErrorKind::Unavailable, "the node is stopping").with_remedy("retry once it has restarted")
+    ServiceError::new(ServiceErrorKind::Unavailable, "the node is stopping")
+        .with_remedy("retry once it has restarted")
 }

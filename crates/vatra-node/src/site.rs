@@ -45,7 +45,13 @@ pub(crate) async fn erase_claims(node: Arc<DriverHandle>) {
     loop {
         tokio::time::sleep(ERASED_CLAIMS_INTERVAL).await;
         let mut alerts = node.site.read(|state| {
-            BTreeSet::from_iter(state.claims.iter().filter(|(_, claim)| !claim.by.is_empty()).map(|(alert, _)| *alert))
+            BTreeSet::from_iter(
+                state
+                    .claims
+                    .iter()
+                    .filter(|(_, claim)| !claim.by.is_empty())
+                    .map(|(alert, _)| *alert),
+            )
         });
         {
             let listing = node.listing.read();
@@ -56,10 +62,17 @@ pub(crate) async fn erase_claims(node: Arc<DriverHandle>) {
         }
         let (origins, ledger) = (&node.views.origins, node.views.origins.erasure_ledger());
         let erased = ledger.iter().flat_map(|(_, hidden)| &hidden.erased);
-        let erased = BTreeSet::from_iter(erased.map(|(change, erased)| origins.masked_record(change, erased.record)));
+        let erased = BTreeSet::from_iter(
+            erased.map(|(change, erased)| origins.masked_record(change, erased.record)),
+        );
         for alert in alerts.intersection(&erased) {
             // Without a quorum, the next check tries again.
-            if node.site.write(Command::EraseClaim { alert: *alert }).await.is_err() {
+            if node
+                .site
+                .write(Command::EraseClaim { alert: *alert })
+                .await
+                .is_err()
+            {
                 break;
             }
         }

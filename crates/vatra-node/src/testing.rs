@@ -3,10 +3,14 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch};
+use vatra_model::charter::{
+    Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch,
+};
 use vatra_model::{MemberCode, RootKey, WallMs};
 
-use crate::config::directory::{NodePlan, PeerAddition, add_peers, create_private_dir, mark_new_member};
+use crate::config::directory::{
+    NodePlan, PeerAddition, add_peers, create_private_dir, mark_new_member,
+};
 use crate::config::keys::{Key, KeyKind, Purpose};
 use crate::config::{EngineKind, PeerSource};
 
@@ -19,15 +23,28 @@ pub(crate) fn root_key(lab: &Path, member: &str) -> PathBuf {
 ///
 /// Node `i` listens on port `first_port + 2i` and serves its API on the next port. With `PeerSource::Listed`, adjacent
 /// nodes list each other as peers.
-pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSource) -> Vec<PathBuf> {
+pub(crate) fn lab(
+    lab: &Path,
+    members: &[&str],
+    first_port: u16,
+    peers: PeerSource,
+) -> Vec<PathBuf> {
     create_private_dir(lab).expect("lab directory is created");
-    let codes: Vec<MemberCode> = members.iter().map(|code| code.parse().expect("member code is valid")).collect();
+    let codes: Vec<MemberCode> = members
+        .iter()
+        .map(|code| code.parse().expect("member code is valid"))
+        .collect();
     let names: Vec<String> = members.iter().map(|code| code.to_lowercase()).collect();
-    let key =
-        |name: &String| Key::create(&root_key(lab, name), KeyKind::Root, Purpose::Lab).expect("root key is created");
+    let key = |name: &String| {
+        Key::create(&root_key(lab, name), KeyKind::Root, Purpose::Lab).expect("root key is created")
+    };
     let roots: Vec<Key> = names.iter().map(key).collect();
     let address = |port: usize| -> SocketAddr {
-        (std::net::Ipv4Addr::LOCALHOST, first_port + u16::try_from(port).expect("port offset fits in u16")).into()
+        (
+            std::net::Ipv4Addr::LOCALHOST,
+            first_port + u16::try_from(port).expect("port offset fits in u16"),
+        )
+            .into()
     };
     let member = |index: usize| CharterMember {
         code: codes[index],
@@ -52,8 +69,13 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
     epoch.members.sort_by_key(|member| member.code);
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     roots.iter().for_each(|root| signed.sign(&root.secret()));
-    let charter = Charter::from_first_epoch(signed).expect("all members have signed").encode();
-    let dirs: Vec<PathBuf> = names.iter().map(|name| lab.join(format!("{name}-1"))).collect();
+    let charter = Charter::from_first_epoch(signed)
+        .expect("all members have signed")
+        .encode();
+    let dirs: Vec<PathBuf> = names
+        .iter()
+        .map(|name| lab.join(format!("{name}-1")))
+        .collect();
     let node = |index: usize| {
         let plan = NodePlan {
             relay_only: false,
@@ -66,15 +88,30 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
             purpose: Purpose::Lab,
             engine: EngineKind::Redb,
         };
-        let certificate = plan.create(&dirs[index], codes[index], &roots[index], WallMs(1_764_000_000_000));
+        let certificate = plan.create(
+            &dirs[index],
+            codes[index],
+            &roots[index],
+            WallMs(1_764_000_000_000),
+        );
         mark_new_member(&dirs[index]).expect("node directory is writable");
-        PeerAddition { certificate: certificate.expect("node is created"), address: Some(plan.mesh.into()), dial: true }
+        PeerAddition {
+            certificate: certificate.expect("node is created"),
+            address: Some(plan.mesh.into()),
+            dial: true,
+        }
     };
     let nodes: Vec<PeerAddition> = (0..codes.len()).map(node).collect();
     if peers == PeerSource::Listed {
         for (index, dir) in dirs.iter().enumerate() {
             let neighbours = (0..nodes.len()).filter(|other| other.abs_diff(index) == 1);
-            add_peers(dir, &neighbours.map(|other| nodes[other].clone()).collect::<Vec<_>>()).expect("peers are added");
+            add_peers(
+                dir,
+                &neighbours
+                    .map(|other| nodes[other].clone())
+                    .collect::<Vec<_>>(),
+            )
+            .expect("peers are added");
         }
     }
     dirs

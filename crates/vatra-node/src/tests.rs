@@ -25,7 +25,10 @@ pub(super) async fn start(dir: &Path) -> Node {
 
 async fn start_with(config: NodeConfig) -> Node {
     // The socket of a node that was stopped in this process stays bound until its connections have drained.
-    wait_until("the port is free", || std::net::UdpSocket::bind(config.mesh.listen).is_ok()).await;
+    wait_until("the port is free", || {
+        std::net::UdpSocket::bind(config.mesh.listen).is_ok()
+    })
+    .await;
     let (mesh, events) = start_mesh(&config).await.expect("transport starts");
     let node = Node::start(&config, mesh, events, &mut Registry::default()).expect("node starts");
     node.shared.serials.wait_for_first_block().await;
@@ -49,22 +52,37 @@ fn lab(dir: &Path) {
         std::net::UdpSocket::bind(("127.0.0.1", port)).is_ok()
             && std::net::UdpSocket::bind(("127.0.0.1", port + 2)).is_ok()
     };
-    let first = 20_000 + u16::try_from(std::process::id() % 20_000).expect("remainder is below 20,000");
-    let base_port = (first..60_000).step_by(4).find(|port| free(*port)).expect("a free port exists");
-    crate::testing::lab(&dir.join("lab"), &["UA", "LT"], base_port, PeerSource::Charter);
+    let first =
+        20_000 + u16::try_from(std::process::id() % 20_000).expect("remainder is below 20,000");
+    let base_port = (first..60_000)
+        .step_by(4)
+        .find(|port| free(*port))
+        .expect("a free port exists");
+    crate::testing::lab(
+        &dir.join("lab"),
+        &["UA", "LT"],
+        base_port,
+        PeerSource::Charter,
+    );
 }
 
 pub(super) fn draft(title: &str) -> LocalOp {
-    let json =
-        format!(r#"{{"kind":"outage","title":"{title}","severity":"moderate","sectors":["energy"],"tlp":"green"}}"#);
+    let json = format!(
+        r#"{{"kind":"outage","title":"{title}","severity":"moderate","sectors":["energy"],"tlp":"green"}}"#
+    );
     let draft = AlertDraft::from_json(json.as_bytes()).expect("draft is valid");
     let class = draft.class();
     let mut nonce = [0; 16];
     let bytes = title.as_bytes();
     nonce[..bytes.len().min(16)].copy_from_slice(&bytes[..bytes.len().min(16)]);
-    let create =
-        draft.into_create("UA".parse().expect("member code is valid"), nonce).expect("draft fits in one change");
-    LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }
+    let create = draft
+        .into_create("UA".parse().expect("member code is valid"), nonce)
+        .expect("draft fits in one change");
+    LocalOp::Create {
+        create: Box::new(create),
+        parts: Vec::new(),
+        class,
+    }
 }
 
 pub(super) async fn call(node: &Node, ops: Vec<LocalOp>) -> Vec<LocalResult> {
@@ -72,7 +90,11 @@ pub(super) async fn call(node: &Node, ops: Vec<LocalOp>) -> Vec<LocalResult> {
     assert!(node.shared.mailbox.post(
         Urgency::Local,
         Weight::SMALL,
-        DriverInput::Call { ops, options: CallOptions::with_clearance(Tlp::Red), reply }
+        DriverInput::Call {
+            ops,
+            options: CallOptions::with_clearance(Tlp::Red),
+            reply
+        }
     ));
     response.await.expect("driver responds")
 }
@@ -80,7 +102,10 @@ pub(super) async fn call(node: &Node, ops: Vec<LocalOp>) -> Vec<LocalResult> {
 pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "timed out waiting until {description}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting until {description}"
+        );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -89,7 +114,8 @@ pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() ->
 async fn flood_is_throttled_without_losing_entries() {
     let dir = lab_directory();
     let ua = start(&dir.path().join("lab/ua-1")).await;
-    let mut config = NodeConfig::load(&dir.path().join("lab/lt-1")).expect("lab node configuration loads");
+    let mut config =
+        NodeConfig::load(&dir.path().join("lab/lt-1")).expect("lab node configuration loads");
     config.limits.origin_entries_per_second = 1;
     let lt = start_with(config).await;
     let state = |node: &Node| *node.shared.state.borrow();
@@ -99,9 +125,14 @@ async fn flood_is_throttled_without_losing_entries() {
     for number in 1..count {
         call(&ua, vec![draft(&format!("flood {number}"))]).await;
     }
-    wait_until("all alerts have replicated", || state(&lt).alerts == count && state(&lt).digest == state(&ua).digest)
-        .await;
-    assert!(lt.shared.metrics.throttled.get() > 0, "the burst allowance is only 60 entries");
+    wait_until("all alerts have replicated", || {
+        state(&lt).alerts == count && state(&lt).digest == state(&ua).digest
+    })
+    .await;
+    assert!(
+        lt.shared.metrics.throttled.get() > 0,
+        "the burst allowance is only 60 entries"
+    );
     lt.stop().await;
     ua.stop().await;
 }
@@ -114,22 +145,45 @@ async fn two_nodes_converge() {
         let file = dir.path().join("lab/lt-1/node.toml");
         let text = std::fs::read_to_string(&file).expect("lab node configuration is readable");
         assert!(text.contains("engine = \"redb\""));
-        std::fs::write(&file, text.replace("engine = \"redb\"", "engine = \"sled\""))
-            .expect("configuration is writable");
+        std::fs::write(
+            &file,
+            text.replace("engine = \"redb\"", "engine = \"sled\""),
+        )
+        .expect("configuration is writable");
     }
     let ua = start(&dir.path().join("lab/ua-1")).await;
-    let first = call(&ua, (0..300).map(|n| draft(&format!("before {n}"))).collect()).await;
-    assert!(first.iter().all(|result| result.as_ref().is_ok_and(|receipt| receipt.changed)), "{first:?}");
+    let first = call(
+        &ua,
+        (0..300).map(|n| draft(&format!("before {n}"))).collect(),
+    )
+    .await;
+    assert!(
+        first
+            .iter()
+            .all(|result| result.as_ref().is_ok_and(|receipt| receipt.changed)),
+        "{first:?}"
+    );
     let lt = start(&dir.path().join("lab/lt-1")).await;
     let state = |node: &Node| *node.shared.state.borrow();
-    wait_until("the backlog is caught up", || state(&lt).alerts == 300 && state(&lt).digest == state(&ua).digest).await;
+    wait_until("the backlog is caught up", || {
+        state(&lt).alerts == 300 && state(&lt).digest == state(&ua).digest
+    })
+    .await;
     let again = call(&ua, vec![draft("before 7")]).await;
     assert!(again[0].as_ref().is_ok_and(|receipt| !receipt.changed));
     let record = again[0].as_ref().expect("checked above").record;
-    let response =
-        vatra_model::draft::ResponseDraft::from_json(br#"{"assessment":"affected","note":"line 3 is down"}"#);
-    let respond = LocalOp::Respond { record, draft: Box::new(response.expect("response is valid")) };
-    assert!(call(&lt, vec![respond]).await[0].as_ref().is_ok_and(|receipt| receipt.changed));
+    let response = vatra_model::draft::ResponseDraft::from_json(
+        br#"{"assessment":"affected","note":"line 3 is down"}"#,
+    );
+    let respond = LocalOp::Respond {
+        record,
+        draft: Box::new(response.expect("response is valid")),
+    };
+    assert!(
+        call(&lt, vec![respond]).await[0]
+            .as_ref()
+            .is_ok_and(|receipt| receipt.changed)
+    );
     call(&ua, vec![draft("after")]).await;
     wait_until("changes have replicated in both directions", || {
         state(&lt).alerts == 301 && state(&lt).digest == state(&ua).digest
@@ -138,7 +192,11 @@ async fn two_nodes_converge() {
     ua.stop().await;
     let digest = state(&lt).digest;
     let ua = start(&dir.path().join("lab/ua-1")).await;
-    assert_eq!(state(&ua).digest, digest, "the digest must survive a restart");
+    assert_eq!(
+        state(&ua).digest,
+        digest,
+        "the digest must survive a restart"
+    );
     lt.stop().await;
     ua.stop().await;
 }
@@ -152,10 +210,19 @@ async fn fence_write_failure_makes_node_read_only_until_retry_succeeds() {
     std::fs::remove_file(&fence).expect("startup wrote a fence file");
     std::fs::create_dir(&fence).expect("directory is created");
     let rejected = call(&ua, vec![draft("without a fence")]).await;
-    assert!(matches!(rejected[0], Err(LocalError::StoreReadOnly(_))), "{rejected:?}");
-    wait_until("the metric reports read-only", || ua.shared.metrics.writable.get() == 0).await;
+    assert!(
+        matches!(rejected[0], Err(LocalError::StoreReadOnly(_))),
+        "{rejected:?}"
+    );
+    wait_until("the metric reports read-only", || {
+        ua.shared.metrics.writable.get() == 0
+    })
+    .await;
     std::fs::remove_dir(&fence).expect("directory is empty");
-    wait_until("the fence write is retried", || ua.shared.metrics.writable.get() == 1).await;
+    wait_until("the fence write is retried", || {
+        ua.shared.metrics.writable.get() == 1
+    })
+    .await;
     assert!(call(&ua, vec![draft("with a fence")]).await[0].is_ok());
     ua.stop().await;
 }

@@ -1,7 +1,8 @@
 //! Storage encoding of entries: header, signature and packed changes.
 
 use vatra_model::entry::{
-    CompressedChanges, ENCODED_CHANGES_BYTES_MAX, HEADER_LEN, SIGNED_HEADER_LEN, SMALL_CHANGES_BYTES_MAX,
+    CompressedChanges, ENCODED_CHANGES_BYTES_MAX, HEADER_LEN, SIGNED_HEADER_LEN,
+    SMALL_CHANGES_BYTES_MAX,
 };
 use vatra_model::limits::ENTRY_CHANGES_MAX;
 use vatra_model::pack::{Packer, as_plain, plain_bytes};
@@ -16,7 +17,10 @@ use crate::{ProjectionError, Result};
 /// left to [`compress_entry`].
 pub fn pack_entry(entry: &Entry, compressed: Option<&CompressedChanges>) -> Vec<u8> {
     let row = |changes: &[u8]| [&entry.header.encode()[..], &entry.signature, changes].concat();
-    compressed.map_or_else(|| row(&as_plain(&entry.encode_changes())), |compressed| row(compressed.as_bytes()))
+    compressed.map_or_else(
+        || row(&as_plain(&entry.encode_changes())),
+        |compressed| row(compressed.as_bytes()),
+    )
 }
 
 /// Returns the compressed changes of a stored entry, if it has some that can be sent to a peer as they are.
@@ -30,13 +34,16 @@ pub fn compressed_changes(bytes: &[u8]) -> Option<CompressedChanges> {
 pub fn compress_entry(packer: &mut Packer, bytes: &[u8]) -> Option<Vec<u8>> {
     let (head, changes) = bytes.split_at_checked(SIGNED_HEADER_LEN)?;
     // Each change has a length prefix of four bytes.
-    let plain = plain_bytes(changes).filter(|plain| plain.len() <= SMALL_CHANGES_BYTES_MAX + 4 * ENTRY_CHANGES_MAX)?;
+    let plain = plain_bytes(changes)
+        .filter(|plain| plain.len() <= SMALL_CHANGES_BYTES_MAX + 4 * ENTRY_CHANGES_MAX)?;
     Some([head, &packer.pack(plain)].concat())
 }
 
 /// Decodes the header of a stored entry and computes the entry's hash.
 pub fn unpack_header(bytes: &[u8]) -> Result<(EntryHeader, EntryHash)> {
-    let head = bytes.first_chunk::<HEADER_LEN>().context("stored entry is truncated")?;
+    let head = bytes
+        .first_chunk::<HEADER_LEN>()
+        .context("stored entry is truncated")?;
     let header = EntryHeader::decode(head)?;
     Ok((header, header.hash()))
 }
@@ -47,9 +54,15 @@ pub fn unpack_entry(packer: &mut Packer, bytes: &[u8]) -> Result<Entry> {
         return Err(ProjectionError::corrupt("stored entry is truncated"));
     }
     let (header, _) = unpack_header(bytes)?;
-    let signature = bytes[HEADER_LEN..SIGNED_HEADER_LEN].try_into().expect("signature should be 64 bytes");
+    let signature = bytes[HEADER_LEN..SIGNED_HEADER_LEN]
+        .try_into()
+        .expect("signature should be 64 bytes");
     let changes = packer.unpack(&bytes[SIGNED_HEADER_LEN..], ENCODED_CHANGES_BYTES_MAX)?;
-    Ok(Entry { header, signature, changes: Entry::decode_changes(&changes, header.change_count)? })
+    Ok(Entry {
+        header,
+        signature,
+        changes: Entry::decode_changes(&changes, header.change_count)?,
+    })
 }
 
 #[cfg(test)]
@@ -73,15 +86,27 @@ mod tests {
         let mut packer = Packer::new();
         for length in [5_000, 50_000] {
             let changes = vec![b"short".to_vec(), vec![b'x'; length]];
-            let checked =
-                Entry::sign(&draft, changes, &Secret::from_seed(&[1; 32])).expect("input should be within limits");
+            let checked = Entry::sign(&draft, changes, &Secret::from_seed(&[1; 32]))
+                .expect("input should be within limits");
             let journaled = pack_entry(checked.entry(), checked.compressed_changes());
             let stored = compress_entry(&mut packer, &journaled).unwrap_or(journaled.clone());
             assert!(stored.len() < 600, "{} bytes", stored.len());
-            assert_eq!(compress_entry(&mut packer, &stored), None, "a compressed entry must not be compressed again");
+            assert_eq!(
+                compress_entry(&mut packer, &stored),
+                None,
+                "a compressed entry must not be compressed again"
+            );
             for bytes in [journaled, stored] {
-                assert_eq!(unpack_entry(&mut packer, &bytes).expect("packed entry should decode"), *checked.entry());
-                assert_eq!(unpack_header(&bytes).expect("packed header should decode").1, checked.hash());
+                assert_eq!(
+                    unpack_entry(&mut packer, &bytes).expect("packed entry should decode"),
+                    *checked.entry()
+                );
+                assert_eq!(
+                    unpack_header(&bytes)
+                        .expect("packed header should decode")
+                        .1,
+                    checked.hash()
+                );
                 assert!(unpack_entry(&mut packer, &bytes[..150]).is_err());
             }
         }

@@ -25,7 +25,10 @@ impl ProjectionError {
     /// Creates an error that reports corrupt or inconsistent store contents.
     #[must_use]
     pub fn corrupt(message: impl Into<String>) -> ProjectionError {
-        ProjectionError { message: message.into(), cause: None }
+        ProjectionError {
+            message: message.into(),
+            cause: None,
+        }
     }
 
     /// Returns whether the error was caused by a failed read in the storage engine, rather than by corrupt data.
@@ -58,7 +61,9 @@ impl fmt::Display for ProjectionError {
 
 impl Error for ProjectionError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        self.cause.as_deref().map(|cause| cause as &(dyn Error + 'static))
+        self.cause
+            .as_deref()
+            .map(|cause| cause as &(dyn Error + 'static))
     }
 }
 
@@ -103,6 +108,9 @@ impl<T, E: Error + Send + Sync + 'static> Context<T> for Result<T, E> {
     }
 
     fn with_context(self, message: impl FnOnce() -> String) -> Result<T> {
-        self.map_err(|error| ProjectionError { message: message(), cause: Some(Box::new(error)) })
+        self.map_err(|error| ProjectionError {
+            message: message(),
+            cause: Some(Box::new(error)),
+        })
     }
 }

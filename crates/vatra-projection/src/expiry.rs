@@ -29,22 +29,34 @@ pub struct Expiry {
 
 impl Expiry {
     /// The lowest possible value.
-    pub const FIRST: Expiry = Expiry { at: WallMs(0), record: RecordId([0; 16]) };
+    pub const FIRST: Expiry = Expiry {
+        at: WallMs(0),
+        record: RecordId([0; 16]),
+    };
 
     /// Returns the highest possible value with the time `at`.
     pub fn last_at(at: WallMs) -> Expiry {
-        Expiry { at, record: RecordId([0xff; 16]) }
+        Expiry {
+            at,
+            record: RecordId([0xff; 16]),
+        }
     }
 
     /// Returns the expiry of `view`, or `None` if it never expires.
     pub fn of(view: &View) -> Option<Expiry> {
-        Some(Expiry { at: view.expires()?, record: view.id() })
+        Some(Expiry {
+            at: view.expires()?,
+            record: view.id(),
+        })
     }
 
     /// Returns the value that immediately precedes this one.
     pub fn previous(self) -> Expiry {
         match u128::from_be_bytes(self.record.0).checked_sub(1) {
-            Some(record) => Expiry { record: RecordId(record.to_be_bytes()), ..self },
+            Some(record) => Expiry {
+                record: RecordId(record.to_be_bytes()),
+                ..self
+            },
             None => Expiry::last_at(WallMs(self.at.0.saturating_sub(1))),
         }
     }
@@ -56,7 +68,10 @@ impl Expiry {
 
     fn from_key(key: &[u8]) -> Option<Expiry> {
         let (at, record) = key.strip_prefix(PREFIX)?.split_first_chunk()?;
-        Some(Expiry { at: WallMs(u64::from_be_bytes(*at)), record: RecordId::from_slice(record)? })
+        Some(Expiry {
+            at: WallMs(u64::from_be_bytes(*at)),
+            record: RecordId::from_slice(record)?,
+        })
     }
 }
 
@@ -70,7 +85,9 @@ pub fn watermark(snapshot: &Snapshot) -> Result<Expiry, ReadError> {
         Err(ReadError::Corrupt(_)) => None,
         row => row?,
     };
-    Ok(row.and_then(|row| codec::decode(&row, "the expiry watermark").ok()).unwrap_or(Expiry::FIRST))
+    Ok(row
+        .and_then(|row| codec::decode(&row, "the expiry watermark").ok())
+        .unwrap_or(Expiry::FIRST))
 }
 
 /// Adds the expiry watermark to `commit`.
@@ -95,7 +112,12 @@ pub fn up_to(snapshot: &Snapshot, last: Expiry, limit: usize) -> Result<Vec<Expi
 /// Parses the keys of a page. Rows with a checksum mismatch are included, because the key holds all the data.
 fn parse_page(page: SmallRows) -> Vec<Expiry> {
     let corrupt = page.corrupt.iter().map(|corruption| &corruption.key);
-    page.rows.iter().map(|(key, _)| key).chain(corrupt).filter_map(|key| Expiry::from_key(key)).collect()
+    page.rows
+        .iter()
+        .map(|(key, _)| key)
+        .chain(corrupt)
+        .filter_map(|key| Expiry::from_key(key))
+        .collect()
 }
 
 /// Returns the summary of `view` that filters match against, with `is_expired` set according to `watermark`.
@@ -106,7 +128,10 @@ pub fn summary(view: &View, watermark: Expiry) -> Summary {
 /// Returns `summary` with `is_expired` set if the record is active and `expires` is at or below `watermark`.
 pub fn apply_watermark(summary: Summary, expires: Option<Expiry>, watermark: Expiry) -> Summary {
     let has_passed = expires.is_some_and(|expiry| expiry <= watermark);
-    Summary { is_expired: has_passed && summary.status == AlertStatus::Active, ..summary }
+    Summary {
+        is_expired: has_passed && summary.status == AlertStatus::Active,
+        ..summary
+    }
 }
 
 /// Appends `"expired":true` to the JSON object `view` if `summary` is expired.
@@ -124,11 +149,23 @@ mod tests {
 
     #[test]
     fn expiry_order_matches_key_order() {
-        let moment = |at, record: u128| Expiry { at: WallMs(at), record: RecordId(record.to_be_bytes()) };
-        let all =
-            [Expiry::FIRST, moment(1, 0), moment(1, 255), moment(1, 256), Expiry::last_at(WallMs(1)), moment(2, 0)];
+        let moment = |at, record: u128| Expiry {
+            at: WallMs(at),
+            record: RecordId(record.to_be_bytes()),
+        };
+        let all = [
+            Expiry::FIRST,
+            moment(1, 0),
+            moment(1, 255),
+            moment(1, 256),
+            Expiry::last_at(WallMs(1)),
+            moment(2, 0),
+        ];
         for pair in all.windows(2) {
-            assert!(pair[0] < pair[1] && pair[0].key() < pair[1].key(), "{pair:?}");
+            assert!(
+                pair[0] < pair[1] && pair[0].key() < pair[1].key(),
+                "{pair:?}"
+            );
         }
         for moment in all {
             assert_eq!(Expiry::from_key(&moment.key()), Some(moment));

@@ -32,11 +32,20 @@ impl FollowUp {
     ///
     /// Such a create supersedes the original, and uses the original's ID as its nonce.
     pub(crate) fn of_copy(record: RecordId, change: &Change) -> Option<FollowUp> {
-        let Change::Create(Create { id_source: IdSource::Nonce(nonce), ops, .. }) = change else { return None };
+        let Change::Create(Create {
+            id_source: IdSource::Nonce(nonce),
+            ops,
+            ..
+        }) = change
+        else {
+            return None;
+        };
         let original = RecordId(*nonce);
-        let supersedes =
-            |op: &Op| matches!(op, Op::Add { set, key, .. } if set == "supersedes" && *key == original.to_string());
-        ops.iter().any(supersedes).then_some(FollowUp::Copy { original, copy: record })
+        let supersedes = |op: &Op| matches!(op, Op::Add { set, key, .. } if set == "supersedes" && *key == original.to_string());
+        ops.iter().any(supersedes).then_some(FollowUp::Copy {
+            original,
+            copy: record,
+        })
     }
 
     /// Returns the key of the index row.
@@ -47,7 +56,10 @@ impl FollowUp {
 
 /// Returns whether `commit` adds a follow-up.
 pub fn is_added_by(commit: &Commit) -> bool {
-    commit.index.iter().any(|(key, row)| row.is_some() && key.starts_with(PREFIX))
+    commit
+        .index
+        .iter()
+        .any(|(key, row)| row.is_some() && key.starts_with(PREFIX))
 }
 
 /// Returns up to `limit` follow-ups after the key `after`, and the key to continue from if there are more.
@@ -63,6 +75,8 @@ pub fn page(
     // Include rows with a checksum mismatch, because the key holds all the data.
     let corrupt = page.corrupt.iter().map(|corruption| &corruption.key[..]);
     let keys = page.rows.iter().map(|(key, _)| &key[..]).chain(corrupt);
-    let items = keys.filter_map(|key| vatra_model::codec::decode(key.strip_prefix(PREFIX)?, "a follow-up").ok());
+    let items = keys.filter_map(|key| {
+        vatra_model::codec::decode(key.strip_prefix(PREFIX)?, "a follow-up").ok()
+    });
     Ok((items.collect(), page.last.filter(|_| page.has_more)))
 }

@@ -31,11 +31,17 @@ pub fn format_incarnation(incarnation: Incarnation) -> String {
 pub fn describe_reason(reason: IncarnationReason) -> &'static str {
     match reason {
         IncarnationReason::StaleStore => REVEALED,
-        IncarnationReason::ClockSetBack => "the clock was set back, and the previous log has timestamps in the future",
+        IncarnationReason::ClockSetBack => {
+            "the clock was set back, and the previous log has timestamps in the future"
+        }
         IncarnationReason::Pruned => "logs of the previous incarnation were pruned",
-        IncarnationReason::Unconfirmed => "no peer confirmed after startup that the store has this node's complete log",
+        IncarnationReason::Unconfirmed => {
+            "no peer confirmed after startup that the store has this node's complete log"
+        }
         IncarnationReason::Readmitted => "the charter has restored this node's right to write",
-        IncarnationReason::Corrupt => "part of this node's log is corrupt and no peer could restore it",
+        IncarnationReason::Corrupt => {
+            "part of this node's log is corrupt and no peer could restore it"
+        }
     }
 }
 
@@ -67,10 +73,16 @@ impl IncarnationRequest {
     /// Returns the reason to record in the incarnation history.
     pub fn reason(self) -> &'static str {
         match self {
-            IncarnationRequest::Restored => "the store was restored from a backup by `vatra node restore`",
-            IncarnationRequest::Cloned => "the store was cloned from another node by `vatra node clone`",
+            IncarnationRequest::Restored => {
+                "the store was restored from a backup by `vatra node restore`"
+            }
+            IncarnationRequest::Cloned => {
+                "the store was cloned from another node by `vatra node clone`"
+            }
             IncarnationRequest::Rekeyed => "the node key was rotated by `vatra node rotate-key`",
-            IncarnationRequest::Repaired => "the store was rebuilt from its entries because derived data was corrupt",
+            IncarnationRequest::Repaired => {
+                "the store was rebuilt from its entries because derived data was corrupt"
+            }
         }
     }
 
@@ -108,7 +120,9 @@ impl IncarnationRequest {
     pub fn save(self, commit: &mut Commit) {
         if self == IncarnationRequest::Cloned {
             // The history belongs to the source node, not to this one.
-            commit.meta.push((INCARNATIONS, codec::encode(&Vec::<IncarnationInfo>::new())));
+            commit
+                .meta
+                .push((INCARNATIONS, codec::encode(&Vec::<IncarnationInfo>::new())));
         }
         commit.meta.push((REQUEST_KEY, vec![self.byte()]));
     }
@@ -123,22 +137,30 @@ impl IncarnationRequest {
 pub fn read(reader: &Reader) -> Result<Vec<IncarnationInfo>> {
     match reader.meta(INCARNATIONS)? {
         None => Ok(Vec::new()),
-        Some(bytes) => {
-            codec::decode(&bytes, "the incarnation history").context("incarnation history is corrupt; run `vatra fsck`")
-        }
+        Some(bytes) => codec::decode(&bytes, "the incarnation history")
+            .context("incarnation history is corrupt; run `vatra fsck`"),
     }
 }
 
 /// Appends `incarnation` to the history and adds the result to `commit`, which must be the commit that opens it.
 ///
 /// If it is already the latest item, that item keeps its original reason.
-pub fn append(commit: &mut Commit, mut incarnations: Vec<IncarnationInfo>, incarnation: IncarnationInfo) {
-    if incarnations.last().is_none_or(|last| last.number != incarnation.number) {
+pub fn append(
+    commit: &mut Commit,
+    mut incarnations: Vec<IncarnationInfo>,
+    incarnation: IncarnationInfo,
+) {
+    if incarnations
+        .last()
+        .is_none_or(|last| last.number != incarnation.number)
+    {
         incarnations.push(incarnation);
     }
     let surplus = incarnations.len().saturating_sub(INCARNATIONS_MAX);
     incarnations.drain(..surplus);
-    commit.meta.push((INCARNATIONS, codec::encode(&incarnations)));
+    commit
+        .meta
+        .push((INCARNATIONS, codec::encode(&incarnations)));
 }
 
 #[cfg(test)]
@@ -148,7 +170,11 @@ mod tests {
     use super::*;
 
     fn incarnation(number: u64, reason: Option<&str>) -> IncarnationInfo {
-        IncarnationInfo { number: Incarnation(number), opened: WallMs(number), reason: reason.map(str::to_owned) }
+        IncarnationInfo {
+            number: Incarnation(number),
+            opened: WallMs(number),
+            reason: reason.map(str::to_owned),
+        }
     }
 
     #[test]
@@ -158,13 +184,18 @@ mod tests {
         for number in 0..=INCARNATIONS_MAX as u64 {
             for reason in [Some("first"), Some("again")] {
                 let mut commit = Commit::default();
-                append(&mut commit, read(&store.reader()).unwrap(), incarnation(number, reason));
+                append(
+                    &mut commit,
+                    read(&store.reader()).unwrap(),
+                    incarnation(number, reason),
+                );
                 store.commit(&commit).unwrap();
             }
         }
         let incarnations = read(&store.reader()).unwrap();
-        let expected: Vec<IncarnationInfo> =
-            (1..=INCARNATIONS_MAX as u64).map(|number| incarnation(number, Some("first"))).collect();
+        let expected: Vec<IncarnationInfo> = (1..=INCARNATIONS_MAX as u64)
+            .map(|number| incarnation(number, Some("first")))
+            .collect();
         assert_eq!(incarnations, expected);
     }
 
@@ -172,14 +203,21 @@ mod tests {
     fn cloning_store_clears_incarnation_history() {
         let disk = MemoryDisk::new();
         let mut store = Store::open_memory(&disk).unwrap();
-        for (request, remaining) in [(IncarnationRequest::Restored, 1), (IncarnationRequest::Cloned, 0)] {
+        for (request, remaining) in [
+            (IncarnationRequest::Restored, 1),
+            (IncarnationRequest::Cloned, 0),
+        ] {
             let mut commit = Commit::default();
             append(&mut commit, Vec::new(), incarnation(1, Some("first")));
             store.commit(&commit).unwrap();
             let mut commit = Commit::default();
             request.save(&mut commit);
             store.commit(&commit).unwrap();
-            assert_eq!(read(&store.reader()).unwrap().len(), remaining, "{request:?}");
+            assert_eq!(
+                read(&store.reader()).unwrap().len(),
+                remaining,
+                "{request:?}"
+            );
         }
     }
 
@@ -192,7 +230,10 @@ mod tests {
             let mut commit = Commit::default();
             request.save(&mut commit);
             store.commit(&commit).unwrap();
-            assert_eq!(IncarnationRequest::read(&store.reader()).unwrap(), Some(request));
+            assert_eq!(
+                IncarnationRequest::read(&store.reader()).unwrap(),
+                Some(request)
+            );
         }
         let mut commit = Commit::default();
         IncarnationRequest::clear(&mut commit);

@@ -73,7 +73,9 @@ impl KeyRing {
         if let Some(key) = state.cached.get(&id).or(state.staged.get(&id)) {
             return Ok(KeyState::Open(key.clone()));
         }
-        let Some(reader) = state.reader.clone() else { return Ok(KeyState::Unknown) };
+        let Some(reader) = state.reader.clone() else {
+            return Ok(KeyState::Unknown);
+        };
         drop(state);
         let row = match reader.snapshot()?.index(&row_key(id)) {
             Ok(Some(row)) => row,
@@ -81,15 +83,26 @@ impl KeyRing {
             Err(ReadError::Corrupt(_)) => return Ok(KeyState::Locked),
             Err(error) => return Err(error),
         };
-        let Some((is_own, saved)) = row.split_first() else { return Ok(KeyState::Locked) };
+        let Some((is_own, saved)) = row.split_first() else {
+            return Ok(KeyState::Locked);
+        };
         let mut state = self.write();
-        let Some(key) = ContentKey::load(&state.sealing_keys, saved).map(Arc::new) else { return Ok(KeyState::Locked) };
+        let Some(key) = ContentKey::load(&state.sealing_keys, saved).map(Arc::new) else {
+            return Ok(KeyState::Locked);
+        };
         if state.cached.len() >= CACHED_MAX {
             // IDs are pseudo-random, so evicting the next one is random eviction.
-            let evicted = state.cached.range(id..).chain(&state.cached).map(|(id, _)| *id).next();
+            let evicted = state
+                .cached
+                .range(id..)
+                .chain(&state.cached)
+                .map(|(id, _)| *id)
+                .next();
             evicted.iter().for_each(|id| drop(state.cached.remove(id)));
         }
-        state.own_audiences.extend((*is_own == 1).then(|| key.readers().audience().clone()));
+        state
+            .own_audiences
+            .extend((*is_own == 1).then(|| key.readers().audience().clone()));
         state.cached.insert(id, key.clone());
         Ok(KeyState::Open(key))
     }
@@ -97,9 +110,14 @@ impl KeyRing {
     /// Makes a key that `writer` announced available to the commit that is being prepared, and returns its row.
     pub(crate) fn stage(&self, key: ContentKey, writer: MemberCode) -> Option<Vec<u8>> {
         let mut state = self.write();
-        let is_own = key.readers().key_of(writer).is_some_and(|public| state.sealing_keys.contains(public));
+        let is_own = key
+            .readers()
+            .key_of(writer)
+            .is_some_and(|public| state.sealing_keys.contains(public));
         let row = [vec![u8::from(is_own)], key.save(&state.sealing_keys)?].concat();
-        state.own_audiences.extend(is_own.then(|| key.readers().audience().clone()));
+        state
+            .own_audiences
+            .extend(is_own.then(|| key.readers().audience().clone()));
         state.staged.insert(key.reference().id, Arc::new(key));
         Some(row)
     }
@@ -139,10 +157,15 @@ mod tests {
 
     #[test]
     fn evicted_keys_are_loaded_from_their_rows() {
-        let (mut store, ring) = (Store::open_memory(&MemoryDisk::new()).unwrap(), KeyRing::default());
+        let (mut store, ring) = (
+            Store::open_memory(&MemoryDisk::new()).unwrap(),
+            KeyRing::default(),
+        );
         ring.unlock(&store.reader(), &SealingKeys::new([&[1; 32]]));
         let member: MemberCode = "UA".parse().unwrap();
-        let readers = Readers::with_keys(&vec![member].try_into().unwrap(), |_| Some(public_key(&[1; 32])));
+        let readers = Readers::with_keys(&vec![member].try_into().unwrap(), |_| {
+            Some(public_key(&[1; 32]))
+        });
         let (mut commit, mut ids) = (Commit::default(), Vec::new());
         for seq in 1..=3 * CACHED_MAX as u64 {
             let key = ContentKey::derive(&[2; 32], LogId([3; 16]), Seq(seq), readers.clone());
@@ -151,9 +174,16 @@ mod tests {
             ids.push(id);
         }
         ring.clear_staged();
-        assert!(ring.get(ids[0]).is_none(), "a key must not outlive a failed commit");
+        assert!(
+            ring.get(ids[0]).is_none(),
+            "a key must not outlive a failed commit"
+        );
         store.commit(&commit).unwrap();
-        assert!(ids.iter().chain(&ids).all(|id| ring.get(*id).is_some_and(|key| key.reference().id == *id)));
+        assert!(
+            ids.iter()
+                .chain(&ids)
+                .all(|id| ring.get(*id).is_some_and(|key| key.reference().id == *id))
+        );
         assert_eq!(ring.read().cached.len(), CACHED_MAX);
 
         let restarted = KeyRing::default();

@@ -54,28 +54,61 @@ impl Lineage {
     /// Loads the lineage of the logs of `member`, or of all logs. Each entry 0 is read once per process.
     #[must_use]
     pub fn load(views: &Views, snapshot: &Snapshot, member: Option<MemberCode>) -> Lineage {
-        let (all, ledger, mut lineage) = (views.origins.all(), views.origins.erasure_ledger(), Lineage::default());
-        for (log, origin) in all.iter().filter(|(_, origin)| member.is_none_or(|member| member == origin.member)) {
+        let (all, ledger, mut lineage) = (
+            views.origins.all(),
+            views.origins.erasure_ledger(),
+            Lineage::default(),
+        );
+        for (log, origin) in all
+            .iter()
+            .filter(|(_, origin)| member.is_none_or(|member| member == origin.member))
+        {
             let predecessors = read_predecessors(views, snapshot, *log, origin);
             let pruned = &ledger.for_member(origin.member).pruned;
             let named = predecessors.iter().flat_map(|named| named.iter());
-            lineage.pruned.extend(named.filter(|(log, _)| pruned.has_entry(*log, 0)).map(|(log, _)| *log));
+            lineage.pruned.extend(
+                named
+                    .filter(|(log, _)| pruned.has_entry(*log, 0))
+                    .map(|(log, _)| *log),
+            );
             lineage.insert(*log, origin.member, origin.node, predecessors);
         }
         lineage
     }
 
     /// Adds a log with its origin and the `predecessors` that its entry 0 names, or `None` if that entry is unreadable.
-    pub fn insert(&mut self, log: LogId, member: MemberCode, node: NodeKey, predecessors: Option<Arc<[(LogId, u64)]>>) {
-        self.logs.insert(log, Descent { member, node, predecessors });
+    pub fn insert(
+        &mut self,
+        log: LogId,
+        member: MemberCode,
+        node: NodeKey,
+        predecessors: Option<Arc<[(LogId, u64)]>>,
+    ) {
+        self.logs.insert(
+            log,
+            Descent {
+                member,
+                node,
+                predecessors,
+            },
+        );
     }
 
     /// Returns what entry 0 of a new log of `node` should name, given the `heights` in its store: the logs of its
     /// member that are not implied yet. The result is sorted and has at most [`PREDECESSORS_MAX`] items.
     #[must_use]
-    pub fn predecessors(&self, member: MemberCode, node: NodeKey, heights: &Heights) -> Vec<(LogId, u64)> {
+    pub fn predecessors(
+        &self,
+        member: MemberCode,
+        node: NodeKey,
+        heights: &Heights,
+    ) -> Vec<(LogId, u64)> {
         let (named, mut own, mut others) = (self.named(heights), Vec::new(), Vec::new());
-        for (log, descent) in self.logs.iter().filter(|(_, descent)| descent.member == member) {
+        for (log, descent) in self
+            .logs
+            .iter()
+            .filter(|(_, descent)| descent.member == member)
+        {
             let height = height_of(heights, log);
             if descent.node == node && height > height_of(&named.by_own_key, log) {
                 own.push((*log, height));
@@ -110,7 +143,10 @@ impl Lineage {
         // A limit can be omitted only together with everything that could imply more.
         let mut omitted = BTreeSet::new();
         while limits.values().map(BTreeMap::len).sum::<usize>() > items_max / 2 {
-            let most = limits.iter().max_by_key(|(_, limits)| limits.len()).map(|(member, _)| *member);
+            let most = limits
+                .iter()
+                .max_by_key(|(_, limits)| limits.len())
+                .map(|(member, _)| *member);
             omitted.extend(most.inspect(|member| drop(limits.remove(member))));
         }
         let mut listed: Heights = limits.into_values().flatten().collect();
@@ -124,14 +160,28 @@ impl Lineage {
         });
         listed.extend(tips.into_iter().take(items_max - listed.len()));
         // Use spare room for the newest logs of each key, and then for their predecessors.
-        let newest = || heights.iter().filter(|(log, height)| **height > height_of(&named.by_own_key, log));
-        let previous = newest().flat_map(|(log, _)| self.edges(log)).filter_map(|(log, _)| heights.get_key_value(log));
-        for item in newest().chain(previous).map(|(log, height)| (*log, *height)).filter(is_kept) {
+        let newest = || {
+            heights
+                .iter()
+                .filter(|(log, height)| **height > height_of(&named.by_own_key, log))
+        };
+        let previous = newest()
+            .flat_map(|(log, _)| self.edges(log))
+            .filter_map(|(log, _)| heights.get_key_value(log));
+        for item in newest()
+            .chain(previous)
+            .map(|(log, height)| (*log, *height))
+            .filter(is_kept)
+        {
             if listed.len() < REDUNDANT_ITEMS_MAX.min(items_max) {
                 listed.insert(item.0, item.1);
             }
         }
-        listed.extend(self.closure(&listed, true).1.map(|checksum| (checksum, CHECKSUM)));
+        listed.extend(
+            self.closure(&listed, true)
+                .1
+                .map(|checksum| (checksum, CHECKSUM)),
+        );
         listed
     }
 
@@ -141,9 +191,15 @@ impl Lineage {
     /// checksum proves that both nodes followed the same references to them.
     #[must_use]
     pub fn expand(&self, compressed: &Heights) -> Heights {
-        let (checksums, listed): (Heights, Heights) = compressed.iter().partition(|(_, height)| **height == CHECKSUM);
+        let (checksums, listed): (Heights, Heights) = compressed
+            .iter()
+            .partition(|(_, height)| **height == CHECKSUM);
         match self.closure(&listed, true) {
-            (heights, checksum) if checksum.is_none_or(|checksum| checksums.contains_key(&checksum)) => heights,
+            (heights, checksum)
+                if checksum.is_none_or(|checksum| checksums.contains_key(&checksum)) =>
+            {
+                heights
+            }
             _ => self.closure(&listed, false).0,
         }
     }
@@ -152,13 +208,21 @@ impl Lineage {
     fn edges(&self, log: &LogId) -> impl Iterator<Item = &(LogId, u64)> {
         self.logs.get(log).into_iter().flat_map(move |descent| {
             let all = descent.predecessors.iter().flat_map(|named| named.iter());
-            all.filter(move |(log, _)| self.logs.get(log).is_none_or(|other| other.member == descent.member))
+            all.filter(move |(log, _)| {
+                self.logs
+                    .get(log)
+                    .is_none_or(|other| other.member == descent.member)
+            })
         })
     }
 
     /// Drops the logs whose entry 0 is unreadable, because another node may find anything in it.
     fn readable(&self, heights: &Heights) -> Heights {
-        let is_readable = |log| self.logs.get(log).is_some_and(|descent| descent.predecessors.is_some());
+        let is_readable = |log| {
+            self.logs
+                .get(log)
+                .is_some_and(|descent| descent.predecessors.is_some())
+        };
         heights
             .iter()
             .filter(|(log, height)| **height > 0 && is_readable(*log))
@@ -168,10 +232,24 @@ impl Lineage {
 
     fn named(&self, heights: &Heights) -> Named {
         let mut named = Named::default();
-        for (log, descent) in self.logs.iter().filter(|(log, _)| height_of(heights, log) > 0) {
+        for (log, descent) in self
+            .logs
+            .iter()
+            .filter(|(log, _)| height_of(heights, log) > 0)
+        {
             for (earlier, height) in self.edges(log) {
-                raise(named.by_member.entry((descent.member, *earlier)).or_default(), *height);
-                if self.logs.get(earlier).is_some_and(|other| other.node == descent.node) {
+                raise(
+                    named
+                        .by_member
+                        .entry((descent.member, *earlier))
+                        .or_default(),
+                    *height,
+                );
+                if self
+                    .logs
+                    .get(earlier)
+                    .is_some_and(|other| other.node == descent.node)
+                {
                     raise(named.by_own_key.entry(*earlier).or_default(), *height);
                 }
             }
@@ -180,17 +258,30 @@ impl Lineage {
     }
 
     /// Returns the logs that are shorter than implied (*limits*), by member, and those that are longer (*tips*).
-    fn split(&self, heights: &Heights, named: &Named) -> (BTreeMap<MemberCode, Heights>, Vec<(LogId, u64)>) {
+    fn split(
+        &self,
+        heights: &Heights,
+        named: &Named,
+    ) -> (BTreeMap<MemberCode, Heights>, Vec<(LogId, u64)>) {
         let mut limits: BTreeMap<MemberCode, Heights> = BTreeMap::new();
         for ((member, log), implied) in &named.by_member {
             if height_of(heights, log) < *implied && !self.pruned.contains(log) {
-                limits.entry(*member).or_default().insert(*log, height_of(heights, log));
+                limits
+                    .entry(*member)
+                    .or_default()
+                    .insert(*log, height_of(heights, log));
             }
         }
         let all = || heights.iter().map(|(log, height)| (*log, *height));
-        let mut tips = Vec::from_iter(all().filter(|(log, height)| *height > named.of(self.logs[log].member, *log)));
+        let mut tips = Vec::from_iter(
+            all().filter(|(log, height)| *height > named.of(self.logs[log].member, *log)),
+        );
         // Logs that name each other in a cycle are implied by nothing else.
-        let listed = limits.values().flatten().map(|(log, height)| (*log, *height)).chain(tips.iter().copied());
+        let listed = limits
+            .values()
+            .flatten()
+            .map(|(log, height)| (*log, *height))
+            .chain(tips.iter().copied());
         let reached = self.closure(&listed.collect(), true).0;
         tips.extend(all().filter(|(log, height)| *height > height_of(&reached, log)));
         (limits, tips)
@@ -199,10 +290,24 @@ impl Lineage {
     /// Returns `listed` with all that it implies, and a checksum of the references between keys, if it followed any.
     fn closure(&self, listed: &Heights, crosses_keys: bool) -> (Heights, Option<LogId>) {
         let (mut heights, mut crossings) = (listed.clone(), BTreeSet::new());
-        let mut open = Vec::from_iter(listed.iter().filter(|(_, height)| **height > 0).map(|(log, _)| *log));
+        let mut open = Vec::from_iter(
+            listed
+                .iter()
+                .filter(|(_, height)| **height > 0)
+                .map(|(log, _)| *log),
+        );
         while let Some(log) = open.pop() {
-            for (earlier, height) in self.edges(&log).filter(|(log, height)| *height > 0 && !listed.contains_key(log)) {
-                let Some(descent) = self.logs.get(earlier).filter(|_| !self.pruned.contains(earlier)) else { continue };
+            for (earlier, height) in self
+                .edges(&log)
+                .filter(|(log, height)| *height > 0 && !listed.contains_key(log))
+            {
+                let Some(descent) = self
+                    .logs
+                    .get(earlier)
+                    .filter(|_| !self.pruned.contains(earlier))
+                else {
+                    continue;
+                };
                 if descent.node != self.logs[&log].node {
                     if !crosses_keys {
                         continue;
@@ -215,9 +320,14 @@ impl Lineage {
         }
         let mut hash = Sha256::new_with_prefix(b"vatra lineage v1");
         for (log, earlier, height) in &crossings {
-            [&log.0[..], &earlier.0, &height.to_le_bytes()].iter().for_each(|bytes| hash.update(bytes));
+            [&log.0[..], &earlier.0, &height.to_le_bytes()]
+                .iter()
+                .for_each(|bytes| hash.update(bytes));
         }
-        (heights, LogId::from_slice(&hash.finalize()[..LogId::LEN]).filter(|_| !crossings.is_empty()))
+        (
+            heights,
+            LogId::from_slice(&hash.finalize()[..LogId::LEN]).filter(|_| !crossings.is_empty()),
+        )
     }
 }
 
@@ -264,11 +374,18 @@ mod tests {
 
     /// Adds a log of `key`. Keys 0 and 1 belong to one member, and keys 2 and 3 to another.
     fn add(lineage: &mut Lineage, number: u16, key: u8, predecessors: Option<Vec<(LogId, u64)>>) {
-        lineage.insert(log(number), member(key), NodeKey([key; 32]), predecessors.map(Into::into));
+        lineage.insert(
+            log(number),
+            member(key),
+            NodeKey([key; 32]),
+            predecessors.map(Into::into),
+        );
     }
 
     fn member(key: u8) -> MemberCode {
-        if key < 2 { "UA" } else { "LT" }.parse().expect("valid member code")
+        if key < 2 { "UA" } else { "LT" }
+            .parse()
+            .expect("valid member code")
     }
 
     /// Opens a log as an honest node does, and writes three entries to it.
@@ -282,16 +399,24 @@ mod tests {
     fn chains_compress_to_their_tips_and_late_tails() {
         let (mut lineage, mut heights) = (Lineage::default(), Heights::new());
         // Key 1 replaces key 0.
-        (0..200).for_each(|number| open(&mut lineage, &mut heights, number, u8::from(number >= 100)));
+        (0..200)
+            .for_each(|number| open(&mut lineage, &mut heights, number, u8::from(number >= 100)));
         assert_eq!(lineage.required_items(&heights), 1);
         heights.extend([(log(7), 9), (log(8), 1)]);
         assert_eq!(lineage.required_items(&heights), 3);
         for items_max in [3, 100] {
-            assert_eq!(lineage.expand(&lineage.compress(&heights, items_max)), heights);
+            assert_eq!(
+                lineage.expand(&lineage.compress(&heights, items_max)),
+                heights
+            );
         }
         let compressed = lineage.compress(&heights, 100);
         lineage.logs.remove(&log(199));
-        assert_eq!(lineage.expand(&compressed), heights, "a node that lacks the newest log resolves the others");
+        assert_eq!(
+            lineage.expand(&compressed),
+            heights,
+            "a node that lacks the newest log resolves the others"
+        );
     }
 
     #[test]

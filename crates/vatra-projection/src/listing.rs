@@ -59,7 +59,12 @@ pub struct ListRow {
 impl ListRow {
     /// Returns the latest change as a revision. It is the only one unless [`Listing::revisions`] has the record.
     pub fn as_revision(&self) -> Revision {
-        Revision { position: self.latest, added: self.added, modified: self.modified, summary: self.summary }
+        Revision {
+            position: self.latest,
+            added: self.added,
+            modified: self.modified,
+            summary: self.summary,
+        }
     }
 }
 
@@ -109,11 +114,19 @@ impl Listing {
         let snapshot = views.reader.snapshot()?;
         let counts = snapshot.counts()?;
         let records = usize::try_from(counts.records.min(counts.changes)).unwrap_or(0);
-        let mut listing = Listing { slots: HashTable::with_capacity(records), ..Listing::empty(bounds) };
+        let mut listing = Listing {
+            slots: HashTable::with_capacity(records),
+            ..Listing::empty(bounds)
+        };
         let mut retracted = BTreeSet::new();
         let ends = revoked_log_ends(&snapshot)?;
         let watermark = expiry::watermark(&snapshot)?;
-        let logs: BTreeSet<LogId> = snapshot.log_rows()?.rows.into_iter().map(|(log, _)| log).collect();
+        let logs: BTreeSet<LogId> = snapshot
+            .log_rows()?
+            .rows
+            .into_iter()
+            .map(|(log, _)| log)
+            .collect();
         let mut after = Position(0);
         loop {
             let page = snapshot.stream_after(after, PAGE_ROWS_MAX)?;
@@ -125,7 +138,8 @@ impl Listing {
                 if is_masked(&row) {
                     continue;
                 }
-                let summary = Summary::from_bytes(&row.summary).context("stream row has a corrupt summary")?;
+                let summary = Summary::from_bytes(&row.summary)
+                    .context("stream row has a corrupt summary")?;
                 if row.is_notice() && listing.get(row.record).is_none() {
                     // The record no longer exists. Keep a hidden row if it was erased, so that feeds still report the
                     // erasure.
@@ -133,9 +147,12 @@ impl Listing {
                         listing.upsert(row.record, row.position, row.received, summary);
                         listing.hide(&row.record);
                         // Consumers that fetched the alert before its label was raised need the stub too.
-                        let lowest = views.residue(&snapshot, row.record)?.and_then(|residue| residue.lowest_tlp);
+                        let lowest = views
+                            .residue(&snapshot, row.record)?
+                            .and_then(|residue| residue.lowest_tlp);
                         if let Some((slot, lowest)) = listing.slot(&row.record).zip(lowest) {
-                            listing.rows[slot].lowest_tlp = lowest.min(listing.rows[slot].lowest_tlp);
+                            listing.rows[slot].lowest_tlp =
+                                lowest.min(listing.rows[slot].lowest_tlp);
                         }
                     }
                     continue;
@@ -160,16 +177,22 @@ impl Listing {
         for record in retracted {
             // If the document is unreadable, keep the summary of the record's latest event.
             let document = snapshot.document(record).ok().flatten();
-            let Some(row) =
-                document.and_then(|row| DocumentRow::decode(&views.origins.open_document(&row).ok()??).ok())
-            else {
+            let Some(row) = document.and_then(|row| {
+                DocumentRow::decode(&views.origins.open_document(&row).ok()??).ok()
+            }) else {
                 continue;
             };
-            match (row.digest_item, row.record.ok().and_then(|record| record.view())) {
+            match (
+                row.digest_item,
+                row.record.ok().and_then(|record| record.view()),
+            ) {
                 (None, _) => listing.hide(&record),
                 (Some(_), Some(view)) => {
                     let view = views.with_tombstone(&snapshot, view)?;
-                    listing.set_summary(&record, expiry::summary(&views.with_charter(&snapshot, view), watermark))
+                    listing.set_summary(
+                        &record,
+                        expiry::summary(&views.with_charter(&snapshot, view), watermark),
+                    )
                 }
                 (Some(_), None) => {}
             }
@@ -178,7 +201,11 @@ impl Listing {
     }
 
     fn empty(bounds: ClockBounds) -> Listing {
-        Listing { timeline: Timeline::new(bounds.not_before), served_ms: bounds.served.0.into(), ..Listing::default() }
+        Listing {
+            timeline: Timeline::new(bounds.not_before),
+            served_ms: bounds.served.0.into(),
+            ..Listing::default()
+        }
     }
 
     fn advance_added(&mut self, position: Position, at: WallMs) -> WallMs {
@@ -202,12 +229,27 @@ impl Listing {
         ahead.sort_unstable_by_key(|row| row.added);
         for row in ahead {
             // A consumer may have received an earlier version of a record whose latest version was never served.
-            let is_unserved = served < row.modified && served_to.is_none_or(|last| row.created > last);
+            let is_unserved =
+                served < row.modified && served_to.is_none_or(|last| row.created > last);
             (row.added, row.latest_at) = (self.timeline.next_date(), row.latest_at.min(now));
-            row.modified = if is_unserved { row.added } else { row.modified.max(row.added) };
-            for revision in self.revisions.get_mut(&row.record).into_iter().flatten().filter(|it| it.added > now) {
+            row.modified = if is_unserved {
+                row.added
+            } else {
+                row.modified.max(row.added)
+            };
+            for revision in self
+                .revisions
+                .get_mut(&row.record)
+                .into_iter()
+                .flatten()
+                .filter(|it| it.added > now)
+            {
                 revision.added = row.added;
-                revision.modified = if is_unserved { row.modified } else { revision.modified };
+                revision.modified = if is_unserved {
+                    row.modified
+                } else {
+                    revision.modified
+                };
             }
         }
     }
@@ -235,13 +277,16 @@ impl Listing {
 
     /// Returns the index of `record` in `rows`, or `None` if it is unknown or pruned.
     fn slot(&self, record: &RecordId) -> Option<usize> {
-        let found = self.slots.find(self.hasher.hash_one(record), |place| self.rows[*place as usize].record == *record);
+        let found = self.slots.find(self.hasher.hash_one(record), |place| {
+            self.rows[*place as usize].record == *record
+        });
         found.map(|place| *place as usize)
     }
 
     /// Appends the row of a record that is not in the listing.
     fn push(&mut self, row: ListRow) {
-        let slot = u32::try_from(self.rows.len()).expect("listing should have fewer than 2^32 rows");
+        let slot =
+            u32::try_from(self.rows.len()).expect("listing should have fewer than 2^32 rows");
         self.rows.push(row);
         let hash_of = |slot: &u32| self.hasher.hash_one(self.rows[*slot as usize].record);
         self.slots.insert_unique(hash_of(&slot), slot, hash_of);
@@ -254,7 +299,10 @@ impl Listing {
 
     /// Returns the revisions of a record, oldest first, or `None` if it has only [`ListRow::as_revision`].
     pub fn revisions(&self, row: &ListRow) -> Option<&[Revision]> {
-        row.has_revisions.then(|| self.revisions.get(&row.record)).flatten().map(Vec::as_slice)
+        row.has_revisions
+            .then(|| self.revisions.get(&row.record))
+            .flatten()
+            .map(Vec::as_slice)
     }
 
     /// Returns the row of `record`, even if it is hidden.
@@ -265,7 +313,12 @@ impl Listing {
     /// Removes a pruned record. The rows are compacted once more than three quarters of them are pruned.
     pub fn remove(&mut self, record: &RecordId) {
         let is_match = |slot: &u32| self.rows[*slot as usize].record == *record;
-        let Ok(found) = self.slots.find_entry(self.hasher.hash_one(record), is_match) else { return };
+        let Ok(found) = self
+            .slots
+            .find_entry(self.hasher.hash_one(record), is_match)
+        else {
+            return;
+        };
         let slot = found.remove().0 as usize;
         (self.rows[slot].is_hidden, self.rows[slot].is_pruned) = (true, true);
         self.revisions.remove(record);
@@ -274,7 +327,10 @@ impl Listing {
         }
         if self.slots.len() < self.rows.len() / 4 {
             self.slots = HashTable::with_capacity(self.slots.len());
-            std::mem::take(&mut self.rows).into_iter().filter(|row| !row.is_pruned).for_each(|row| self.push(row));
+            std::mem::take(&mut self.rows)
+                .into_iter()
+                .filter(|row| !row.is_pruned)
+                .for_each(|row| self.push(row));
         }
     }
 
@@ -284,7 +340,14 @@ impl Listing {
     }
 
     /// Like [`Listing::upsert`], for a change that is not a revision if `is_response` is set.
-    pub fn apply(&mut self, record: RecordId, position: Position, at: WallMs, summary: Summary, is_response: bool) {
+    pub fn apply(
+        &mut self,
+        record: RecordId,
+        position: Position,
+        at: WallMs,
+        summary: Summary,
+        is_response: bool,
+    ) {
         let added = self.advance_added(position, at);
         match self.slot(&record) {
             Some(slot) => {
@@ -292,21 +355,29 @@ impl Listing {
                 let previous = row.as_revision();
                 row.modified = added.max(row.modified.plus(1));
                 (row.added, row.lowest_tlp) = (added, row.lowest_tlp.min(summary.tlp));
-                (row.latest, row.latest_at, row.summary, row.is_hidden) = (position, at, summary, false);
+                (row.latest, row.latest_at, row.summary, row.is_hidden) =
+                    (position, at, summary, false);
                 row.has_revisions = summary.record_kind != RecordKind::Part;
                 if row.has_revisions {
-                    let revisions = self.revisions.entry(record).or_insert_with(|| vec![previous]);
+                    let revisions = self
+                        .revisions
+                        .entry(record)
+                        .or_insert_with(|| vec![previous]);
                     if !is_response {
                         // A retraction reports the remaining record under a position that it has used before.
                         let repeated = revisions.pop_if(|last| last.position >= position);
                         let position = repeated.map_or(position, |last| last.position);
-                        revisions.push(Revision { position, ..row.as_revision() });
+                        revisions.push(Revision {
+                            position,
+                            ..row.as_revision()
+                        });
                     }
                 }
             }
             None => {
                 let (created, latest, latest_at, is_hidden) = (position, position, at, false);
-                self.contacts.extend((summary.record_kind == RecordKind::Contact).then_some(record));
+                self.contacts
+                    .extend((summary.record_kind == RecordKind::Contact).then_some(record));
                 self.push(ListRow {
                     created,
                     latest,
@@ -330,7 +401,11 @@ impl Listing {
         if let Some(slot) = self.slot(record) {
             self.rows[slot].summary = summary;
         }
-        if let Some(last) = self.revisions.get_mut(record).and_then(|revisions| revisions.last_mut()) {
+        if let Some(last) = self
+            .revisions
+            .get_mut(record)
+            .and_then(|revisions| revisions.last_mut())
+        {
             last.summary = summary;
         }
     }
@@ -345,28 +420,42 @@ impl Listing {
     /// Sets [`ListRow::withheld_by`] for the records that were created at `from` or later.
     pub fn withhold(&mut self, from: Position, mut rule_for: impl FnMut(&ListRow) -> Option<u8>) {
         let start = self.rows.partition_point(|row| row.created < from);
-        self.rows[start..].iter_mut().for_each(|row| row.withheld_by = rule_for(row));
+        self.rows[start..]
+            .iter_mut()
+            .for_each(|row| row.withheld_by = rule_for(row));
     }
 
     /// Returns the row of `record` if it is visible or only withheld.
     pub fn get(&self, record: RecordId) -> Option<&ListRow> {
-        self.slot(&record).map(|slot| &self.rows[slot]).filter(|row| !row.is_hidden)
+        self.slot(&record)
+            .map(|slot| &self.rows[slot])
+            .filter(|row| !row.is_hidden)
     }
 
     /// Returns the row of the record that was created at `position`, if it is visible or only withheld.
     pub fn created_at(&self, position: Position) -> Option<&ListRow> {
-        let slot = self.rows.binary_search_by_key(&position, |row| row.created).ok()?;
+        let slot = self
+            .rows
+            .binary_search_by_key(&position, |row| row.created)
+            .ok()?;
         Some(&self.rows[slot]).filter(|row| !row.is_hidden)
     }
 
     /// Like [`Listing::created_at`] for each of `positions`, which are in descending order. Nearby rows are found faster.
-    pub fn created_at_each<'a>(&'a self, positions: &'a [Position]) -> impl Iterator<Item = &'a ListRow> {
+    pub fn created_at_each<'a>(
+        &'a self,
+        positions: &'a [Position],
+    ) -> impl Iterator<Item = &'a ListRow> {
         let mut rest = &self.rows[..];
         positions.iter().filter_map(move |position| {
             // Positions are distinct, so the row is at most this far from the end.
-            let distance = usize::try_from(rest.last()?.created.0.checked_sub(position.0)?).unwrap_or(usize::MAX);
+            let distance = usize::try_from(rest.last()?.created.0.checked_sub(position.0)?)
+                .unwrap_or(usize::MAX);
             let start = (rest.len() - 1).saturating_sub(distance);
-            let slot = start + rest[start..].binary_search_by_key(position, |row| row.created).ok()?;
+            let slot = start
+                + rest[start..]
+                    .binary_search_by_key(position, |row| row.created)
+                    .ok()?;
             let row = &rest[slot];
             rest = &rest[..slot];
             Some(row).filter(|row| !row.is_hidden)
@@ -380,18 +469,28 @@ impl Listing {
 
     /// Returns the visible rows created before `before`, newest first.
     pub fn newest_first(&self, before: Option<Position>) -> impl Iterator<Item = &ListRow> {
-        let end = before.map_or(self.rows.len(), |before| self.rows.partition_point(|row| row.created < before));
-        self.rows[..end].iter().rev().filter(|row| !row.is_hidden && row.withheld_by.is_none())
+        let end = before.map_or(self.rows.len(), |before| {
+            self.rows.partition_point(|row| row.created < before)
+        });
+        self.rows[..end]
+            .iter()
+            .rev()
+            .filter(|row| !row.is_hidden && row.withheld_by.is_none())
     }
 
     /// Returns the visible rows of contacts, newest first.
     pub fn contacts(&self) -> impl Iterator<Item = &ListRow> {
-        self.contacts.iter().rev().filter_map(|contact| self.get(*contact)).filter(|row| row.withheld_by.is_none())
+        self.contacts
+            .iter()
+            .rev()
+            .filter_map(|contact| self.get(*contact))
+            .filter(|row| row.withheld_by.is_none())
     }
 
     /// Returns the visible rows created after `after`, oldest first.
     pub fn oldest_first(&self, after: Option<Position>) -> impl Iterator<Item = &ListRow> {
-        self.all_after(after.unwrap_or(Position(0))).filter(|row| !row.is_hidden && row.withheld_by.is_none())
+        self.all_after(after.unwrap_or(Position(0)))
+            .filter(|row| !row.is_hidden && row.withheld_by.is_none())
     }
 }
 
@@ -416,7 +515,10 @@ mod tests {
 
     /// Replays changes, each a record number and a clock reading.
     fn replay(served: u64, changes: &[(u64, u64)]) -> Listing {
-        let mut listing = Listing::empty(ClockBounds { not_before: WallMs(TODAY - DAY), served: WallMs(served) });
+        let mut listing = Listing::empty(ClockBounds {
+            not_before: WallMs(TODAY - DAY),
+            served: WallMs(served),
+        });
         for ((number, at), position) in changes.iter().zip(1..) {
             listing.upsert(record(*number), Position(position), WallMs(*at), summary());
         }
@@ -425,20 +527,40 @@ mod tests {
 
     /// Returns `added` and `modified` of a record.
     fn dates(listing: &Listing, number: u64) -> (u64, u64) {
-        listing.get(record(number)).map(|row| (row.added.0, row.modified.0)).expect("record should be listed")
+        listing
+            .get(record(number))
+            .map(|row| (row.added.0, row.modified.0))
+            .expect("record should be listed")
     }
 
     #[test]
     fn only_served_versions_stay_ahead_after_a_correction() {
-        let changes = [(1, TODAY), (2, NEXT_YEAR), (3, NEXT_YEAR + 50), (4, TODAY + 100), (2, TODAY + 200)];
+        let changes = [
+            (1, TODAY),
+            (2, NEXT_YEAR),
+            (3, NEXT_YEAR + 50),
+            (4, TODAY + 100),
+            (2, TODAY + 200),
+        ];
         let listing = replay(NEXT_YEAR, &changes);
         assert_eq!(dates(&listing, 1), (TODAY, TODAY));
         assert_eq!(dates(&listing, 2), (TODAY + 200, NEXT_YEAR + 1));
         assert_eq!(dates(&listing, 3), (TODAY + 102, TODAY + 102));
         assert_eq!(dates(&listing, 4), (TODAY + 103, TODAY + 103));
-        let time = |position, at| listing.corrections().revision_time(Position(position), WallMs(at)).0;
-        assert_eq!([time(2, NEXT_YEAR), time(3, NEXT_YEAR + 50)], [NEXT_YEAR, TODAY + 100]);
-        assert_eq!(dates(&replay(TODAY + 500, &changes), 2), (TODAY + 200, TODAY + 200));
+        let time = |position, at| {
+            listing
+                .corrections()
+                .revision_time(Position(position), WallMs(at))
+                .0
+        };
+        assert_eq!(
+            [time(2, NEXT_YEAR), time(3, NEXT_YEAR + 50)],
+            [NEXT_YEAR, TODAY + 100]
+        );
+        assert_eq!(
+            dates(&replay(TODAY + 500, &changes), 2),
+            (TODAY + 200, TODAY + 200)
+        );
     }
 
     #[test]
@@ -446,24 +568,47 @@ mod tests {
         let mut listing = replay(0, &[(1, TODAY), (1, NEXT_YEAR)]);
         listing.apply(record(1), Position(3), WallMs(TODAY + 100), summary(), true);
         let row = listing.get(record(1)).expect("record should be listed");
-        let revisions = listing.revisions(row).expect("record should have revisions");
-        let dates = Vec::from_iter(revisions.iter().map(|revision| (revision.added.0, revision.modified.0)));
+        let revisions = listing
+            .revisions(row)
+            .expect("record should have revisions");
+        let dates = Vec::from_iter(
+            revisions
+                .iter()
+                .map(|revision| (revision.added.0, revision.modified.0)),
+        );
         assert_eq!(dates, [(TODAY, TODAY), (TODAY + 101, TODAY + 101)]);
     }
 
     #[test]
     fn withdrawn_cursor_is_recognised_after_its_date_has_passed() {
-        let listing = replay(0, &[(1, TODAY), (2, NEXT_YEAR), (3, TODAY + 100), (4, NEXT_YEAR)]);
-        let replace = |cursor| listing.replace_cursor(WallMs(cursor), WallMs(NEXT_YEAR + DAY)).map(|date| date.0);
-        assert_eq!(dates(&listing, 4).0, NEXT_YEAR + 1, "a withdrawn date is not assigned again");
-        assert_eq!([TODAY, NEXT_YEAR, NEXT_YEAR + 1].map(replace), [None, Some(TODAY + 100), None]);
+        let listing = replay(
+            0,
+            &[(1, TODAY), (2, NEXT_YEAR), (3, TODAY + 100), (4, NEXT_YEAR)],
+        );
+        let replace = |cursor| {
+            listing
+                .replace_cursor(WallMs(cursor), WallMs(NEXT_YEAR + DAY))
+                .map(|date| date.0)
+        };
+        assert_eq!(
+            dates(&listing, 4).0,
+            NEXT_YEAR + 1,
+            "a withdrawn date is not assigned again"
+        );
+        assert_eq!(
+            [TODAY, NEXT_YEAR, NEXT_YEAR + 1].map(replace),
+            [None, Some(TODAY + 100), None]
+        );
         assert_eq!(replace(NEXT_YEAR + 2 * DAY), Some(0));
     }
 
     #[test]
     fn clock_before_the_certificate_moves_no_date() {
         let listing = replay(0, &[(1, TODAY), (2, DAY), (3, TODAY + 100)]);
-        assert_eq!([1, 2, 3].map(|number| dates(&listing, number).0), [TODAY, TODAY + 1, TODAY + 100]);
+        assert_eq!(
+            [1, 2, 3].map(|number| dates(&listing, number).0),
+            [TODAY, TODAY + 1, TODAY + 100]
+        );
     }
 
     #[test]
@@ -472,7 +617,9 @@ mod tests {
         for seed in 1..200_u64 {
             let mut state = seed;
             let mut random = |bound: u64| {
-                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                state = state
+                    .wrapping_mul(6_364_136_223_846_793_005)
+                    .wrapping_add(1);
                 (state >> 33) % bound
             };
             let (mut listing, mut cursor, mut real) = (replay(0, &[]), WallMs(0), TODAY);
@@ -488,7 +635,10 @@ mod tests {
                 for row in listing.all() {
                     let known = &mut seen[usize::from(row.record.0[15])];
                     let is_new = row.latest > known.0;
-                    assert!(!is_new || (row.added > after && row.modified > known.1), "seed {seed}: {row:?}");
+                    assert!(
+                        !is_new || (row.added > after && row.modified > known.1),
+                        "seed {seed}: {row:?}"
+                    );
                     listing.mark_served(row.modified);
                     *known = (row.latest, row.modified);
                 }
@@ -501,14 +651,34 @@ mod tests {
     fn lookup_survives_growth_and_compaction() {
         let summary = summary();
         let mut listing = Listing::default();
-        (1..=1_000).for_each(|number| listing.upsert(record(number), Position(number), WallMs(0), summary));
-        (1..=1_000).filter(|number| number % 10 != 0).for_each(|number| listing.remove(&record(number)));
+        (1..=1_000).for_each(|number| {
+            listing.upsert(record(number), Position(number), WallMs(0), summary)
+        });
+        (1..=1_000)
+            .filter(|number| number % 10 != 0)
+            .for_each(|number| listing.remove(&record(number)));
         listing.upsert(record(500), Position(1_001), WallMs(0), summary);
         listing.upsert(record(7), Position(1_002), WallMs(0), summary);
 
-        assert!(listing.rows.len() < 400, "{} rows remain", listing.rows.len());
-        let positions = |number| listing.get(record(number)).map(|row| (row.created.0, row.latest.0));
-        assert_eq!([10, 11, 500, 7].map(positions), [Some((10, 10)), None, Some((500, 1_001)), Some((1_002, 1_002))]);
+        assert!(
+            listing.rows.len() < 400,
+            "{} rows remain",
+            listing.rows.len()
+        );
+        let positions = |number| {
+            listing
+                .get(record(number))
+                .map(|row| (row.created.0, row.latest.0))
+        };
+        assert_eq!(
+            [10, 11, 500, 7].map(positions),
+            [
+                Some((10, 10)),
+                None,
+                Some((500, 1_001)),
+                Some((1_002, 1_002))
+            ]
+        );
         assert_eq!(listing.oldest_first(None).count(), 101);
     }
 }

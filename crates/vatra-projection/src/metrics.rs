@@ -49,11 +49,27 @@ impl ProjectorMetrics {
     /// series that did not exist before.
     pub fn register(&self, registry: &mut Registry) {
         for reason in Reason::ALL {
-            self.quarantined.get_or_create(&ByReason { reason: reason.name() }).inc_by(0);
+            self.quarantined
+                .get_or_create(&ByReason {
+                    reason: reason.name(),
+                })
+                .inc_by(0);
         }
-        registry.register("vatra_entries_slow", "Entries that were slow to apply", self.slow_entries.clone());
-        registry.register("vatra_changes_quarantined", "Changes quarantined, by reason", self.quarantined.clone());
-        registry.register("vatra_quarantine", "Changes in quarantine, by member", self.quarantine.clone());
+        registry.register(
+            "vatra_entries_slow",
+            "Entries that were slow to apply",
+            self.slow_entries.clone(),
+        );
+        registry.register(
+            "vatra_changes_quarantined",
+            "Changes quarantined, by reason",
+            self.quarantined.clone(),
+        );
+        registry.register(
+            "vatra_quarantine",
+            "Changes in quarantine, by member",
+            self.quarantine.clone(),
+        );
         registry.register(
             "vatra_changes_deferred",
             "Changes deferred until their record is repaired",
@@ -64,20 +80,32 @@ impl ProjectorMetrics {
             "Changes in a format newer than this node supports",
             self.newer.clone(),
         );
-        registry.register("vatra_changes_retracted", "Changes retracted by key revocations", self.retracted.clone());
+        registry.register(
+            "vatra_changes_retracted",
+            "Changes retracted by key revocations",
+            self.retracted.clone(),
+        );
         registry.register("vatra_panics", "Panics caught", self.panics.clone());
     }
 
     /// Sets the quarantine gauge of each member.
     pub fn set_quarantine_counts(&self, by_member: BTreeMap<MemberCode, u64>) {
         for (member, count) in by_member {
-            let label = ByMember { member: member.to_string() };
-            self.quarantine.get_or_create(&label).set(i64::try_from(count).unwrap_or(i64::MAX));
+            let label = ByMember {
+                member: member.to_string(),
+            };
+            self.quarantine
+                .get_or_create(&label)
+                .set(i64::try_from(count).unwrap_or(i64::MAX));
         }
     }
 
     /// Counts one quarantined change.
     pub fn count_quarantined(&self, reason: Reason) {
-        self.quarantined.get_or_create(&ByReason { reason: reason.name() }).inc();
+        self.quarantined
+            .get_or_create(&ByReason {
+                reason: reason.name(),
+            })
+            .inc();
     }
 }

@@ -14,7 +14,9 @@ fn key(record: RecordId) -> Vec<u8> {
 }
 
 fn decode(row: &[u8], member: MemberCode) -> Option<u8> {
-    serde_json::from_slice::<BTreeMap<MemberCode, u8>>(row).ok()?.remove(&member)
+    serde_json::from_slice::<BTreeMap<MemberCode, u8>>(row)
+        .ok()?
+        .remove(&member)
 }
 
 /// Adds the update of the row of `record` to `commit`, if there is any.
@@ -43,7 +45,10 @@ pub fn records(snapshot: &Snapshot, member: MemberCode) -> Result<Vec<RecordId>,
     let (mut records, mut after) = (Vec::new(), None);
     loop {
         let page = snapshot.index_with_prefix(PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
-        let own = page.rows.iter().filter(|(_, row)| decode(row, member).is_some());
+        let own = page
+            .rows
+            .iter()
+            .filter(|(_, row)| decode(row, member).is_some());
         records.extend(own.filter_map(|(key, _)| RecordId::from_slice(key.strip_prefix(PREFIX)?)));
         match page.last {
             Some(last) if page.has_more => after = Some(last),

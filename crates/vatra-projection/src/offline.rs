@@ -18,13 +18,24 @@ impl Projector {
     ///
     /// # Errors
     /// Fails if the store cannot be read or written, or if the follow-up work does not terminate.
-    pub fn write(&mut self, store: &mut Store, batch: &Batch, me: NodeKey, now: WallMs) -> Result<()> {
-        let follow_up = Batch { hlc: batch.hlc, ..Batch::default() };
+    pub fn write(
+        &mut self,
+        store: &mut Store,
+        batch: &Batch,
+        me: NodeKey,
+        now: WallMs,
+    ) -> Result<()> {
+        let follow_up = Batch {
+            hlc: batch.hlc,
+            ..Batch::default()
+        };
         let mut current = batch;
         let mut from = 0;
         for _ in 0..COMMITS_MAX {
             let chunk = self.project(current, from, me, store.next_position(), now)?;
-            store.commit(&chunk.commit).context("failed to write to the store")?;
+            store
+                .commit(&chunk.commit)
+                .context("failed to write to the store")?;
             self.after_commit(&chunk);
             from = chunk.next_entry;
             if from >= current.entries.len() {
@@ -34,6 +45,8 @@ impl Projector {
                 (current, from) = (&follow_up, 0);
             }
         }
-        Err(ProjectionError::corrupt("follow-up work for a batch did not terminate"))
+        Err(ProjectionError::corrupt(
+            "follow-up work for a batch did not terminate",
+        ))
     }
 }

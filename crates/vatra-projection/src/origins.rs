@@ -35,7 +35,11 @@ impl OriginInfo {
     /// Returns the writer, which determines the cuts that apply to the log.
     #[must_use]
     pub fn writer(&self) -> Writer {
-        Writer { member: self.member, key: self.node, term: self.descriptor.incarnation.term() }
+        Writer {
+            member: self.member,
+            key: self.node,
+            term: self.descriptor.incarnation.term(),
+        }
     }
 }
 
@@ -109,7 +113,9 @@ impl Origins {
             if known.contains_key(log) {
                 continue;
             }
-            let Ok(signed) = SignedCertificate::decode(&row.descriptor.certificate) else { continue };
+            let Ok(signed) = SignedCertificate::decode(&row.descriptor.certificate) else {
+                continue;
+            };
             let certificate = signed.certificate();
             let info = OriginInfo {
                 member: certificate.member,
@@ -156,7 +162,10 @@ impl Origins {
     /// Returns the charter if it has ever removed or demoted `member`, and so may affect the views of its records.
     pub(crate) fn charter_if_left(&self, member: MemberCode) -> Option<Arc<Charter>> {
         let charter = self.revoking_charter.read();
-        charter.as_ref().filter(|charter| charter.has_ever_left(member)).cloned()
+        charter
+            .as_ref()
+            .filter(|charter| charter.has_ever_left(member))
+            .cloned()
     }
 
     /// Returns whether the charter contains any cut, and so may end a log.
@@ -175,7 +184,10 @@ impl Origins {
         if !self.has_revocations() {
             return Vec::new();
         }
-        self.all().keys().filter_map(|log| Some((*log, self.end_of(log)?))).collect()
+        self.all()
+            .keys()
+            .filter_map(|log| Some((*log, self.end_of(log)?)))
+            .collect()
     }
 
     /// Returns the origin of `log`, if the log is known.

@@ -51,7 +51,11 @@ pub struct ChangeLocation {
 impl ChangeLocation {
     /// Returns the location of the change that a stream row refers to.
     pub fn of(row: &StreamRow) -> ChangeLocation {
-        ChangeLocation { log: row.log, seq: row.seq, index: row.change_index }
+        ChangeLocation {
+            log: row.log,
+            seq: row.seq,
+            index: row.change_index,
+        }
     }
 }
 
@@ -59,13 +63,22 @@ impl PendingChange {
     /// Returns the location of the change in the store.
     pub fn location(&self) -> ChangeLocation {
         let header = &self.entry.entry.header;
-        ChangeLocation { log: self.entry.stored, seq: header.seq, index: self.index }
+        ChangeLocation {
+            log: self.entry.stored,
+            seq: header.seq,
+            index: self.index,
+        }
     }
 }
 
 /// Returns the index key of the change at `location`, which waits for `dependency`.
 pub fn key(record: RecordId, dependency: MissingDependency, location: ChangeLocation) -> Vec<u8> {
-    let tail = [&location.log.0[..], &location.seq.0.to_be_bytes(), &location.index.to_be_bytes()].concat();
+    let tail = [
+        &location.log.0[..],
+        &location.seq.0.to_be_bytes(),
+        &location.index.to_be_bytes(),
+    ]
+    .concat();
     [&prefix(record, dependency)[..], &tail].concat()
 }
 
@@ -91,7 +104,11 @@ pub fn waiting_for(
     let (mut rows, mut has_more) = read_rows(snapshot, &prefix(record, dependency), max)?;
     // Legacy keys name no dependency, so they are treated as waiting for the record.
     if dependency == MissingDependency::Create && !has_more {
-        let (old, has_more_legacy) = read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), max - rows.len())?;
+        let (old, has_more_legacy) = read_rows(
+            snapshot,
+            &[LEGACY_PREFIX, &record.0].concat(),
+            max - rows.len(),
+        )?;
         rows.extend(old);
         has_more = has_more_legacy;
     }
@@ -101,7 +118,14 @@ pub fn waiting_for(
 /// Returns the locations of the pending changes of `record`: at most 4,096 for each key format.
 pub fn locations(snapshot: &Snapshot, record: RecordId) -> Result<Vec<ChangeLocation>, ReadError> {
     let (mut rows, _) = read_rows(snapshot, &[PREFIX, &record.0].concat(), PENDING_READ_MAX)?;
-    rows.extend(read_rows(snapshot, &[LEGACY_PREFIX, &record.0].concat(), PENDING_READ_MAX)?.0);
+    rows.extend(
+        read_rows(
+            snapshot,
+            &[LEGACY_PREFIX, &record.0].concat(),
+            PENDING_READ_MAX,
+        )?
+        .0,
+    );
     Ok(rows.into_iter().map(|(_, location)| location).collect())
 }
 
@@ -122,9 +146,14 @@ pub fn keys(snapshot: &Snapshot, record: RecordId, max: usize) -> Result<Vec<Vec
 fn read_rows(snapshot: &Snapshot, prefix: &[u8], max: usize) -> Result<PendingPage, ReadError> {
     let page = snapshot.index_with_prefix(prefix, None, max)?;
     // Include rows with a checksum mismatch: the key holds all the data, and the value is empty.
-    let corrupt = page.corrupt.iter().map(|corruption| corruption.key.to_vec());
+    let corrupt = page
+        .corrupt
+        .iter()
+        .map(|corruption| corruption.key.to_vec());
     let keys = page.rows.into_iter().map(|(key, _)| key).chain(corrupt);
-    let rows = keys.filter_map(|key| parse(&key).map(|location| (key, location))).collect();
+    let rows = keys
+        .filter_map(|key| parse(&key).map(|location| (key, location)))
+        .collect();
     Ok((rows, page.has_more))
 }
 
@@ -138,25 +167,36 @@ pub fn backlog_key(record: RecordId, dependency: MissingDependency) -> Vec<u8> {
 
 /// Loads the backlog left by an earlier process, up to one page. Processed rows are deleted, so a later load returns
 /// the next ones.
-pub fn load_backlog(snapshot: &Snapshot) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
+pub fn load_backlog(
+    snapshot: &Snapshot,
+) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
     dependencies(snapshot, BACKLOG_PREFIX)
 }
 
 /// Returns the dependencies of pending changes, up to one page.
 ///
 /// Any of them may have arrived while a sealing key was unavailable.
-pub fn awaited_dependencies(snapshot: &Snapshot) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
+pub fn awaited_dependencies(
+    snapshot: &Snapshot,
+) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
     dependencies(snapshot, PREFIX)
 }
 
-fn dependencies(snapshot: &Snapshot, prefix: &[u8]) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
+fn dependencies(
+    snapshot: &Snapshot,
+    prefix: &[u8],
+) -> Result<BTreeSet<(RecordId, MissingDependency)>, ReadError> {
     let page = snapshot.index_with_prefix(prefix, None, PENDING_READ_MAX)?;
     let parse = |key: &[u8]| {
         let (record, dep) = key.strip_prefix(prefix)?.split_first_chunk()?;
         let dep = ChangeId(*dep.first_chunk()?);
         Some((
             RecordId(*record),
-            if dep == RECORD_DEPENDENCY { MissingDependency::Create } else { MissingDependency::Change(dep) },
+            if dep == RECORD_DEPENDENCY {
+                MissingDependency::Create
+            } else {
+                MissingDependency::Change(dep)
+            },
         ))
     };
     Ok(page.rows.iter().filter_map(|(key, _)| parse(key)).collect())
@@ -164,14 +204,22 @@ fn dependencies(snapshot: &Snapshot, prefix: &[u8]) -> Result<BTreeSet<(RecordId
 
 /// Reads the pending change at `location`.
 pub fn read(views: &Views, snapshot: &Snapshot, location: ChangeLocation) -> Result<PendingChange> {
-    from_entry(views.entry(snapshot, location.log, location.seq)?, location.index)
+    from_entry(
+        views.entry(snapshot, location.log, location.seq)?,
+        location.index,
+    )
 }
 
 /// Returns change `index` of an already decoded entry as a pending change.
 pub fn from_entry(entry: Arc<DecodedEntry>, index: u16) -> Result<PendingChange> {
     let section = section_of(&entry.change(index)?);
     let id = entry.change_id(index);
-    Ok(PendingChange { entry, index, section, id })
+    Ok(PendingChange {
+        entry,
+        index,
+        section,
+        id,
+    })
 }
 
 /// Returns the section that `change` writes.
@@ -189,7 +237,11 @@ pub(crate) fn parse(key: &[u8]) -> Option<ChangeLocation> {
     let (log, rest) = tail.split_first_chunk()?;
     let (seq, rest) = rest.split_first_chunk()?;
     let index = u16::from_be_bytes(rest.try_into().ok()?);
-    Some(ChangeLocation { log: LogId(*log), seq: Seq(u64::from_be_bytes(*seq)), index })
+    Some(ChangeLocation {
+        log: LogId(*log),
+        seq: Seq(u64::from_be_bytes(*seq)),
+        index,
+    })
 }
 
 #[cfg(test)]
@@ -199,8 +251,15 @@ mod tests {
     #[test]
     fn key_round_trips_location() {
         let record = RecordId([7; 16]);
-        let location = ChangeLocation { log: LogId([1; 16]), seq: Seq(300), index: 9 };
-        for dependency in [MissingDependency::Create, MissingDependency::Change(ChangeId([5; 16]))] {
+        let location = ChangeLocation {
+            log: LogId([1; 16]),
+            seq: Seq(300),
+            index: 9,
+        };
+        for dependency in [
+            MissingDependency::Create,
+            MissingDependency::Change(ChangeId([5; 16])),
+        ] {
             let key = key(record, dependency, location);
             assert!(key.starts_with(&prefix(record, dependency)));
             assert_eq!(parse(&key), Some(location));

@@ -28,7 +28,9 @@ use vatra_model::change::record_id;
 use vatra_model::charter::Charter;
 use vatra_model::erasure::{DeletionProgress, ErasureLedger};
 use vatra_model::view::Summary;
-use vatra_model::{Change, CheckedEntry, EntryHash, KeyId, LogId, NodeKey, Position, RecordId, Seq, WallMs};
+use vatra_model::{
+    Change, CheckedEntry, EntryHash, KeyId, LogId, NodeKey, Position, RecordId, Seq, WallMs,
+};
 use vatra_record::MissingDependency;
 use vatra_replica::{Batch, Workers};
 use vatra_store::{Commit, EntryRow, MetaKey, ReadError, Reader};
@@ -73,7 +75,10 @@ const SLOW_ENTRY_THRESHOLD: Duration = Duration::from_millis(50);
 // A full chunk plus one more entry must fit in a commit, even if each change of that entry belongs to a part and so
 // adds a notice for its alert.
 const _: () = assert!(
-    CHUNK_CHANGES + CHUNK_UNBLOCKED_MAX + RETRACTED_MAX + 2 * vatra_model::limits::ENTRY_CHANGES_MAX
+    CHUNK_CHANGES
+        + CHUNK_UNBLOCKED_MAX
+        + RETRACTED_MAX
+        + 2 * vatra_model::limits::ENTRY_CHANGES_MAX
         <= vatra_store::COMMIT_CHANGES_MAX
 );
 
@@ -215,11 +220,20 @@ impl Projector {
         let quarantine = Arc::new(Quarantine::load(&snapshot, &origins)?);
         let views = Arc::new(Views::new(reader.clone(), origins));
         views.check_for_tombstones(&snapshot)?;
-        let mut projector = Projector::new(views, metrics, quarantine, stored_state(reader)?, incarnation);
+        let mut projector = Projector::new(
+            views,
+            metrics,
+            quarantine,
+            stored_state(reader)?,
+            incarnation,
+        );
         projector.backlog = pending::load_backlog(&snapshot)?;
         projector.expiry.watermark = expiry::watermark(&snapshot)?;
         projector.apply_charter(charter, &snapshot)?;
-        projector.views.origins.set_deletion_progress(crate::rows::stored_deletion_progress(reader)?);
+        projector
+            .views
+            .origins
+            .set_deletion_progress(crate::rows::stored_deletion_progress(reader)?);
         projector.apply_statements(crate::rows::stored_erasure_ledger(reader)?);
         Ok(projector)
     }
@@ -243,7 +257,10 @@ impl Projector {
             state,
             incarnation,
             backlog: BTreeSet::new(),
-            expiry: ExpiryProgress { watermark: Expiry::FIRST, next: Some(Expiry::FIRST) },
+            expiry: ExpiryProgress {
+                watermark: Expiry::FIRST,
+                next: Some(Expiry::FIRST),
+            },
             removal_work: RemovalWork::default(),
             heights: BTreeMap::new(),
             unsealing: UnsealState::default(),
@@ -273,7 +290,9 @@ impl Projector {
         let mut skipped = BTreeSet::new();
         loop {
             // Unwinding is safe here: the round is discarded as a whole.
-            let result = catch_unwind(AssertUnwindSafe(|| self.project_chunk(batch, from, me, next, now, &skipped)));
+            let result = catch_unwind(AssertUnwindSafe(|| {
+                self.project_chunk(batch, from, me, next, now, &skipped)
+            }));
             self.crash_marker.end();
             match result {
                 Ok(projected) => return projected,
@@ -301,14 +320,29 @@ impl Projector {
         skipped: &BTreeSet<ChangeAddress>,
     ) -> Result<ProjectedChunk> {
         let snapshot = self.views.reader.snapshot()?;
-        let mut round = Round::new(self.views.clone(), snapshot, batch, from, me, next, &self.state, skipped);
+        let mut round = Round::new(
+            self.views.clone(),
+            snapshot,
+            batch,
+            from,
+            me,
+            next,
+            &self.state,
+            skipped,
+        );
         (round.now, round.watermark) = (now, self.expiry.watermark);
-        round.ledger = batch.removals.clone().unwrap_or_else(|| self.views.origins.erasure_ledger());
-        self.views.origins.add(batch.logs.iter().map(|(log, row)| (log, row)));
+        round.ledger = batch
+            .removals
+            .clone()
+            .unwrap_or_else(|| self.views.origins.erasure_ledger());
+        self.views
+            .origins
+            .add(batch.logs.iter().map(|(log, row)| (log, row)));
         self.views.origins.set_forks(&batch.forks);
         self.views.origins.keys.clear_staged();
         if let Some(charter) = &batch.charter {
-            let charter = Charter::decode(charter).context("failed to decode a charter that was already verified")?;
+            let charter = Charter::decode(charter)
+                .context("failed to decode a charter that was already verified")?;
             self.removal_work.retraction.awaits_charter = true;
             self.apply_charter(&charter, &round.snapshot)?;
         }
@@ -324,7 +358,10 @@ impl Projector {
                 self.emit_departure_notices(&mut round)?;
             }
         }
-        let end = batch.entries.len().min(from.saturating_add(self.crash_marker.chunk_entries_max()));
+        let end = batch
+            .entries
+            .len()
+            .min(from.saturating_add(self.crash_marker.chunk_entries_max()));
         while round.out.next_entry < end && !round.is_full() {
             for prepared in self.prepare(&round, &batch.entries[round.out.next_entry..end])? {
                 if round.is_full() {
@@ -350,7 +387,12 @@ impl Projector {
         self.state = projected.state;
         self.after_removal(projected);
         self.unsealing.after_commit(&projected.unsealed);
-        self.expiry.next = self.expiry.next.into_iter().chain(projected.next_expiry).min();
+        self.expiry.next = self
+            .expiry
+            .next
+            .into_iter()
+            .chain(projected.next_expiry)
+            .min();
         self.heights.extend(projected.heights.iter().copied());
         for (item, is_pending) in &projected.backlog {
             if *is_pending {
@@ -365,13 +407,22 @@ impl Projector {
         if let Some(remaining) = &projected.departures {
             self.removal_work.departures.clone_from(remaining);
         }
-        if projected.commit.meta.iter().any(|(key, _)| *key == MetaKey::CHARTER) {
+        if projected
+            .commit
+            .meta
+            .iter()
+            .any(|(key, _)| *key == MetaKey::CHARTER)
+        {
             self.removal_work.retraction.awaits_charter = false;
         }
         if projected.has_repairs && self.views.origins.has_revocations() {
             self.removal_work.retraction.retry_records();
         }
-        let retracted = projected.events.iter().filter(|event| event.event_type.is_retraction()).count();
+        let retracted = projected
+            .events
+            .iter()
+            .filter(|event| event.event_type.is_retraction())
+            .count();
         self.metrics.retracted.inc_by(retracted as u64);
         self.crash_marker.mark_stored(&projected.hashes);
         self.quarantine.add(&projected.quarantined);
@@ -379,7 +430,8 @@ impl Projector {
             self.metrics.count_quarantined(change.reason);
         }
         if !projected.quarantined.is_empty() {
-            self.metrics.set_quarantine_counts(self.quarantine.by_member());
+            self.metrics
+                .set_quarantine_counts(self.quarantine.by_member());
         }
     }
 
@@ -403,20 +455,39 @@ impl Projector {
         checked: &Arc<CheckedEntry>,
         prepared: PreparedEntry,
     ) -> Result<()> {
-        let PreparedEntry { decoded, packed, creates } = prepared;
+        let PreparedEntry {
+            decoded,
+            packed,
+            creates,
+        } = prepared;
         let (header, hash, stored) = (decoded.entry.header, decoded.hash, decoded.stored);
         if !self.accept_missing_entry(round, checked)? {
             return Ok(());
         }
         let skip_reason = self.begin_entry(round, &decoded);
         round.bytes += packed.len();
-        round.out.commit.entries.push(EntryRow { log: stored, seq: header.seq, bytes: packed });
+        round.out.commit.entries.push(EntryRow {
+            log: stored,
+            seq: header.seq,
+            bytes: packed,
+        });
         // If a corrupt row exists for this entry, its changes were applied when that row was written.
-        let is_corrupt = || matches!(round.snapshot.entry(stored, header.seq), Err(ReadError::Corrupt(_)));
+        let is_corrupt = || {
+            matches!(
+                round.snapshot.entry(stored, header.seq),
+                Err(ReadError::Corrupt(_))
+            )
+        };
         let is_repair = round.batch.repaired.contains(&hash)
-            || (is_corrupt() && !round.batch.refetched.contains(&hash) && was_applied(round, &decoded));
+            || (is_corrupt()
+                && !round.batch.refetched.contains(&hash)
+                && was_applied(round, &decoded));
         if round.batch.strays.contains(&hash) {
-            round.out.commit.strays.push(stray_row(header.log, header.seq, hash, header.prev));
+            round
+                .out
+                .commit
+                .strays
+                .push(stray_row(header.log, header.seq, hash, header.prev));
         }
         round.entries.push(decoded.clone());
         if self.defer_if_closed(round, &decoded, is_repair)? {
@@ -448,7 +519,8 @@ impl Projector {
             return Some(Reason::Crashed);
         }
         let origin = decoded.origin.node;
-        (origin != round.me && self.quarantine.is_origin_blocked(&origin)).then_some(Reason::OriginBlocked)
+        (origin != round.me && self.quarantine.is_origin_blocked(&origin))
+            .then_some(Reason::OriginBlocked)
     }
 
     /// Applies the changes of the round's last entry, or quarantines the whole entry if `skip_reason` is set.
@@ -500,7 +572,10 @@ fn was_applied(round: &Round<'_>, decoded: &DecodedEntry) -> bool {
     creates.all(|(index, record)| match round.snapshot.id(record) {
         Ok(Some(id)) if id.created.0 > 0 => match round.snapshot.stream_row(id.created) {
             // A record may be created in two logs, and only the first create is recorded.
-            Ok(Some(row)) => (row.log, row.seq, row.change_index) == (stored, header.seq, index) || row.log != stored,
+            Ok(Some(row)) => {
+                (row.log, row.seq, row.change_index) == (stored, header.seq, index)
+                    || row.log != stored
+            }
             _ => true,
         },
         Ok(Some(_)) => true,

@@ -95,7 +95,10 @@ impl Reason {
 
     /// Returns whether the reason is a bug in this version, so that another version may apply the change.
     pub fn is_bug(self) -> bool {
-        matches!(self, Reason::Panicked | Reason::Crashed | Reason::OriginBlocked)
+        matches!(
+            self,
+            Reason::Panicked | Reason::Crashed | Reason::OriginBlocked
+        )
     }
 }
 
@@ -148,7 +151,8 @@ impl Quarantine {
         let mut state = QuarantineState::default();
         let mut after: Option<Vec<u8>> = None;
         loop {
-            let page = snapshot.index_with_prefix(PREFIX, after.as_deref(), vatra_store::PAGE_ROWS_MAX)?;
+            let page =
+                snapshot.index_with_prefix(PREFIX, after.as_deref(), vatra_store::PAGE_ROWS_MAX)?;
             for (key, value) in &page.rows {
                 state.load(key, value, snapshot, origins);
             }
@@ -157,7 +161,10 @@ impl Quarantine {
                 _ => break,
             }
         }
-        state.newest.make_contiguous().sort_by_key(|change| std::cmp::Reverse(change.at));
+        state
+            .newest
+            .make_contiguous()
+            .sort_by_key(|change| std::cmp::Reverse(change.at));
         state.newest.truncate(NEWEST_MAX);
         Ok(Quarantine(Mutex::new(state)))
     }
@@ -168,8 +175,15 @@ impl Quarantine {
         if self.lock().rows >= ROWS_MAX && !change.reason.is_bug() {
             return None;
         }
-        let row = Row { reason: change.reason.name().to_owned(), at: change.at, version: VERSION.to_owned() };
-        Some((key(change.log, change.seq, change.index), codec::encode(&row)))
+        let row = Row {
+            reason: change.reason.name().to_owned(),
+            at: change.at,
+            version: VERSION.to_owned(),
+        };
+        Some((
+            key(change.log, change.seq, change.index),
+            codec::encode(&row),
+        ))
     }
 
     /// Records changes whose quarantine is durable. Logs a warning at most once per second.
@@ -181,7 +195,8 @@ impl Quarantine {
         if let Some(first) = changes.first()
             && state.last_logged_second.replace(first.at.0 / 1_000) != Some(first.at.0 / 1_000)
         {
-            let (log, seq, index, reason) = (first.log, first.seq.0, first.index, first.reason.name());
+            let (log, seq, index, reason) =
+                (first.log, first.seq.0, first.index, first.reason.name());
             tracing::warn!(member = %first.member, %log, seq, index, reason, count = changes.len(),
                 "changes quarantined");
         }
@@ -189,7 +204,10 @@ impl Quarantine {
 
     /// Returns whether entries from `node` are no longer applied because too many of them crashed the process.
     pub fn is_origin_blocked(&self, node: &NodeKey) -> bool {
-        self.lock().crashes.get(node).is_some_and(|crashes| *crashes >= ORIGIN_CRASHES_MAX)
+        self.lock()
+            .crashes
+            .get(node)
+            .is_some_and(|crashes| *crashes >= ORIGIN_CRASHES_MAX)
     }
 
     /// Takes the changes that another version quarantined because of a bug. A second call returns none.
@@ -204,7 +222,12 @@ impl Quarantine {
 
     /// Returns the most recently quarantined changes (at most 256), newest first.
     pub fn newest(&self) -> Vec<QuarantinedChange> {
-        self.lock().newest.iter().take(NEWEST_MAX).cloned().collect()
+        self.lock()
+            .newest
+            .iter()
+            .take(NEWEST_MAX)
+            .cloned()
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, QuarantineState> {
@@ -214,21 +237,39 @@ impl Quarantine {
 
 impl QuarantineState {
     fn load(&mut self, key: &[u8], value: &[u8], snapshot: &Snapshot, origins: &Origins) {
-        let Some((log, seq, index)) = parse(key) else { return };
-        let Ok(row) = codec::decode::<Row>(value, "a quarantined change") else { return };
-        let known = Reason::ALL.into_iter().find(|reason| reason.name() == row.reason);
+        let Some((log, seq, index)) = parse(key) else {
+            return;
+        };
+        let Ok(row) = codec::decode::<Row>(value, "a quarantined change") else {
+            return;
+        };
+        let known = Reason::ALL
+            .into_iter()
+            .find(|reason| reason.name() == row.reason);
         // A stray is stored under an ID of its own, so only its header names the log.
         let of_stray = || origins.get(&unpack_header(&snapshot.entry(log, seq).ok()??).ok()?.0.log);
-        let (Some(reason), Some(origin)) = (known, origins.get(&log).or_else(of_stray)) else { return };
+        let (Some(reason), Some(origin)) = (known, origins.get(&log).or_else(of_stray)) else {
+            return;
+        };
         if reason.is_bug() && row.version != VERSION {
             self.retries.push(ChangeLocation { log, seq, index });
             return;
         }
         let (member, node) = (origin.member, origin.node);
-        self.insert(QuarantinedChange { log, seq, index, member, node, reason, at: row.at });
+        self.insert(QuarantinedChange {
+            log,
+            seq,
+            index,
+            member,
+            node,
+            reason,
+            at: row.at,
+        });
         // Rows are ordered by log, not by time. Sort before truncating, so that the newest are kept.
         if self.newest.len() >= 2 * NEWEST_MAX {
-            self.newest.make_contiguous().sort_by_key(|change| std::cmp::Reverse(change.at));
+            self.newest
+                .make_contiguous()
+                .sort_by_key(|change| std::cmp::Reverse(change.at));
             self.newest.truncate(NEWEST_MAX);
         }
     }
@@ -252,7 +293,11 @@ pub fn key(log: LogId, seq: Seq, index: u16) -> Vec<u8> {
 fn parse(key: &[u8]) -> Option<(LogId, Seq, u16)> {
     let (log, rest) = key.strip_prefix(PREFIX)?.split_first_chunk()?;
     let (seq, rest) = rest.split_first_chunk()?;
-    Some((LogId(*log), Seq(u64::from_be_bytes(*seq)), u16::from_be_bytes(rest.try_into().ok()?)))
+    Some((
+        LogId(*log),
+        Seq(u64::from_be_bytes(*seq)),
+        u16::from_be_bytes(rest.try_into().ok()?),
+    ))
 }
 
 #[cfg(test)]
@@ -261,7 +306,8 @@ mod tests {
 
     #[test]
     fn reason_names_are_unique() {
-        let names: std::collections::BTreeSet<_> = Reason::ALL.iter().map(|reason| reason.name()).collect();
+        let names: std::collections::BTreeSet<_> =
+            Reason::ALL.iter().map(|reason| reason.name()).collect();
         assert_eq!(names.len(), Reason::ALL.len());
     }
 

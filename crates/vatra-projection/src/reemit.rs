@@ -19,11 +19,21 @@ pub fn key(position: Position) -> Vec<u8> {
 /// Returns up to `max` queued positions after `after`, in ascending order, and whether more exist.
 ///
 /// Rows with a checksum mismatch are included, because the key holds all the data.
-pub fn due(snapshot: &Snapshot, after: Position, max: usize) -> Result<(Vec<Position>, bool), ReadError> {
+pub fn due(
+    snapshot: &Snapshot,
+    after: Position,
+    max: usize,
+) -> Result<(Vec<Position>, bool), ReadError> {
     let page = snapshot.index_with_prefix(PREFIX, Some(&key(after)), max)?;
-    let position = |key: &[u8]| Some(Position(u64::from_be_bytes(key.strip_prefix(PREFIX)?.try_into().ok()?)));
+    let position = |key: &[u8]| {
+        Some(Position(u64::from_be_bytes(
+            key.strip_prefix(PREFIX)?.try_into().ok()?,
+        )))
+    };
     let intact = page.rows.iter().filter_map(|(key, _)| position(key));
-    let mut all: Vec<Position> = intact.chain(page.corrupt.iter().filter_map(|row| position(&row.key))).collect();
+    let mut all: Vec<Position> = intact
+        .chain(page.corrupt.iter().filter_map(|row| position(&row.key)))
+        .collect();
     all.sort_unstable();
     Ok((all, page.has_more))
 }

@@ -36,13 +36,18 @@ pub struct IncarnationRow {
 /// Reads the state as of the last commit. Returns the default for a new store.
 pub fn stored_state(reader: &Reader) -> Result<StateRow> {
     let bytes = reader.meta(STATE)?;
-    Ok(bytes.map(|bytes| codec::decode(&bytes, "the store state")).transpose()?.unwrap_or_default())
+    Ok(bytes
+        .map(|bytes| codec::decode(&bytes, "the store state"))
+        .transpose()?
+        .unwrap_or_default())
 }
 
 /// Reads the incarnation in which the store was last written, or `None` for a new store.
 pub fn current_incarnation(reader: &Reader) -> Result<Option<IncarnationRow>> {
     let bytes = reader.meta(MetaKey::INCARNATION)?;
-    Ok(bytes.map(|bytes| codec::decode(&bytes, "the store incarnation")).transpose()?)
+    Ok(bytes
+        .map(|bytes| codec::decode(&bytes, "the store incarnation"))
+        .transpose()?)
 }
 
 /// Meta key of the set of changes that members have erased and pruned.
@@ -50,7 +55,9 @@ pub const ERASURE_LEDGER: MetaKey = MetaKey::new("forgotten");
 
 /// Reads the set of changes that members have erased and pruned.
 pub fn stored_erasure_ledger(reader: &Reader) -> Result<ErasureLedger> {
-    Ok(ErasureLedger::decode(&reader.meta(ERASURE_LEDGER)?.unwrap_or_default())?)
+    Ok(ErasureLedger::decode(
+        &reader.meta(ERASURE_LEDGER)?.unwrap_or_default(),
+    )?)
 }
 
 /// Meta key of the [`DeletionProgress`].
@@ -58,10 +65,14 @@ pub const DELETION_PROGRESS: MetaKey = MetaKey::new("deletion progress");
 
 /// Reads the progress of deletions and restorations.
 pub fn stored_deletion_progress(reader: &Reader) -> Result<DeletionProgress> {
-    Ok(DeletionProgress::decode(&reader.meta(DELETION_PROGRESS)?.unwrap_or_default())?)
+    Ok(DeletionProgress::decode(
+        &reader.meta(DELETION_PROGRESS)?.unwrap_or_default(),
+    )?)
 }
 
 /// Reads the number of changes dropped since the last compaction, or `u64::MAX` if any of them was erased.
 pub fn garbage(reader: &Reader) -> Result<u64> {
-    Ok(reader.meta(MetaKey::GARBAGE)?.map_or(Ok(0), |row| codec::decode(&row, "the garbage count"))?)
+    Ok(reader
+        .meta(MetaKey::GARBAGE)?
+        .map_or(Ok(0), |row| codec::decode(&row, "the garbage count"))?)
 }

@@ -28,20 +28,35 @@ pub fn is_masked(row: &StreamRow) -> bool {
 
 /// Encrypts a document row for storage.
 pub(crate) fn seal_document(key: &ContentKey, row: &[u8]) -> Vec<u8> {
-    [&[SEALED_DOCUMENT][..], &key.reference().id.0, &key.seal_row(row)].concat()
+    [
+        &[SEALED_DOCUMENT][..],
+        &key.reference().id.0,
+        &key.seal_row(row),
+    ]
+    .concat()
 }
 
 impl Origins {
     /// Returns the audience members that cannot unwrap at least one of the content keys `ids`.
-    pub fn members_without_key(&self, ids: impl IntoIterator<Item = KeyId>, charter: &Charter) -> Vec<MemberCode> {
-        let keys = BTreeSet::from_iter(ids).into_iter().filter_map(|id| self.keys.get(id));
-        keys.flat_map(|key| key.readers().without_key(charter)).collect::<BTreeSet<_>>().into_iter().collect()
+    pub fn members_without_key(
+        &self,
+        ids: impl IntoIterator<Item = KeyId>,
+        charter: &Charter,
+    ) -> Vec<MemberCode> {
+        let keys = BTreeSet::from_iter(ids)
+            .into_iter()
+            .filter_map(|id| self.keys.get(id));
+        keys.flat_map(|key| key.readers().without_key(charter))
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect()
     }
 
     /// Masks the summaries of sealed records in `commit`. Must be called on every commit that has stream rows.
     pub fn mask(&self, commit: &mut Commit) {
-        let is_sealed =
-            |row: &&mut StreamRow| Summary::from_bytes(&row.summary).is_some_and(|summary| summary.is_sealed);
+        let is_sealed = |row: &&mut StreamRow| {
+            Summary::from_bytes(&row.summary).is_some_and(|summary| summary.is_sealed)
+        };
         for row in commit.stream.iter_mut().filter(is_sealed) {
             match row.key.and_then(|id| self.keys.get(id)) {
                 Some(key) => toggle_mask(&key, row),
@@ -73,7 +88,11 @@ impl Origins {
         };
         self.keys
             .get(KeyId(*id))
-            .map(|key| key.open_row(sealed).map(Cow::from).context("failed to decrypt a document row"))
+            .map(|key| {
+                key.open_row(sealed)
+                    .map(Cow::from)
+                    .context("failed to decrypt a document row")
+            })
             .transpose()
     }
 }
@@ -86,6 +105,9 @@ fn toggle_mask(key: &ContentKey, row: &mut StreamRow) {
     for (field, summary) in (0_u8..).zip([&mut row.summary].into_iter().chain(&mut row.before)) {
         let mut mask = key.mask(&[&nonce[..], &[field]].concat());
         mask[0] |= MASKED;
-        summary.iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
+        summary
+            .iter_mut()
+            .zip(mask)
+            .for_each(|(byte, mask)| *byte ^= mask);
     }
 }

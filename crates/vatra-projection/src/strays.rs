@@ -24,12 +24,20 @@ const PAGE_BYTES: usize = 16 << 20;
 
 /// Returns the index row that stores the proof of `fork`.
 pub fn fork_row(fork: &CheckedFork) -> (Vec<u8>, Option<Vec<u8>>) {
-    ([FORK_PREFIX, &fork.log.0].concat(), Some(codec::encode(&fork.proof)))
+    (
+        [FORK_PREFIX, &fork.log.0].concat(),
+        Some(codec::encode(&fork.proof)),
+    )
 }
 
 /// Returns the row that lists a stray. The entry itself is stored under [`stray_log`].
 pub fn stray_row(log: LogId, seq: Seq, hash: EntryHash, prev: EntryHash) -> StrayRow {
-    StrayRow { log, seq, hash, bytes: prev.0.to_vec() }
+    StrayRow {
+        log,
+        seq,
+        hash,
+        bytes: prev.0.to_vec(),
+    }
 }
 
 /// Reads all stored forks, by log. Signatures are not verified: the caller must do so before trusting a proof.
@@ -42,11 +50,22 @@ pub fn forks(reader: &Reader) -> Result<BTreeMap<LogId, CheckedFork>> {
             tracing::error!(%corruption, "corrupt fork proof; it will be fetched again from peers");
         }
         for (key, value) in &page.rows {
-            let log =
-                key.strip_prefix(FORK_PREFIX).and_then(LogId::from_slice).context("invalid key of a fork proof")?;
+            let log = key
+                .strip_prefix(FORK_PREFIX)
+                .and_then(LogId::from_slice)
+                .context("invalid key of a fork proof")?;
             let proof: ForkProof = codec::decode(value, "a fork proof")?;
-            let place = proof.fork_point(log).context("stored fork proof is invalid")?;
-            forks.insert(log, CheckedFork { log, seq: place, proof });
+            let place = proof
+                .fork_point(log)
+                .context("stored fork proof is invalid")?;
+            forks.insert(
+                log,
+                CheckedFork {
+                    log,
+                    seq: place,
+                    proof,
+                },
+            );
         }
         match page.last {
             Some(last) if page.has_more => after = Some(last),
@@ -57,22 +76,47 @@ pub fn forks(reader: &Reader) -> Result<BTreeMap<LogId, CheckedFork>> {
 
 /// Returns the readable strays of `log` that are stored under their own storage IDs.
 pub fn listed(reader: &Reader, log: LogId) -> Result<Vec<AheadRow>> {
-    let page = reader.strays(log, PageLimits { rows_max: STRAYS_MAX, bytes_max: PAGE_BYTES })?;
+    let page = reader.strays(
+        log,
+        PageLimits {
+            rows_max: STRAYS_MAX,
+            bytes_max: PAGE_BYTES,
+        },
+    )?;
     for corruption in &page.corrupt {
         tracing::error!(%corruption, "corrupt stray row; the stray will be fetched again from peers");
     }
     let row = |row: StrayRow| {
         let prev = EntryHash::from_slice(&row.bytes)?;
-        Some(AheadRow { seq: row.seq.0, hash: row.hash, prev })
+        Some(AheadRow {
+            seq: row.seq.0,
+            hash: row.hash,
+            prev,
+        })
     };
     // Treat an unreadable stray as missing, so that it is fetched again from peers.
-    let is_readable = |row: &AheadRow| matches!(reader.entry(stray_log(log, row.hash), Seq(row.seq)), Ok(Some(_)));
-    Ok(page.rows.into_iter().filter_map(row).filter(is_readable).collect())
+    let is_readable = |row: &AheadRow| {
+        matches!(
+            reader.entry(stray_log(log, row.hash), Seq(row.seq)),
+            Ok(Some(_))
+        )
+    };
+    Ok(page
+        .rows
+        .into_iter()
+        .filter_map(row)
+        .filter(is_readable)
+        .collect())
 }
 
 /// Reads the packed bytes of a stray from its log or from its own storage ID. Returns `None` if it is missing or
 /// corrupt.
-pub fn stray_bytes(reader: &Reader, log: LogId, seq: Seq, hash: EntryHash) -> Result<Option<Vec<u8>>, ReadError> {
+pub fn stray_bytes(
+    reader: &Reader,
+    log: LogId,
+    seq: Seq,
+    hash: EntryHash,
+) -> Result<Option<Vec<u8>>, ReadError> {
     let has_hash = |bytes: &Vec<u8>| unpack_header(bytes).is_ok_and(|(_, found)| found == hash);
     let read = |name: LogId| match reader.entry(name, seq) {
         Err(ReadError::Corrupt(_)) => Ok(None),
@@ -93,12 +137,25 @@ pub fn signed_header(bytes: &[u8]) -> Option<SignedHeader> {
 
 /// Returns up to `count_max` signed headers of `log`, starting at sequence number `from`. Gaps and corrupt entries are
 /// skipped.
-pub fn headers(reader: &Reader, log: LogId, from: u64, count_max: usize) -> Result<Vec<SignedHeader>> {
+pub fn headers(
+    reader: &Reader,
+    log: LogId,
+    from: u64,
+    count_max: usize,
+) -> Result<Vec<SignedHeader>> {
     let mut headers = Vec::new();
     let mut next = Seq(from);
     while headers.len() < count_max {
         let rows_max = (count_max - headers.len()).min(PAGE_ROWS_MAX);
-        let page = reader.entries(log, next, Seq(u64::MAX), PageLimits { rows_max, bytes_max: PAGE_BYTES })?;
+        let page = reader.entries(
+            log,
+            next,
+            Seq(u64::MAX),
+            PageLimits {
+                rows_max,
+                bytes_max: PAGE_BYTES,
+            },
+        )?;
         headers.extend(page.rows.iter().filter_map(|row| signed_header(&row.bytes)));
         match page.last.and_then(Seq::next) {
             Some(after) if page.has_more => next = after,

@@ -13,8 +13,8 @@ use vatra_model::charter::{
 use vatra_model::view::{AlertView, View};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    Change, ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Head, Hlc, Incarnation, LogId, MemberCode, Op,
-    Position, Realm, RecordId, Secret, SectionId, Seq, Value, WallMs,
+    Change, ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Head, Hlc, Incarnation,
+    LogId, MemberCode, Op, Position, Realm, RecordId, Secret, SectionId, Seq, Value, WallMs,
 };
 use vatra_replica::{Batch, LogRow};
 use vatra_store::{Commit, EntryRow, MemoryDisk, PAGE_ROWS_MAX, Store};
@@ -40,7 +40,9 @@ pub const UA: u8 = 1;
 pub const LT: u8 = 2;
 
 pub fn member(writer: u8) -> MemberCode {
-    if writer == UA { "UA" } else { "LT" }.parse().expect("member code should be valid")
+    if writer == UA { "UA" } else { "LT" }
+        .parse()
+        .expect("member code should be valid")
 }
 
 pub fn secret(writer: u8) -> Secret {
@@ -60,28 +62,53 @@ pub fn log_row(writer: u8, head: Head) -> LogRow {
         not_before: WallMs(0),
         serial: 1,
     };
-    let signed: SignedCertificate =
-        certificate.sign(&Secret::from_seed(&[90 + writer; 32])).expect("certificate should be valid");
-    let descriptor = LogDescriptor { certificate: signed.encode().into(), incarnation: Incarnation(1) };
+    let signed: SignedCertificate = certificate
+        .sign(&Secret::from_seed(&[90 + writer; 32]))
+        .expect("certificate should be valid");
+    let descriptor = LogDescriptor {
+        certificate: signed.encode().into(),
+        incarnation: Incarnation(1),
+    };
     LogRow { descriptor, head }
 }
 
 pub fn projector(store: &Store, state: StateRow) -> Projector {
     let origins = Arc::new(Origins::default());
-    origins.add([UA, LT].map(|writer| (log_of(writer), log_row(writer, Head::EMPTY))).iter().map(|(l, r)| (l, r)));
+    origins.add(
+        [UA, LT]
+            .map(|writer| (log_of(writer), log_row(writer, Head::EMPTY)))
+            .iter()
+            .map(|(l, r)| (l, r)),
+    );
     let views = Arc::new(Views::new(store.reader(), origins));
-    let incarnation = IncarnationRow { number: Incarnation(1), opened: WallMs(1), boot: 1 };
-    let snapshot = store.reader().snapshot().expect("in-memory store should not fail");
-    let quarantine = Arc::new(Quarantine::load(&snapshot, &views.origins).expect("store should be readable"));
+    let incarnation = IncarnationRow {
+        number: Incarnation(1),
+        opened: WallMs(1),
+        boot: 1,
+    };
+    let snapshot = store
+        .reader()
+        .snapshot()
+        .expect("in-memory store should not fail");
+    let quarantine =
+        Arc::new(Quarantine::load(&snapshot, &views.origins).expect("store should be readable"));
     let backlog = pending::load_backlog(&snapshot).expect("store should be readable");
-    let mut projector = Projector::new(views, ProjectorMetrics::default(), quarantine, state, incarnation);
+    let mut projector = Projector::new(
+        views,
+        ProjectorMetrics::default(),
+        quarantine,
+        state,
+        incarnation,
+    );
     projector.backlog = backlog;
     projector
 }
 
 impl Default for ProjectorFixture {
     fn default() -> ProjectorFixture {
-        ProjectorFixture::on(Store::open_memory(&MemoryDisk::new()).expect("in-memory store should not fail"))
+        ProjectorFixture::on(
+            Store::open_memory(&MemoryDisk::new()).expect("in-memory store should not fail"),
+        )
     }
 }
 
@@ -92,11 +119,20 @@ impl ProjectorFixture {
 
     pub fn on(store: Store) -> ProjectorFixture {
         let projector = projector(&store, StateRow::default());
-        ProjectorFixture { store, projector, batches: 0, heads: HashMap::new() }
+        ProjectorFixture {
+            store,
+            projector,
+            batches: 0,
+            heads: HashMap::new(),
+        }
     }
 
     pub fn entry(&mut self, writer: u8, changes: &[Change]) -> Arc<CheckedEntry> {
-        let (seq, prev) = self.heads.get(&writer).copied().unwrap_or((0, EntryHash::ZERO));
+        let (seq, prev) = self
+            .heads
+            .get(&writer)
+            .copied()
+            .unwrap_or((0, EntryHash::ZERO));
         let draft = EntryDraft {
             realm: Realm::OPS,
             log: log_of(writer),
@@ -108,13 +144,17 @@ impl ProjectorFixture {
             key: None,
         };
         let changes = changes.iter().map(Change::encode).collect();
-        let entry = Entry::sign(&draft, changes, &secret(writer)).expect("input should be within limits");
+        let entry =
+            Entry::sign(&draft, changes, &secret(writer)).expect("input should be within limits");
         self.heads.insert(writer, (seq + 1, entry.hash()));
         Arc::new(entry)
     }
 
     /// Projects and commits `entries`. Returns the events and the number of commits.
-    pub fn ingest(&mut self, entries: Vec<Arc<CheckedEntry>>) -> (Vec<(EventType, RecordId)>, usize) {
+    pub fn ingest(
+        &mut self,
+        entries: Vec<Arc<CheckedEntry>>,
+    ) -> (Vec<(EventType, RecordId)>, usize) {
         self.ingest_with_repairs(entries, BTreeSet::new())
     }
 
@@ -126,10 +166,20 @@ impl ProjectorFixture {
     ) -> (Vec<(EventType, RecordId)>, usize) {
         self.batches += 1;
         let logs = [UA, LT].map(|writer| {
-            let (height, head) = self.heads.get(&writer).copied().unwrap_or((0, EntryHash::ZERO));
+            let (height, head) = self
+                .heads
+                .get(&writer)
+                .copied()
+                .unwrap_or((0, EntryHash::ZERO));
             (log_of(writer), log_row(writer, Head { height, head }))
         });
-        let batch = Batch { id: self.batches, entries, repaired, logs: logs.to_vec(), ..Batch::default() };
+        let batch = Batch {
+            id: self.batches,
+            entries,
+            repaired,
+            logs: logs.to_vec(),
+            ..Batch::default()
+        };
         let (mut events, mut commits, mut next) = (Vec::new(), 0, 0);
         while next < batch.entries.len() {
             let end = self.store.next_position();
@@ -137,26 +187,45 @@ impl ProjectorFixture {
                 .projector
                 .project(&batch, next, secret(UA).node_key(), end, now())
                 .expect("projection should succeed");
-            self.store.commit(&chunk.commit).expect("commit should succeed");
+            self.store
+                .commit(&chunk.commit)
+                .expect("commit should succeed");
             self.projector.after_commit(&chunk);
             assert!(chunk.next_entry > next, "every chunk must consume an entry");
             next = chunk.next_entry;
             commits += 1;
-            events.extend(chunk.events.iter().map(|event| (event.event_type, event.record)));
+            events.extend(
+                chunk
+                    .events
+                    .iter()
+                    .map(|event| (event.event_type, event.record)),
+            );
         }
         (events, commits)
     }
 
     /// Corrupts UA's first entry and restarts the projector, which clears the entry cache.
     pub fn corrupt_first_ua_entry(&mut self) {
-        let row = EntryRow { log: log_of(UA), seq: Seq(0), bytes: b"damaged".to_vec() };
-        self.store.commit(&Commit { entries: vec![row], ..Commit::default() }).expect("commit should succeed");
+        let row = EntryRow {
+            log: log_of(UA),
+            seq: Seq(0),
+            bytes: b"damaged".to_vec(),
+        };
+        self.store
+            .commit(&Commit {
+                entries: vec![row],
+                ..Commit::default()
+            })
+            .expect("commit should succeed");
         self.projector = projector(&self.store, self.projector.state);
     }
 
     /// Applies `charter` and runs all follow-up work. Returns the events.
     pub fn ingest_charter(&mut self, charter: &Charter) -> Vec<StoredEvent> {
-        let batch = Batch { charter: Some(charter.encode()), ..Batch::default() };
+        let batch = Batch {
+            charter: Some(charter.encode()),
+            ..Batch::default()
+        };
         let mut emitted = self.commit_chunk(&batch);
         emitted.extend(self.finish());
         emitted
@@ -165,9 +234,17 @@ impl ProjectorFixture {
     pub fn commit_chunk(&mut self, batch: &Batch) -> Vec<StoredEvent> {
         let chunk = self
             .projector
-            .project(batch, 0, secret(UA).node_key(), self.store.next_position(), now())
+            .project(
+                batch,
+                0,
+                secret(UA).node_key(),
+                self.store.next_position(),
+                now(),
+            )
             .expect("projection should succeed");
-        self.store.commit(&chunk.commit).expect("commit should succeed");
+        self.store
+            .commit(&chunk.commit)
+            .expect("commit should succeed");
         self.projector.after_commit(&chunk);
         chunk.events
     }
@@ -188,14 +265,29 @@ impl ProjectorFixture {
     /// Simulates a restart by recreating the projector from the store.
     pub fn restart(&mut self, charter: &Charter) {
         self.projector = projector(&self.store, self.projector.state);
-        let snapshot = self.store.reader().snapshot().expect("in-memory store should not fail");
-        self.projector.apply_charter(charter, &snapshot).expect("store should be readable");
+        let snapshot = self
+            .store
+            .reader()
+            .snapshot()
+            .expect("in-memory store should not fail");
+        self.projector
+            .apply_charter(charter, &snapshot)
+            .expect("store should be readable");
     }
 
     /// Corrupts `entry` and restarts the projector, which clears the entry cache.
     pub fn corrupt_entry(&mut self, stored: LogId, entry: &CheckedEntry) {
-        let row = EntryRow { log: stored, seq: entry.header().seq, bytes: b"damaged".to_vec() };
-        self.store.commit(&Commit { entries: vec![row], ..Commit::default() }).expect("commit should succeed");
+        let row = EntryRow {
+            log: stored,
+            seq: entry.header().seq,
+            bytes: b"damaged".to_vec(),
+        };
+        self.store
+            .commit(&Commit {
+                entries: vec![row],
+                ..Commit::default()
+            })
+            .expect("commit should succeed");
         self.projector = projector(&self.store, self.projector.state);
     }
     /// Commits one chunk of the backlog. Returns the number of events.
@@ -203,22 +295,41 @@ impl ProjectorFixture {
         let batch = Batch::default();
         let chunk = self
             .projector
-            .project(&batch, 0, secret(UA).node_key(), self.store.next_position(), now())
+            .project(
+                &batch,
+                0,
+                secret(UA).node_key(),
+                self.store.next_position(),
+                now(),
+            )
             .expect("projection should succeed");
-        self.store.commit(&chunk.commit).expect("commit should succeed");
+        self.store
+            .commit(&chunk.commit)
+            .expect("commit should succeed");
         self.projector.after_commit(&chunk);
         chunk.events.len()
     }
 
     pub fn publish(&mut self, writer: u8, change: Change) -> Vec<EventType> {
         let entry = self.entry(writer, &[change]);
-        self.ingest(vec![entry]).0.into_iter().map(|(event_type, _)| event_type).collect()
+        self.ingest(vec![entry])
+            .0
+            .into_iter()
+            .map(|(event_type, _)| event_type)
+            .collect()
     }
 
     pub fn view(&self, record: RecordId) -> Option<View> {
         self.projector
             .views
-            .view(&self.store.reader().snapshot().expect("in-memory store should not fail"), record)
+            .view(
+                &self
+                    .store
+                    .reader()
+                    .snapshot()
+                    .expect("in-memory store should not fail"),
+                record,
+            )
             .expect("store should be readable")
     }
 
@@ -230,29 +341,55 @@ impl ProjectorFixture {
     }
 
     pub fn history_len(&self, record: RecordId) -> usize {
-        let snapshot = self.store.reader().snapshot().expect("in-memory store should not fail");
-        snapshot.history(record, Position(0), PAGE_ROWS_MAX).expect("store should be readable").len()
+        let snapshot = self
+            .store
+            .reader()
+            .snapshot()
+            .expect("in-memory store should not fail");
+        snapshot
+            .history(record, Position(0), PAGE_ROWS_MAX)
+            .expect("store should be readable")
+            .len()
     }
 
     /// Returns the index in its entry and the reason of each quarantined change.
     pub fn quarantined(&self) -> Vec<(u16, Reason)> {
-        self.projector.quarantine.newest().iter().map(|change| (change.index, change.reason)).collect()
+        self.projector
+            .quarantine
+            .newest()
+            .iter()
+            .map(|change| (change.index, change.reason))
+            .collect()
     }
 
     pub fn pending_count(&self, record: RecordId) -> usize {
-        let snapshot = self.store.reader().snapshot().expect("in-memory store should not fail");
-        pending::locations(&snapshot, record).expect("store should be readable").len()
+        let snapshot = self
+            .store
+            .reader()
+            .snapshot()
+            .expect("in-memory store should not fail");
+        pending::locations(&snapshot, record)
+            .expect("store should be readable")
+            .len()
     }
 }
 
 pub fn text(field: &str, text: &str) -> Op {
-    Op::Set { field: field.into(), value: Value::Text(text.into()) }
+    Op::Set {
+        field: field.into(),
+        value: Value::Text(text.into()),
+    }
 }
 
 pub fn create(number: u32) -> Create {
     let mut nonce = [0; 16];
     nonce[..4].copy_from_slice(&number.to_be_bytes());
-    let ops = vec![text("kind", "outage"), text("title", "t"), text("severity", "minor"), text("tlp", "green")];
+    let ops = vec![
+        text("kind", "outage"),
+        text("title", "t"),
+        text("severity", "minor"),
+        text("tlp", "green"),
+    ];
     Create {
         kind: RecordKind::Alert,
         writers: vec![member(UA)],
@@ -276,7 +413,12 @@ pub fn edit(record: RecordId, section: SectionId, deps: Vec<ChangeId>, op: Op) -
 }
 
 pub fn response_edit(record: RecordId, note: &str) -> Change {
-    edit(record, SectionId::Response(member(LT)), Vec::new(), text("note", note))
+    edit(
+        record,
+        SectionId::Response(member(LT)),
+        Vec::new(),
+        text("note", note),
+    )
 }
 
 /// Returns a charter that revokes the key of `writer` after the entry `last`, or entirely if `last` is `None`.
@@ -289,7 +431,10 @@ pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
         sealing: SealingPublicKey::new([writer; _]),
         addresses: vec![],
     };
-    let last_valid: Vec<_> = last.map(|last| (log_of(writer), last.header().seq, last.hash())).into_iter().collect();
+    let last_valid: Vec<_> = last
+        .map(|last| (log_of(writer), last.header().seq, last.hash()))
+        .into_iter()
+        .collect();
     let epoch = CharterEpoch {
         epoch: 1,
         previous: [0; 32],
@@ -343,8 +488,8 @@ pub fn batch_from_another_node(named: Create) -> Batch {
         expires_hours: 0,
         key: None,
     };
-    let entry =
-        Entry::sign(&draft, vec![Change::Create(named).encode()], &secret(33)).expect("input should be within limits");
+    let entry = Entry::sign(&draft, vec![Change::Create(named).encode()], &secret(33))
+        .expect("input should be within limits");
     let certificate = NodeCertificate {
         member: member(UA),
         site: "site".into(),
@@ -353,15 +498,29 @@ pub fn batch_from_another_node(named: Create) -> Batch {
         not_before: WallMs(0),
         serial: 1,
     };
-    let signed = certificate.sign(&Secret::from_seed(&[91; 32])).expect("certificate should be valid");
-    let mut row = log_row(UA, Head { height: 1, head: entry.hash() });
+    let signed = certificate
+        .sign(&Secret::from_seed(&[91; 32]))
+        .expect("certificate should be valid");
+    let mut row = log_row(
+        UA,
+        Head {
+            height: 1,
+            head: entry.hash(),
+        },
+    );
     row.descriptor.certificate = signed.encode().into();
-    Batch { entries: vec![Arc::new(entry)], logs: vec![(log, row)], ..Batch::default() }
+    Batch {
+        entries: vec![Arc::new(entry)],
+        logs: vec![(log, row)],
+        ..Batch::default()
+    }
 }
 
 /// Returns the wall-clock time.
 #[must_use]
 pub fn now() -> WallMs {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

@@ -33,9 +33,18 @@ pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<BTreeMap<LogId, u6
     let (mut usage, mut after) = (BTreeMap::new(), None::<Vec<u8>>);
     loop {
         let page = snapshot.index_with_prefix(PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
-        let rows = page.rows.iter().map(|(key, value)| (key, parse_value(value)));
-        for (key, bytes) in rows.chain(page.corrupt.iter().map(|corruption| (&corruption.key, None))) {
-            let Some((log, first)) = parse_key(key) else { continue };
+        let rows = page
+            .rows
+            .iter()
+            .map(|(key, value)| (key, parse_value(value)));
+        for (key, bytes) in rows.chain(
+            page.corrupt
+                .iter()
+                .map(|corruption| (&corruption.key, None)),
+        ) {
+            let Some((log, first)) = parse_key(key) else {
+                continue;
+            };
             let (next, end) = (first.saturating_add(BUCKET_ENTRIES), end_of(origins, &log));
             *usage.entry(log).or_default() += match bytes {
                 _ if end <= first => 0,
@@ -51,8 +60,15 @@ pub fn load(snapshot: &Snapshot, origins: &Origins) -> Result<BTreeMap<LogId, u6
 }
 
 /// Adds the usage rows for the entries that `commit` writes and deletes. Returns the change in each log's valid bytes.
-pub(crate) fn account(snapshot: &Snapshot, origins: &Origins, commit: &mut Commit) -> Result<BTreeMap<LogId, i64>> {
-    let written = commit.entries.iter().map(|row| ((row.log, row.seq), measure(&row.bytes)));
+pub(crate) fn account(
+    snapshot: &Snapshot,
+    origins: &Origins,
+    commit: &mut Commit,
+) -> Result<BTreeMap<LogId, i64>> {
+    let written = commit
+        .entries
+        .iter()
+        .map(|row| ((row.log, row.seq), measure(&row.bytes)));
     let deleted = commit.deleted.entries.iter().map(|key| (*key, None));
     let (mut buckets, mut valid) = (BTreeMap::<Bucket, i64>::new(), BTreeMap::new());
     for ((stored, seq), new) in written.chain(deleted).collect::<BTreeMap<_, _>>() {
@@ -62,10 +78,14 @@ pub(crate) fn account(snapshot: &Snapshot, origins: &Origins, commit: &mut Commi
             Err(ReadError::Corrupt(_)) => continue,
             Err(error) => return Err(error.into()),
         };
-        let Some((log, _)) = new.or(old) else { continue };
+        let Some((log, _)) = new.or(old) else {
+            continue;
+        };
         let bytes = |entry: Option<(LogId, u64)>| entry.map_or(0, |(_, bytes)| bytes.cast_signed());
         let change = bytes(new) - bytes(old);
-        *buckets.entry((log, seq.0 - seq.0 % BUCKET_ENTRIES)).or_default() += change;
+        *buckets
+            .entry((log, seq.0 - seq.0 % BUCKET_ENTRIES))
+            .or_default() += change;
         if seq.0 < end_of(origins, &log) {
             *valid.entry(log).or_default() += change;
         }
@@ -74,11 +94,15 @@ pub(crate) fn account(snapshot: &Snapshot, origins: &Origins, commit: &mut Commi
         let key = [PREFIX, &log.0, &first.to_be_bytes()].concat();
         let before = match snapshot.index(&key) {
             Ok(value) => value.as_deref().and_then(parse_value).unwrap_or(0),
-            Err(ReadError::Corrupt(_)) => count(snapshot, log, first, first.saturating_add(BUCKET_ENTRIES))?,
+            Err(ReadError::Corrupt(_)) => {
+                count(snapshot, log, first, first.saturating_add(BUCKET_ENTRIES))?
+            }
             Err(error) => return Err(error.into()),
         };
         let after = before.saturating_add_signed(change);
-        commit.index.push((key, (after > 0).then(|| after.to_be_bytes().to_vec())));
+        commit
+            .index
+            .push((key, (after > 0).then(|| after.to_be_bytes().to_vec())));
     }
     Ok(valid)
 }
@@ -99,7 +123,10 @@ fn count(snapshot: &Snapshot, log: LogId, mut from: u64, to: u64) -> Result<u64>
     let charged = |bytes: &[u8]| measure(bytes).map_or(0, |(_, bytes)| bytes);
     let mut total = 0;
     let strays = snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows;
-    for stray in strays.iter().filter(|stray| (from..to).contains(&stray.seq.0)) {
+    for stray in strays
+        .iter()
+        .filter(|stray| (from..to).contains(&stray.seq.0))
+    {
         match snapshot.entry(stray_log(log, stray.hash), stray.seq) {
             Ok(bytes) => total += bytes.as_deref().map_or(0, charged),
             Err(ReadError::Corrupt(_)) => {}
@@ -107,7 +134,8 @@ fn count(snapshot: &Snapshot, log: LogId, mut from: u64, to: u64) -> Result<u64>
         }
     }
     loop {
-        let page = snapshot.entries(log, Seq(from), Seq(to - 1), PageLimits::rows(PAGE_ROWS_MAX))?;
+        let page =
+            snapshot.entries(log, Seq(from), Seq(to - 1), PageLimits::rows(PAGE_ROWS_MAX))?;
         total += page.rows.iter().map(|row| charged(&row.bytes)).sum::<u64>();
         match page.last {
             Some(last) if page.has_more && last.0 + 1 < to => from = last.0 + 1,

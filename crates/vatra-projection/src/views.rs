@@ -21,7 +21,9 @@ use vatra_model::limits::STRAYS_MAX;
 use vatra_model::pack::Packer;
 use vatra_model::part::PartRef;
 use vatra_model::view::{AlertView, PartView, Summary, View};
-use vatra_model::{Change, ChangeId, Entry, EntryHash, LogId, Position, RecordId, RecordKind, Seq, WallMs};
+use vatra_model::{
+    Change, ChangeId, Entry, EntryHash, LogId, Position, RecordId, RecordKind, Seq, WallMs,
+};
 use vatra_record::{AuthoredChange, Record};
 use vatra_seal::{ContentKey, OpenError};
 use vatra_store::{PageLimits, ReadError, Reader, Snapshot, StreamRow};
@@ -49,8 +51,7 @@ pub const FLAG_EDITED: u8 = 1;
 /// Flag in [`vatra_store::IdRow::flags`]`[0]`: the record has pending changes.
 pub const FLAG_PENDING: u8 = 2;
 
-const NO_KEY: &str =
-    "the record is sealed to a key that this node does not have; add the key with `vatra node key add`";
+const NO_KEY: &str = "the record is sealed to a key that this node does not have; add the key with `vatra node key add`";
 
 thread_local! {
     /// Decompresses entries and sealed changes.
@@ -111,16 +112,28 @@ pub struct DecodedEntry {
 impl Views {
     /// Creates a `Views` over `reader`.
     pub fn new(reader: Reader, origins: Arc<Origins>) -> Views {
-        Views { reader, origins, entries: Mutex::default(), items: Mutex::default(), may_have_tombstones: true.into() }
+        Views {
+            reader,
+            origins,
+            entries: Mutex::default(),
+            items: Mutex::default(),
+            may_have_tombstones: true.into(),
+        }
     }
 
     /// Loads the CRDT state of `record`, or returns `None` if the record is unknown.
     pub fn record(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<Record>> {
-        let Some(id) = snapshot.id(record)? else { return Ok(None) };
+        let Some(id) = snapshot.id(record)? else {
+            return Ok(None);
+        };
         if id.flags[0] & FLAG_EDITED != 0 {
-            return self.load_edited(snapshot, record).map(|(_, loaded)| Some(loaded));
+            return self
+                .load_edited(snapshot, record)
+                .map(|(_, loaded)| Some(loaded));
         }
-        let row = snapshot.stream_row(id.created)?.with_context(|| format!("stream row {} is missing", id.created))?;
+        let row = snapshot
+            .stream_row(id.created)?
+            .with_context(|| format!("stream row {} is missing", id.created))?;
         let decoded = self.entry(snapshot, row.log, row.seq)?;
         let change = decoded.change(row.change_index)?;
         let mut loaded = Record::new(record);
@@ -131,12 +144,18 @@ impl Views {
     /// Returns the view of `record`, or `None` if the record is unknown or its create has not arrived.
     pub fn view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
         let view = self.read_view(snapshot, record);
-        let view = view.and_then(|view| view.map(|view| self.with_tombstone(snapshot, view)).transpose());
+        let view = view.and_then(|view| {
+            view.map(|view| self.with_tombstone(snapshot, view))
+                .transpose()
+        });
         let view = view.map(|view| view.map(|view| self.with_charter(snapshot, view)));
         view.or_else(|error| {
             // If the sealing key was removed, treat the record as unknown, as a relay does.
             for position in all_positions(snapshot, record)? {
-                if snapshot.stream_row(position)?.is_some_and(|row| is_masked(&self.origins.unmasked(row))) {
+                if snapshot
+                    .stream_row(position)?
+                    .is_some_and(|row| is_masked(&self.origins.unmasked(row)))
+                {
                     return Ok(None);
                 }
             }
@@ -145,11 +164,17 @@ impl Views {
     }
 
     fn read_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
-        let Some(id) = snapshot.id(record)? else { return Ok(None) };
+        let Some(id) = snapshot.id(record)? else {
+            return Ok(None);
+        };
         if id.flags[0] & FLAG_EDITED != 0 {
-            return Ok(self.record(snapshot, record)?.and_then(|record| record.view()));
+            return Ok(self
+                .record(snapshot, record)?
+                .and_then(|record| record.view()));
         }
-        let row = snapshot.stream_row(id.created)?.with_context(|| format!("stream row {} is missing", id.created))?;
+        let row = snapshot
+            .stream_row(id.created)?
+            .with_context(|| format!("stream row {} is missing", id.created))?;
         let decoded = self.entry(snapshot, row.log, row.seq)?;
         decoded.view_of_create(record, row.change_index).map(Some)
     }
@@ -168,8 +193,14 @@ impl Views {
         let mut parts = Vec::new();
         for part in alert.active_parts() {
             // Most parts are never edited, so their views can be built without a document.
-            if snapshot.id(part.id)?.is_some_and(|id| id.flags[0] & FLAG_EDITED != 0) {
-                parts.extend(self.record(snapshot, part.id)?.and_then(|record| record.stored_part()));
+            if snapshot
+                .id(part.id)?
+                .is_some_and(|id| id.flags[0] & FLAG_EDITED != 0)
+            {
+                parts.extend(
+                    self.record(snapshot, part.id)?
+                        .and_then(|record| record.stored_part()),
+                );
             } else if let Some(View::Part(view)) = self.view(snapshot, part.id)? {
                 parts.push(StoredPart::unedited(*view));
             }
@@ -190,7 +221,9 @@ impl Views {
     /// Returns the view of `record` as users see it: with an exact indicator count, and flagged as forked if one of its
     /// changes lies past a fork.
     pub fn user_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
-        let Some(mut view) = self.view(snapshot, record)? else { return Ok(None) };
+        let Some(mut view) = self.view(snapshot, record)? else {
+            return Ok(None);
+        };
         recount(&mut view, |part| self.view(snapshot, part))?;
         if self.is_forked(snapshot, record)? {
             view.mark_forked();
@@ -205,10 +238,15 @@ impl Views {
             return Ok(false);
         }
         for position in all_positions(snapshot, record)? {
-            let Some(row) = snapshot.stream_row(position)? else { continue };
+            let Some(row) = snapshot.stream_row(position)? else {
+                continue;
+            };
             // A stray's storage ID is never a known log ID.
             let is_stray = || self.origins.get(&row.log).is_none();
-            let is_past_fork = forks.get(&row.log).is_some_and(|location| row.seq.0 >= *location) || is_stray();
+            let is_past_fork = forks
+                .get(&row.log)
+                .is_some_and(|location| row.seq.0 >= *location)
+                || is_stray();
             if is_past_fork && !self.is_revoked(snapshot, &row)? {
                 return Ok(true);
             }
@@ -229,7 +267,9 @@ impl Views {
             // For the last valid sequence number and for strays, the entry's hash decides.
             _ => match self.entry(snapshot, row.log, row.seq) {
                 Ok(decoded) => Ok(self.is_past_end(&decoded)),
-                Err(error) if !error.is_io() && self.is_unreadable_past_end(snapshot, row)? => Ok(true),
+                Err(error) if !error.is_io() && self.is_unreadable_past_end(snapshot, row)? => {
+                    Ok(true)
+                }
                 Err(error) => Err(error),
             },
         }
@@ -247,7 +287,10 @@ impl Views {
         }
         for (log, end) in self.origins.revoked_logs() {
             let strays = snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows;
-            if let Some(stray) = strays.iter().find(|stray| stray_log(log, stray.hash) == row.log) {
+            if let Some(stray) = strays
+                .iter()
+                .find(|stray| stray_log(log, stray.hash) == row.log)
+            {
                 return Ok(!end.covers(stray.seq, stray.hash));
             }
         }
@@ -257,7 +300,9 @@ impl Views {
     /// Returns whether `decoded` is past the point at which a revocation ends its log, and so has no effect.
     pub fn is_past_end(&self, decoded: &DecodedEntry) -> bool {
         let header = &decoded.entry.header;
-        self.origins.end_of(&header.log).is_some_and(|end| !end.covers(header.seq, decoded.hash))
+        self.origins
+            .end_of(&header.log)
+            .is_some_and(|end| !end.covers(header.seq, decoded.hash))
     }
 
     /// Reads and decodes the entry at `seq` under the storage ID `log`, using a small cache.
@@ -268,12 +313,22 @@ impl Views {
         if let Some(cached) = self.cached_entry(log, seq) {
             return Ok(cached);
         }
-        let bytes = snapshot.entry(log, seq)?.with_context(|| format!("entry {seq} of log {log} is missing"))?;
+        let bytes = snapshot
+            .entry(log, seq)?
+            .with_context(|| format!("entry {seq} of log {log} is missing"))?;
         let entry = UNPACKER.with_borrow_mut(|packer| unpack_entry(packer, &bytes));
         let entry = entry.with_context(|| format!("failed to decode entry {seq} of log {log}"))?;
         let log_id = entry.header.log;
-        let origin = self.origins.get(&log_id).with_context(|| format!("log {log_id} has no descriptor"))?;
-        let decoded = Arc::new(DecodedEntry { hash: entry.header.hash(), entry, stored: log, origin });
+        let origin = self
+            .origins
+            .get(&log_id)
+            .with_context(|| format!("log {log_id} has no descriptor"))?;
+        let decoded = Arc::new(DecodedEntry {
+            hash: entry.header.hash(),
+            entry,
+            stored: log,
+            origin,
+        });
         let mut entries = self.entries.lock();
         entries.push_front(decoded.clone());
         entries.truncate(ENTRY_CACHE_CAPACITY);
@@ -290,9 +345,14 @@ impl Views {
     /// If a record has more pending changes than are read at once, some index keys outlive their entries or even their
     /// log.
     pub(crate) fn is_pruned(&self, location: &crate::pending::ChangeLocation) -> bool {
-        let (ledger, origin) = (self.origins.erasure_ledger(), self.origins.get(&location.log));
+        let (ledger, origin) = (
+            self.origins.erasure_ledger(),
+            self.origins.get(&location.log),
+        );
         let has_pruned = |(member, dropped): (_, &vatra_model::erasure::DroppedChanges)| {
-            dropped.pruned.has_change(location.log, location.seq, location.index)
+            dropped
+                .pruned
+                .has_change(location.log, location.seq, location.index)
                 && match &origin {
                     Some(origin) => origin.member == member,
                     None => matches!(self.reader.entry(location.log, location.seq), Ok(None)),
@@ -302,58 +362,107 @@ impl Views {
     }
 
     /// Returns the entry and index of every stored change of `record`, including pending changes.
-    pub fn changes_of(&self, snapshot: &Snapshot, record: RecordId) -> Result<Vec<(Arc<DecodedEntry>, u16)>> {
-        let mut locations = std::collections::BTreeSet::from_iter(crate::pending::locations(snapshot, record)?);
+    pub fn changes_of(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<Vec<(Arc<DecodedEntry>, u16)>> {
+        let mut locations =
+            std::collections::BTreeSet::from_iter(crate::pending::locations(snapshot, record)?);
         locations.retain(|location| !self.is_pruned(location));
         for position in all_positions(snapshot, record)? {
-            let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
+            let row = snapshot
+                .stream_row(position)?
+                .with_context(|| format!("stream row {position} is missing"))?;
             locations.insert(crate::pending::ChangeLocation::of(&row));
         }
         locations
             .into_iter()
-            .map(|location| Ok((self.entry(snapshot, location.log, location.seq)?, location.index)))
+            .map(|location| {
+                Ok((
+                    self.entry(snapshot, location.log, location.seq)?,
+                    location.index,
+                ))
+            })
             .collect()
     }
 
     /// Returns the entry that contains `change`, from its log or from the strays.
     ///
     /// Returns `None` if the entry is not stored, is unreadable or is past the end of a revoked log.
-    pub fn valid_entry(&self, snapshot: &Snapshot, change: &ChangeRef) -> Option<Arc<DecodedEntry>> {
+    pub fn valid_entry(
+        &self,
+        snapshot: &Snapshot,
+        change: &ChangeRef,
+    ) -> Option<Arc<DecodedEntry>> {
         let read = |stored| {
-            self.entry(snapshot, stored, change.seq).ok().filter(|entry| entry.change_id(change.index) == change.id)
+            self.entry(snapshot, stored, change.seq)
+                .ok()
+                .filter(|entry| entry.change_id(change.index) == change.id)
         };
         let stray = || {
-            let strays = snapshot.strays(change.log, PageLimits::rows(STRAYS_MAX)).ok()?.rows;
+            let strays = snapshot
+                .strays(change.log, PageLimits::rows(STRAYS_MAX))
+                .ok()?
+                .rows;
             strays
                 .iter()
                 .filter(|stray| stray.seq == change.seq)
                 .find_map(|stray| read(stray_log(stray.log, stray.hash)))
         };
-        read(change.log).or_else(stray).filter(|entry| !self.is_past_end(entry))
+        read(change.log)
+            .or_else(stray)
+            .filter(|entry| !self.is_past_end(entry))
     }
 
     /// Returns the readable entries at `seq` in every branch of `log`. The entry that is not a stray comes last.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn branches(&self, snapshot: &Snapshot, log: LogId, seq: Seq) -> Result<Vec<Arc<DecodedEntry>>> {
-        let is_forked = self.origins.forks().get(&log).is_some_and(|fork_seq| seq.0 >= *fork_seq);
-        let strays = if is_forked { snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows } else { Vec::new() };
-        let strays = strays.iter().filter(|stray| stray.seq == seq).map(|stray| stray_log(log, stray.hash));
-        let read = strays.chain([log]).map(|stored| self.entry(snapshot, stored, seq));
-        read.filter(|entry| entry.as_ref().err().is_none_or(ProjectionError::is_io)).collect()
+    pub fn branches(
+        &self,
+        snapshot: &Snapshot,
+        log: LogId,
+        seq: Seq,
+    ) -> Result<Vec<Arc<DecodedEntry>>> {
+        let is_forked = self
+            .origins
+            .forks()
+            .get(&log)
+            .is_some_and(|fork_seq| seq.0 >= *fork_seq);
+        let strays = if is_forked {
+            snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows
+        } else {
+            Vec::new()
+        };
+        let strays = strays
+            .iter()
+            .filter(|stray| stray.seq == seq)
+            .map(|stray| stray_log(log, stray.hash));
+        let read = strays
+            .chain([log])
+            .map(|stored| self.entry(snapshot, stored, seq));
+        read.filter(|entry| entry.as_ref().err().is_none_or(ProjectionError::is_io))
+            .collect()
     }
 
     fn cached_entry(&self, log: LogId, seq: Seq) -> Option<Arc<DecodedEntry>> {
         let entries = self.entries.lock();
-        entries.iter().find(|cached| cached.stored == log && cached.entry.header.seq == seq).cloned()
+        entries
+            .iter()
+            .find(|cached| cached.stored == log && cached.entry.header.seq == seq)
+            .cloned()
     }
 
     /// Reads the events in up to `limit` stream rows after `after`, each with its record's current view.
     ///
     /// Also returns the position to resume after. Unreadable events are skipped, and are re-emitted once their entry is
     /// repaired.
-    pub fn events(&self, after: Position, limit: usize) -> Result<(Vec<StoredEvent>, Position), ReadError> {
+    pub fn events(
+        &self,
+        after: Position,
+        limit: usize,
+    ) -> Result<(Vec<StoredEvent>, Position), ReadError> {
         let snapshot = self.reader.snapshot()?;
         let watermark = expiry::watermark(&snapshot)?;
         let page = snapshot.stream_after(after, limit)?;
@@ -363,12 +472,20 @@ impl Views {
                 Ok(Some(event)) => events.push(event),
                 Ok(None) => {}
                 Err(error) => {
-                    tracing::error!(position = row.position.0, error = format!("{error:#}"), "failed to read event");
+                    tracing::error!(
+                        position = row.position.0,
+                        error = format!("{error:#}"),
+                        "failed to read event"
+                    );
                 }
             }
         }
         // Advance past any deleted rows at the end of the stream.
-        let end = if page.has_more { page.last.unwrap_or(after) } else { snapshot.last_position()?.max(after) };
+        let end = if page.has_more {
+            page.last.unwrap_or(after)
+        } else {
+            snapshot.last_position()?.max(after)
+        };
         Ok((events, end))
     }
 
@@ -376,12 +493,19 @@ impl Views {
     ///
     /// Returns `None` if there is nothing to emit, for example because the record is not visible or the change was
     /// revoked. Records up to the expiry `watermark` are reported as expired.
-    pub fn event(&self, snapshot: &Snapshot, row: &StreamRow, watermark: Expiry) -> Result<Option<StoredEvent>> {
+    pub fn event(
+        &self,
+        snapshot: &Snapshot,
+        row: &StreamRow,
+        watermark: Expiry,
+    ) -> Result<Option<StoredEvent>> {
         let row = &self.origins.unmasked(*row);
         if is_masked(row) {
             return Ok(None);
         }
-        if Summary::from_bytes(&row.summary).is_some_and(|summary| summary.record_kind == RecordKind::Part) {
+        if Summary::from_bytes(&row.summary)
+            .is_some_and(|summary| summary.record_kind == RecordKind::Part)
+        {
             // A part is a child record of an alert. Its changes are reported by a node-local event for that alert.
             return Ok(None);
         }
@@ -391,7 +515,11 @@ impl Views {
         }
         let decoded = match self.entry(snapshot, row.log, row.seq) {
             // A notice is deleted shortly after the entry that it refers to.
-            Err(_) if row.is_notice() && self.is_pruned(&crate::pending::ChangeLocation::of(row)) => return Ok(None),
+            Err(_)
+                if row.is_notice() && self.is_pruned(&crate::pending::ChangeLocation::of(row)) =>
+            {
+                return Ok(None);
+            }
             read => read?,
         };
         // A notice is local to this store and stays valid even if the change that it refers to is revoked.
@@ -402,19 +530,29 @@ impl Views {
         match self.user_view(snapshot, row.record)? {
             Some(view) => {
                 let now = expiry::summary(&view, watermark);
-                let event = decoded.event(row, Some(now), expiry::with_expired_flag(view.canonical_bytes(), &now))?;
+                let event = decoded.event(
+                    row,
+                    Some(now),
+                    expiry::with_expired_flag(view.canonical_bytes(), &now),
+                )?;
                 Ok(Some(StoredEvent { is_void, ..event }))
             }
             None if is_retraction => {
-                let retracted = Summary::from_bytes(&row.summary).context("stream row has a corrupt summary")?;
-                decoded.event(row, None, tombstone_json(row.record, retracted.record_kind)).map(Some)
+                let retracted = Summary::from_bytes(&row.summary)
+                    .context("stream row has a corrupt summary")?;
+                decoded
+                    .event(row, None, tombstone_json(row.record, retracted.record_kind))
+                    .map(Some)
             }
             None => Ok(None),
         }
     }
 }
 
-fn read_parts(alert: &AlertView, read: impl Fn(RecordId) -> Result<Option<View>>) -> Result<Vec<PartView>> {
+fn read_parts(
+    alert: &AlertView,
+    read: impl Fn(RecordId) -> Result<Option<View>>,
+) -> Result<Vec<PartView>> {
     let mut parts = Vec::new();
     for part in alert.active_parts() {
         if let Some(View::Part(view)) = read(part.id)? {
@@ -425,12 +563,16 @@ fn read_parts(alert: &AlertView, read: impl Fn(RecordId) -> Result<Option<View>>
 }
 
 /// Counts the indicators of an alert whose parts several nodes may have changed. A corrupt part counts as missing.
-pub(crate) fn recount(view: &mut View, read: impl Fn(RecordId) -> Result<Option<View>>) -> Result<()> {
+pub(crate) fn recount(
+    view: &mut View,
+    read: impl Fn(RecordId) -> Result<Option<View>>,
+) -> Result<()> {
     if let View::Alert(alert) = view
         && alert.needs_recount
     {
-        let parts =
-            read_parts(alert, |part| read(part).or_else(|error| if error.is_io() { Err(error) } else { Ok(None) }))?;
+        let parts = read_parts(alert, |part| {
+            read(part).or_else(|error| if error.is_io() { Err(error) } else { Ok(None) })
+        })?;
         alert.recount(&parts);
     }
     Ok(())
@@ -438,8 +580,14 @@ pub(crate) fn recount(view: &mut View, read: impl Fn(RecordId) -> Result<Option<
 
 /// Returns the JSON that an event carries for a record that is no longer visible.
 pub fn tombstone_json(record: RecordId, kind: RecordKind) -> Arc<[u8]> {
-    let kind = if kind == RecordKind::Contact { "contact" } else { "alert" };
-    format!("{{\"id\":\"{record}\",\"kind\":\"{kind}\",\"shown\":false}}").into_bytes().into()
+    let kind = if kind == RecordKind::Contact {
+        "contact"
+    } else {
+        "alert"
+    };
+    format!("{{\"id\":\"{record}\",\"kind\":\"{kind}\",\"shown\":false}}")
+        .into_bytes()
+        .into()
 }
 
 impl DecodedEntry {
@@ -450,7 +598,10 @@ impl DecodedEntry {
 
     /// Returns the content key that the entry names, if this node has it and it was announced for this log and realm.
     pub fn key(&self) -> Option<Arc<ContentKey>> {
-        self.origin.keys.get(self.entry.header.key?.id).filter(|key| key.is_named_by(&self.entry.header))
+        self.origin
+            .keys
+            .get(self.entry.header.key?.id)
+            .filter(|key| key.is_named_by(&self.entry.header))
     }
 
     /// Decodes change `index`. Sealed changes are decrypted only here and in [`Self::token_name`].
@@ -458,19 +609,27 @@ impl DecodedEntry {
     /// # Errors
     /// Fails if the change does not exist, was erased or is malformed, or if it is sealed and cannot be decrypted.
     pub fn change(&self, index: u16) -> Result<Change> {
-        let slot = self.entry.changes.get(usize::from(index)).context("change index is out of range")?;
+        let slot = self
+            .entry
+            .changes
+            .get(usize::from(index))
+            .context("change index is out of range")?;
         let bytes = slot.bytes().context("the change was erased")?;
         if !self.is_sealed() {
             return Ok(Change::decode(bytes)?);
         }
         if self.entry.header.is_announcement() {
-            return Err(ProjectionError::corrupt("a key announcement contains no change to a record"));
+            return Err(ProjectionError::corrupt(
+                "a key announcement contains no change to a record",
+            ));
         }
         let key = self.key().context(NO_KEY)?;
         match UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)) {
             Err(OpenError::Newer) => Ok(Change::Unknown { kind: 0 }),
-            plain => Ok(Change::decode(&plain.context("failed to decrypt a sealed change")?)?
-                .with_audience(key.readers().audience())),
+            plain => Ok(
+                Change::decode(&plain.context("failed to decrypt a sealed change")?)?
+                    .with_audience(key.readers().audience()),
+            ),
         }
     }
 
@@ -481,7 +640,12 @@ impl DecodedEntry {
             return Change::token_name(bytes).map(str::to_owned);
         }
         let key = self.key()?;
-        Change::token_name(&UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)).ok()?).map(str::to_owned)
+        Change::token_name(
+            &UNPACKER
+                .with_borrow_mut(|packer| key.open(packer, bytes))
+                .ok()?,
+        )
+        .map(str::to_owned)
     }
 
     /// Returns the reference by which statements identify change `index`.
@@ -491,12 +655,16 @@ impl DecodedEntry {
 
     /// Decodes change `index` as a statement, if it is one. Sealed entries contain no statements.
     pub fn statement(&self, index: u16) -> Option<Statement> {
-        Statement::decode(self.entry.changes.get(usize::from(index))?.bytes()?).filter(|_| !self.is_sealed())
+        Statement::decode(self.entry.changes.get(usize::from(index))?.bytes()?)
+            .filter(|_| !self.is_sealed())
     }
 
     /// Returns whether change `index` was erased or pruned, leaving only its hash.
     pub fn is_dropped(&self, index: u16) -> bool {
-        self.entry.changes.get(usize::from(index)).is_some_and(|slot| slot.bytes().is_none())
+        self.entry
+            .changes
+            .get(usize::from(index))
+            .is_some_and(|slot| slot.bytes().is_none())
     }
 
     /// Returns the ID of change `index`.
@@ -506,7 +674,11 @@ impl DecodedEntry {
 
     /// Returns the encoded size of change `index` in bytes, or 0 if it was dropped.
     pub fn change_bytes(&self, index: u16) -> usize {
-        self.entry.changes.get(usize::from(index)).and_then(|slot| slot.bytes()).map_or(0, <[u8]>::len)
+        self.entry
+            .changes
+            .get(usize::from(index))
+            .and_then(|slot| slot.bytes())
+            .map_or(0, <[u8]>::len)
     }
 
     /// Attaches the ID, author and timestamp to `change`, as required to apply it to a record.
@@ -546,7 +718,12 @@ impl DecodedEntry {
     }
 
     /// Builds the event for `row`, which refers to a change in this entry or is a later notice for its record.
-    pub fn event(&self, row: &StreamRow, summary: Option<Summary>, view: Arc<[u8]>) -> Result<StoredEvent> {
+    pub fn event(
+        &self,
+        row: &StreamRow,
+        summary: Option<Summary>,
+        view: Arc<[u8]>,
+    ) -> Result<StoredEvent> {
         let event_type = event_type(row.kind).context("stream row has an unknown event kind")?;
         let retracted = Summary::from_bytes(&row.summary).filter(|_| event_type.is_retraction());
         Ok(StoredEvent {
@@ -554,7 +731,10 @@ impl DecodedEntry {
             event_type,
             record: row.record,
             change: self.change_id(row.change_index),
-            origin: Origin { member: self.origin.member, node: self.origin.node },
+            origin: Origin {
+                member: self.origin.member,
+                node: self.origin.node,
+            },
             made_at: self.made_at(row)?,
             received_at: row.received,
             is_notice: row.is_notice(),

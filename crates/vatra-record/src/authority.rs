@@ -31,10 +31,14 @@ pub enum RejectReason {
     #[error("the record has no such section")]
     NoSuchSection,
     /// The change creates a part without identifying its alert.
-    #[error("the change creates an indicator overflow record (part) that does not identify its parent alert")]
+    #[error(
+        "the change creates an indicator overflow record (part) that does not identify its parent alert"
+    )]
     NoAlert,
     /// The change exceeds the limit on operations or dependencies.
-    #[error("the change has more than {CHANGE_OPS_MAX} operations or {CHANGE_DEPS_MAX} dependencies")]
+    #[error(
+        "the change has more than {CHANGE_OPS_MAX} operations or {CHANGE_DEPS_MAX} dependencies"
+    )]
     TooMany,
 }
 
@@ -50,7 +54,11 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// Validates a create by `author` and returns the identity that it defines.
-    pub(crate) fn from_create(record: RecordId, author: MemberCode, create: &Create) -> Result<Identity, RejectReason> {
+    pub(crate) fn from_create(
+        record: RecordId,
+        author: MemberCode,
+        create: &Create,
+    ) -> Result<Identity, RejectReason> {
         if create.ops.len() > CHANGE_OPS_MAX {
             return Err(RejectReason::TooMany);
         }
@@ -60,14 +68,16 @@ impl Identity {
         if !create.writers.contains(&author) {
             return Err(RejectReason::NotWriter);
         }
-        if create
-            .audience
-            .as_ref()
-            .is_some_and(|audience| !create.writers.iter().all(|writer| audience.contains(*writer)))
-        {
+        if create.audience.as_ref().is_some_and(|audience| {
+            !create
+                .writers
+                .iter()
+                .all(|writer| audience.contains(*writer))
+        }) {
             return Err(RejectReason::OtherAudience);
         }
-        if create.kind == RecordKind::Part && PartName::from_id_source(&create.id_source).is_none() {
+        if create.kind == RecordKind::Part && PartName::from_id_source(&create.id_source).is_none()
+        {
             return Err(RejectReason::NoAlert);
         }
         Ok(Identity {
@@ -89,7 +99,11 @@ impl Identity {
     }
 
     /// Checks that `author` may write to a section of this record.
-    pub(crate) fn allows(&self, author: MemberCode, section: SectionId) -> Result<(), RejectReason> {
+    pub(crate) fn allows(
+        &self,
+        author: MemberCode,
+        section: SectionId,
+    ) -> Result<(), RejectReason> {
         match section {
             SectionId::Core if self.writers.contains(&author) => Ok(()),
             SectionId::Core => Err(RejectReason::NotWriter),
@@ -103,11 +117,17 @@ impl Identity {
 }
 
 /// Performs the checks of an edit that do not require the record's identity.
-pub(crate) fn check_edit(record: RecordId, author: MemberCode, edit: &Edit) -> Result<(), RejectReason> {
+pub(crate) fn check_edit(
+    record: RecordId,
+    author: MemberCode,
+    edit: &Edit,
+) -> Result<(), RejectReason> {
     if edit.record != record {
         return Err(RejectReason::OtherRecord);
     }
-    if edit.ops.len() > CHANGE_OPS_MAX || edit.deps.len() > CHANGE_DEPS_MAX || edit.seen.actors.len() > CHANGE_SEEN_MAX
+    if edit.ops.len() > CHANGE_OPS_MAX
+        || edit.deps.len() > CHANGE_DEPS_MAX
+        || edit.seen.actors.len() > CHANGE_SEEN_MAX
     {
         return Err(RejectReason::TooMany);
     }

@@ -12,7 +12,10 @@ use crate::effect::KeyHash;
 use crate::graph::{Graph, Node};
 
 /// Allowance beyond the limits for changes that end a record, so that a full alert can still be cancelled.
-const ENDING_RESERVE: Usage = Usage { bytes: 128 * 1024, history: 1024 };
+const ENDING_RESERVE: Usage = Usage {
+    bytes: 128 * 1024,
+    history: 1024,
+};
 
 /// One member's use of the limits of a section.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,7 +38,10 @@ impl Usage {
     /// Returns the usage after a change that frees nothing.
     fn plus(self, node: &Node) -> Usage {
         let added: usize = node.writes.iter().map(|write| write.bytes as usize).sum();
-        Usage { bytes: self.bytes.saturating_add(added), history: self.history.saturating_add(history_of(node)) }
+        Usage {
+            bytes: self.bytes.saturating_add(added),
+            history: self.history.saturating_add(history_of(node)),
+        }
     }
 }
 
@@ -48,20 +54,34 @@ impl Graph {
     ///
     /// A change that does not increase the content is accepted even if concurrent changes have exceeded the limit.
     pub(crate) fn admit(&self, node: &Node, is_ending: bool) -> Option<Usage> {
-        let reserve = if is_ending { ENDING_RESERVE } else { Usage::default() };
+        let reserve = if is_ending {
+            ENDING_RESERVE
+        } else {
+            Usage::default()
+        };
         let in_history = |usage: &Usage| usage.history <= SECTION_HISTORY_MAX + reserve.history;
         // Most changes extend their author's last one and stay far below the limit, so an upper bound is enough.
         if let [dep] = node.deps[..]
             && self.nodes[dep].author == node.author
         {
             let bound = self.nodes[dep].usage.plus(node);
-            if (Usage { history: 0, ..bound }).percent() < SECTION_WARNING_PERCENT {
+            if (Usage {
+                history: 0,
+                ..bound
+            })
+            .percent()
+                < SECTION_WARNING_PERCENT
+            {
                 return Some(bound).filter(in_history);
             }
         }
         let (before, sizes) = self.usage(node.author, &node.deps);
         let mut after = before.plus(node);
-        after.bytes -= node.writes.iter().filter_map(|write| sizes.get(&write.key)).sum::<usize>();
+        after.bytes -= node
+            .writes
+            .iter()
+            .filter_map(|write| sizes.get(&write.key))
+            .sum::<usize>();
         let in_bytes = after.bytes <= before.bytes.max(SECTION_BYTES_MAX + reserve.bytes);
         Some(after).filter(|after| in_bytes && in_history(after))
     }
@@ -75,13 +95,30 @@ impl Graph {
     }
 
     /// Returns the exact usage of `member` as of the changes `deps`, and the size of each of its keys.
-    pub(crate) fn usage(&self, member: MemberCode, deps: &[usize]) -> (Usage, BTreeMap<KeyHash, usize>) {
+    pub(crate) fn usage(
+        &self,
+        member: MemberCode,
+        deps: &[usize],
+    ) -> (Usage, BTreeMap<KeyHash, usize>) {
         let ancestors = self.ancestors(deps);
-        let mut own: Vec<&Node> = self.marked(&ancestors).filter(|node| node.author == member).collect();
+        let mut own: Vec<&Node> = self
+            .marked(&ancestors)
+            .filter(|node| node.author == member)
+            .collect();
         // This order extends causality and is the same on all replicas. The last write of each key counts.
         own.sort_by_key(|node| (node.depth, node.id));
         let mut sizes = BTreeMap::new();
-        sizes.extend(own.iter().flat_map(|node| &node.writes).map(|write| (write.key, write.bytes as usize)));
-        (Usage { bytes: sizes.values().sum(), history: own.into_iter().map(history_of).sum() }, sizes)
+        sizes.extend(
+            own.iter()
+                .flat_map(|node| &node.writes)
+                .map(|write| (write.key, write.bytes as usize)),
+        );
+        (
+            Usage {
+                bytes: sizes.values().sum(),
+                history: own.into_iter().map(history_of).sum(),
+            },
+            sizes,
+        )
     }
 }

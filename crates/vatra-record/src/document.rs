@@ -52,7 +52,10 @@ pub(crate) struct Document {
 impl Document {
     /// Creates an empty document.
     pub(crate) fn new() -> Document {
-        Document { automerge: Automerge::new().with_actor(ActorId::from(ACTOR)), garbage_bytes: 0 }
+        Document {
+            automerge: Automerge::new().with_actor(ActorId::from(ACTOR)),
+            garbage_bytes: 0,
+        }
     }
 
     /// Returns a copy with the values in `deleted` removed and those in `added` stored.
@@ -65,12 +68,17 @@ impl Document {
         freed_bytes: usize,
         live_bytes: usize,
     ) -> Result<Document, DocumentError> {
-        let garbage_bytes = self.garbage_bytes.saturating_add(freed_bytes + COMMIT_COST_BYTES);
+        let garbage_bytes = self
+            .garbage_bytes
+            .saturating_add(freed_bytes + COMMIT_COST_BYTES);
         // Compaction copies the content, so waiting for as much garbage keeps its amortised cost constant.
         let mut copy = if garbage_bytes > live_bytes.max(GARBAGE_BYTES_MIN) {
             self.compacted()?
         } else {
-            Document { automerge: self.automerge.clone(), garbage_bytes }
+            Document {
+                automerge: self.automerge.clone(),
+                garbage_bytes,
+            }
         };
         let mut tx = copy.automerge.transaction();
         for slot in deleted {
@@ -88,7 +96,11 @@ impl Document {
         let mut fresh = Document::new();
         let mut tx = fresh.automerge.transaction();
         for cell in self.cells() {
-            tx.put(ROOT, to_key((FieldKey::from_key(&cell.key), cell.writer)), to_scalar(&cell.value))?;
+            tx.put(
+                ROOT,
+                to_key((FieldKey::from_key(&cell.key), cell.writer)),
+                to_scalar(&cell.value),
+            )?;
         }
         tx.commit_with(at_time_zero());
         Ok(fresh)
@@ -100,7 +112,11 @@ impl Document {
         let cells = items.filter_map(|item| {
             let (key, writer) = item.key.rsplit_once(SEPARATOR)?;
             let (key, writer) = (key.to_owned(), writer.parse().ok()?);
-            Some(OwnedCell { key, writer, value: read_value(&AmValue::from(item.value))? })
+            Some(OwnedCell {
+                key,
+                writer,
+                value: read_value(&AmValue::from(item.value))?,
+            })
         });
         cells.collect()
     }
@@ -115,7 +131,10 @@ impl Document {
     /// Never pass bytes from another node: crafted input can make Automerge panic, hang or exhaust memory.
     pub(crate) fn load(bytes: &[u8], garbage_bytes: usize) -> Result<Document, DocumentError> {
         let automerge = Automerge::load_unverified_heads(bytes)?.with_actor(ActorId::from(ACTOR));
-        Ok(Document { automerge, garbage_bytes })
+        Ok(Document {
+            automerge,
+            garbage_bytes,
+        })
     }
 }
 
@@ -137,7 +156,9 @@ fn to_scalar(value: &Value) -> ScalarValue {
 }
 
 fn read_value(value: &AmValue<'_>) -> Option<Value> {
-    let AmValue::Scalar(scalar) = value else { return None };
+    let AmValue::Scalar(scalar) = value else {
+        return None;
+    };
     match scalar.as_ref() {
         ScalarValue::Null => Some(Value::Null),
         ScalarValue::Boolean(flag) => Some(Value::Bool(*flag)),

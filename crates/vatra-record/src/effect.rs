@@ -41,14 +41,21 @@ impl<'a> FieldKey<'a> {
             Value::Text(text) => text.len(),
             Value::Null | Value::Bool(_) | Value::Int(_) => 8,
         };
-        u32::try_from(self.name.len() + self.element.map_or(0, str::len) + value).unwrap_or(u32::MAX)
+        u32::try_from(self.name.len() + self.element.map_or(0, str::len) + value)
+            .unwrap_or(u32::MAX)
     }
 
     /// Parses a flat key.
     pub(crate) fn from_key(key: &'a str) -> FieldKey<'a> {
         match key.split_once(SEPARATOR) {
-            None => FieldKey { name: key, element: None },
-            Some((name, element)) => FieldKey { name, element: Some(element) },
+            None => FieldKey {
+                name: key,
+                element: None,
+            },
+            Some((name, element)) => FieldKey {
+                name,
+                element: Some(element),
+            },
         }
     }
 }
@@ -78,20 +85,41 @@ pub(crate) enum ChangeKind {
 static NULL: Value = Value::Null;
 
 /// Returns the effect of an operation on a section with this schema.
-pub(crate) fn effect_of<'a>(schema: Option<SectionSchema>, kind: ChangeKind, op: &'a Op) -> Effect<'a> {
-    let Some(schema) = schema else { return Effect::Newer };
+pub(crate) fn effect_of<'a>(
+    schema: Option<SectionSchema>,
+    kind: ChangeKind,
+    op: &'a Op,
+) -> Effect<'a> {
+    let Some(schema) = schema else {
+        return Effect::Newer;
+    };
     match op {
         Op::Set { field, value } => match schema.rule(field) {
             Some(Rule::Register(Join::Immutable)) if kind == ChangeKind::Edit => Effect::Ignored,
-            Some(Rule::Register(_)) => Effect::Put(FieldKey { name: field, element: None }, value),
+            Some(Rule::Register(_)) => Effect::Put(
+                FieldKey {
+                    name: field,
+                    element: None,
+                },
+                value,
+            ),
             Some(Rule::Set(_)) | None => Effect::Newer,
         },
         Op::Add { set, key, value } => match schema.rule(set) {
-            Some(Rule::Set(_)) => Effect::Put(FieldKey { name: set, element: Some(key) }, value),
+            Some(Rule::Set(_)) => Effect::Put(
+                FieldKey {
+                    name: set,
+                    element: Some(key),
+                },
+                value,
+            ),
             Some(Rule::Register(_)) | None => Effect::Newer,
         },
         Op::Remove { set, key } => {
-            let field_key = FieldKey { name: set, element: Some(key) };
+            let field_key = FieldKey {
+                name: set,
+                element: Some(key),
+            };
             match schema.rule(set) {
                 Some(Rule::Set(SetJoin::AddWins)) => Effect::Delete(field_key),
                 // Write a null tombstone, which remains visible next to a concurrent add and lets the removal win.
@@ -110,8 +138,14 @@ pub(crate) fn assigned_status(schema: Option<SectionSchema>, ops: &[Op]) -> Opti
         return None;
     }
     ops.iter().rev().find_map(|op| match op {
-        Op::Set { field, value: Value::Text(text) } if field == "status" => AlertStatus::find(text),
-        Op::Set { field, value: Value::Null } if field == "status" => Some(AlertStatus::Active),
+        Op::Set {
+            field,
+            value: Value::Text(text),
+        } if field == "status" => AlertStatus::find(text),
+        Op::Set {
+            field,
+            value: Value::Null,
+        } if field == "status" => Some(AlertStatus::Active),
         _ => None,
     })
 }
@@ -120,7 +154,11 @@ pub(crate) fn assigned_status(schema: Option<SectionSchema>, ops: &[Op]) -> Opti
 ///
 /// An unreadable label counts as TLP:AMBER+STRICT, and so does a missing one in the create of an alert. Contacts are
 /// shared with the community by default.
-pub(crate) fn assigned_label(schema: Option<SectionSchema>, kind: ChangeKind, ops: &[Op]) -> Option<Tlp> {
+pub(crate) fn assigned_label(
+    schema: Option<SectionSchema>,
+    kind: ChangeKind,
+    ops: &[Op],
+) -> Option<Tlp> {
     let default = match schema? {
         SectionSchema::Alert => Tlp::AmberStrict,
         SectionSchema::Contact => Tlp::Green,
@@ -148,8 +186,14 @@ pub(crate) fn digest(value: &Value) -> Option<u64> {
     let hash = match value {
         Value::Null => return None,
         Value::Bool(flag) => Sha256::digest([0, u8::from(*flag)]),
-        Value::Int(number) => Sha256::new().chain_update([1]).chain_update(number.to_le_bytes()).finalize(),
-        Value::Text(text) => Sha256::new().chain_update([2]).chain_update(text).finalize(),
+        Value::Int(number) => Sha256::new()
+            .chain_update([1])
+            .chain_update(number.to_le_bytes())
+            .finalize(),
+        Value::Text(text) => Sha256::new()
+            .chain_update([2])
+            .chain_update(text)
+            .finalize(),
     };
     Some(u64::from_le_bytes(std::array::from_fn(|index| hash[index])))
 }

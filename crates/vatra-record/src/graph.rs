@@ -85,7 +85,9 @@ impl Node {
 
     /// Returns whether `vector` includes this change.
     pub(crate) fn is_in(&self, vector: &VersionVector) -> bool {
-        vector.get(&self.actor).is_some_and(|depth| *depth >= self.depth)
+        vector
+            .get(&self.actor)
+            .is_some_and(|depth| *depth >= self.depth)
     }
 }
 
@@ -115,7 +117,10 @@ impl Graph {
 
     /// Returns the depth of a change with these dependencies.
     pub(crate) fn depth_after(&self, deps: &[usize]) -> u32 {
-        deps.iter().map(|dep| self.nodes[*dep].depth.saturating_add(1)).max().unwrap_or(0)
+        deps.iter()
+            .map(|dep| self.nodes[*dep].depth.saturating_add(1))
+            .max()
+            .unwrap_or(0)
     }
 
     /// Returns the indexes of the changes on which no change of the same member depends.
@@ -139,16 +144,34 @@ impl Graph {
     /// A vector hides only another member's change that it identifies uniquely. A writer therefore cannot add a change without
     /// altering the result, even if it reuses a depth.
     pub(crate) fn heads(&self) -> Vec<ChangeId> {
-        let mut heads: Vec<&Node> = self.unreferenced(|_, _| true).into_iter().map(|head| &self.nodes[head]).collect();
+        let mut heads: Vec<&Node> = self
+            .unreferenced(|_, _| true)
+            .into_iter()
+            .map(|head| &self.nodes[head])
+            .collect();
         if heads.len() > 1 {
-            let mut slots: BTreeMap<(ActorId, u32), (MemberCode, usize)> =
-                heads.iter().map(|head| ((head.actor, head.depth), (head.author, 0))).collect();
+            let mut slots: BTreeMap<(ActorId, u32), (MemberCode, usize)> = heads
+                .iter()
+                .map(|head| ((head.actor, head.depth), (head.author, 0)))
+                .collect();
             for node in &self.nodes {
-                slots.entry((node.actor, node.depth)).and_modify(|(_, count)| *count += 1);
+                slots
+                    .entry((node.actor, node.depth))
+                    .and_modify(|(_, count)| *count += 1);
             }
-            let named = self.nodes.iter().flat_map(|node| node.seen.iter().map(|entry| (node.author, entry)));
-            let hides = |by, entry| slots.get(entry).is_some_and(|(author, count)| *author != by && *count == 1);
-            let hidden: BTreeSet<_> = named.filter(|(by, entry)| hides(*by, *entry)).map(|(_, entry)| entry).collect();
+            let named = self
+                .nodes
+                .iter()
+                .flat_map(|node| node.seen.iter().map(|entry| (node.author, entry)));
+            let hides = |by, entry| {
+                slots
+                    .get(entry)
+                    .is_some_and(|(author, count)| *author != by && *count == 1)
+            };
+            let hidden: BTreeSet<_> = named
+                .filter(|(by, entry)| hides(*by, *entry))
+                .map(|(_, entry)| entry)
+                .collect();
             heads.retain(|head| !hidden.contains(&(head.actor, head.depth)));
         }
         let mut ids: Vec<ChangeId> = heads.into_iter().map(|head| head.id).collect();
@@ -176,15 +199,25 @@ impl Graph {
 
     /// Iterates over the marked changes.
     pub(crate) fn marked<'a>(&'a self, marks: &'a [bool]) -> impl Iterator<Item = &'a Node> {
-        self.nodes.iter().zip(marks).filter_map(|(node, is_marked)| is_marked.then_some(node))
+        self.nodes
+            .iter()
+            .zip(marks)
+            .filter_map(|(node, is_marked)| is_marked.then_some(node))
     }
 
     /// Marks the causal past of a change with these dependencies and version vector entries, by index.
     pub(crate) fn past(&self, deps: &[usize], seen: &[(ActorId, u32)]) -> Vec<bool> {
         let mut past = self.ancestors(deps);
-        let vector = join(self.marked(&past).flat_map(|node| &node.seen).chain(seen).copied());
+        let vector = join(
+            self.marked(&past)
+                .flat_map(|node| &node.seen)
+                .chain(seen)
+                .copied(),
+        );
         if !vector.is_empty() {
-            past.iter_mut().zip(&self.nodes).for_each(|(is_past, node)| *is_past |= node.is_in(&vector));
+            past.iter_mut()
+                .zip(&self.nodes)
+                .for_each(|(is_past, node)| *is_past |= node.is_in(&vector));
         }
         past
     }
@@ -196,8 +229,14 @@ impl Graph {
         let own = self.find(&change.id);
         let mut future = vec![false; self.nodes.len()];
         for (index, node) in self.nodes.iter().enumerate() {
-            future[index] = node.deps.iter().any(|dep| future[*dep] || Some(*dep) == own)
-                || node.seen.iter().any(|(actor, depth)| *actor == change.actor && *depth >= change.depth);
+            future[index] = node
+                .deps
+                .iter()
+                .any(|dep| future[*dep] || Some(*dep) == own)
+                || node
+                    .seen
+                    .iter()
+                    .any(|(actor, depth)| *actor == change.actor && *depth >= change.depth);
         }
         future
     }
@@ -210,8 +249,16 @@ impl Graph {
     /// Returns the label, if it would fall when other members removed their changes and only those of `member` and one
     /// create remained.
     pub(crate) fn label_set_by_others(&self, member: MemberCode) -> Option<Tlp> {
-        let own = self.applied().filter(|node| node.author == member).filter_map(|node| node.label).max();
-        let created = self.applied().filter(|node| node.is_create).filter_map(|node| node.label).min();
+        let own = self
+            .applied()
+            .filter(|node| node.author == member)
+            .filter_map(|node| node.label)
+            .max();
+        let created = self
+            .applied()
+            .filter(|node| node.is_create)
+            .filter_map(|node| node.label)
+            .min();
         self.label().filter(|label| Some(*label) > own.max(created))
     }
 
@@ -223,7 +270,10 @@ impl Graph {
         let mut claims = self.claims();
         claims.sort_by_key(|(node, _)| std::cmp::Reverse((node.hlc, node.id)));
         let terminal = || claims.iter().filter(|(_, status)| status.is_terminal());
-        let undisputed = terminal().filter(|(node, _)| !self.is_disputed(node)).map(|(_, status)| *status).min();
+        let undisputed = terminal()
+            .filter(|(node, _)| !self.is_disputed(node))
+            .map(|(_, status)| *status)
+            .min();
         let disputed = undisputed.is_none() && terminal().next().is_some();
         let mut distinct = Vec::new();
         for (_, status) in &claims {
@@ -234,7 +284,11 @@ impl Graph {
         if distinct.len() == 1 {
             distinct.clear();
         }
-        MergedStatus { status: undisputed.unwrap_or(AlertStatus::Active), disputed, claims: distinct }
+        MergedStatus {
+            status: undisputed.unwrap_or(AlertStatus::Active),
+            disputed,
+            claims: distinct,
+        }
     }
 
     /// Returns the status assignments that no later one causally follows. A person's assignment hides automatic ones.
@@ -246,8 +300,14 @@ impl Graph {
         let deps: Vec<usize> = assigning().flat_map(|node| &node.deps).copied().collect();
         let seen: Vec<(ActorId, u32)> = assigning().flat_map(|node| &node.seen).copied().collect();
         let superseded = self.past(&deps, &seen);
-        let current = self.nodes.iter().zip(superseded).filter(|(node, is_past)| node.is_applied() && !is_past);
-        let mut claims: Vec<_> = current.filter_map(|(node, _)| Some((node, node.status?))).collect();
+        let current = self
+            .nodes
+            .iter()
+            .zip(superseded)
+            .filter(|(node, is_past)| node.is_applied() && !is_past);
+        let mut claims: Vec<_> = current
+            .filter_map(|(node, _)| Some((node, node.status?)))
+            .collect();
         if claims.iter().any(|(node, _)| !node.source.is_automatic()) {
             claims.retain(|(node, _)| !node.source.is_automatic());
         }
@@ -256,10 +316,15 @@ impl Graph {
 
     /// Returns whether the change `terminal` is concurrent with a person's change that does not set a terminal status.
     fn is_disputed(&self, terminal: &Node) -> bool {
-        let (past, future) = (self.past(&terminal.deps, &terminal.seen), self.future(terminal));
+        let (past, future) = (
+            self.past(&terminal.deps, &terminal.seen),
+            self.future(terminal),
+        );
         self.nodes.iter().enumerate().any(|(index, node)| {
             let is_concurrent = node.is_applied() && !past[index] && !future[index];
-            is_concurrent && !node.source.is_automatic() && !node.status.is_some_and(AlertStatus::is_terminal)
+            is_concurrent
+                && !node.source.is_automatic()
+                && !node.status.is_some_and(AlertStatus::is_terminal)
         })
     }
 }

@@ -90,7 +90,9 @@ mod source;
 mod unedited;
 
 pub use authority::RejectReason;
-pub use record::{ApplyOutcome, AuthoredChange, Editor, MissingDependency, QuarantineReason, Record};
+pub use record::{
+    ApplyOutcome, AuthoredChange, Editor, MissingDependency, QuarantineReason, Record,
+};
 pub use snapshot::LoadError;
 pub use source::SourceChanges;
 pub use unedited::view_of_create;

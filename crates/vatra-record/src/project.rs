@@ -64,9 +64,18 @@ pub(crate) struct CoreMeta {
 }
 
 /// Builds the view of a record. Returns `None` if no create has been applied.
-pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<SectionId, Section>) -> Option<View> {
+pub(crate) fn view(
+    id: RecordId,
+    identity: &Identity,
+    sections: &BTreeMap<SectionId, Section>,
+) -> Option<View> {
     let core = sections.get(&SectionId::Core)?;
-    let created = core.graph.applied().filter(|node| node.is_create).map(|node| node.hlc).min()?;
+    let created = core
+        .graph
+        .applied()
+        .filter(|node| node.is_create)
+        .map(|node| node.hlc)
+        .min()?;
     let owned = core.document.cells();
     let cells = cells(core, &owned);
     let core_meta = CoreMeta {
@@ -78,13 +87,18 @@ pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<Sectio
     };
     let mut responses = BTreeMap::new();
     for (section_id, section) in sections {
-        let SectionId::Response(member) = section_id else { continue };
+        let SectionId::Response(member) = section_id else {
+            continue;
+        };
         if section.graph.nodes.is_empty() {
             continue;
         }
         let owned = section.document.cells();
         let cells = self::cells(section, &owned);
-        responses.insert(*member, response::view(&cells, section_meta(section, &cells)));
+        responses.insert(
+            *member,
+            response::view(&cells, section_meta(section, &cells)),
+        );
     }
     assemble(id, identity, &cells, core_meta, responses)
 }
@@ -92,7 +106,10 @@ pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<Sectio
 fn section_meta(section: &Section, cells: &[Cell<'_>]) -> SectionMeta {
     let heads = section.graph.heads();
     // Prefer the heads, so that an earlier change from a clock that is ahead does not outrank the ones that follow it.
-    let ranked = section.graph.applied().map(|node| (heads.binary_search(&node.id).is_ok(), node.hlc));
+    let ranked = section
+        .graph
+        .applied()
+        .map(|node| (heads.binary_search(&node.id).is_ok(), node.hlc));
     let (_, newest) = ranked.max().unwrap_or_default();
     SectionMeta {
         heads,
@@ -106,9 +123,14 @@ fn section_meta(section: &Section, cells: &[Cell<'_>]) -> SectionMeta {
 /// An HLC can be ahead of the clock, because it follows other nodes and small corrections do not reset it. Such changes
 /// record their wall-clock time explicitly, and that time takes precedence.
 pub(crate) fn authored_at(hlc: Hlc, cells: &[Cell<'_>]) -> WallMs {
-    let explicit = cells.iter().filter(|cell| cell.hlc == hlc && cell.field.element.is_none());
+    let explicit = cells
+        .iter()
+        .filter(|cell| cell.hlc == hlc && cell.field.element.is_none());
     let explicit = explicit.filter(|cell| matches!(cell.field.name, ISSUED_AT | MODIFIED_AT));
-    explicit.filter_map(|cell| wall_time(cell.value)).max().unwrap_or(hlc.wall())
+    explicit
+        .filter_map(|cell| wall_time(cell.value))
+        .max()
+        .unwrap_or(hlc.wall())
 }
 
 /// Returns the values that take part in the merge, sorted by field and then newest first.
@@ -138,7 +160,11 @@ pub(crate) fn cells<'a>(section: &Section, owned: &'a [OwnedCell]) -> Vec<Cell<'
             _ if group.iter().any(|cell| !cell.is_automatic) => {
                 shown.extend(group.iter().filter(|cell| !cell.is_automatic));
             }
-            _ => shown.extend(group.iter().max_by_key(|cell| (cell.source_time, cell.hlc, cell.writer))),
+            _ => shown.extend(
+                group
+                    .iter()
+                    .max_by_key(|cell| (cell.source_time, cell.hlc, cell.writer)),
+            ),
         }
     }
     shown
@@ -204,6 +230,10 @@ fn modified_at(id: RecordId, core: &SectionMeta) -> WallUs {
 impl MergedStatus {
     /// Returns the status of a record in which no change has set one.
     pub(crate) fn active() -> MergedStatus {
-        MergedStatus { status: AlertStatus::Active, disputed: false, claims: Vec::new() }
+        MergedStatus {
+            status: AlertStatus::Active,
+            disputed: false,
+            claims: Vec::new(),
+        }
     }
 }

@@ -96,12 +96,19 @@ impl Record {
     /// Creates an empty record.
     #[must_use]
     pub fn new(id: RecordId) -> Record {
-        Record { id, identity: None, sections: BTreeMap::new() }
+        Record {
+            id,
+            identity: None,
+            sections: BTreeMap::new(),
+        }
     }
 
     /// Builds a record from changes in any order.
     #[must_use]
-    pub fn from_changes<'a>(id: RecordId, changes: impl IntoIterator<Item = AuthoredChange<'a>>) -> Record {
+    pub fn from_changes<'a>(
+        id: RecordId,
+        changes: impl IntoIterator<Item = AuthoredChange<'a>>,
+    ) -> Record {
         let mut record = Record::new(id);
         let mut rest: Vec<AuthoredChange<'a>> = changes.into_iter().collect();
         // HLC order mostly follows causality, so sorting minimises buffering.
@@ -137,8 +144,10 @@ impl Record {
                 is_blocked
             });
             if rest.len() == before {
-                let blocked =
-                    rest.iter().filter_map(|change| Some((*change, record.missing_dependency(*change)?))).collect();
+                let blocked = rest
+                    .iter()
+                    .filter_map(|change| Some((*change, record.missing_dependency(*change)?)))
+                    .collect();
                 return (record, blocked);
             }
         }
@@ -161,12 +170,18 @@ impl Record {
         let verdict = match authored.change {
             Change::Create(create) => self.apply_create(authored, create),
             Change::Edit(edit) => self.apply_edit(authored, edit),
-            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => Err(RejectReason::NotRecordChange),
+            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => {
+                Err(RejectReason::NotRecordChange)
+            }
         };
         verdict.unwrap_or_else(ApplyOutcome::Rejected)
     }
 
-    fn apply_create(&mut self, authored: AuthoredChange<'_>, create: &Create) -> Result<ApplyOutcome, RejectReason> {
+    fn apply_create(
+        &mut self,
+        authored: AuthoredChange<'_>,
+        create: &Create,
+    ) -> Result<ApplyOutcome, RejectReason> {
         let identity = Identity::from_create(self.id, authored.author, create)?;
         if self.has_or_buffers(SectionId::Core, &authored.id) {
             return Ok(ApplyOutcome::Duplicate);
@@ -194,7 +209,11 @@ impl Record {
         Ok(verdict)
     }
 
-    fn apply_edit(&mut self, authored: AuthoredChange<'_>, edit: &Edit) -> Result<ApplyOutcome, RejectReason> {
+    fn apply_edit(
+        &mut self,
+        authored: AuthoredChange<'_>,
+        edit: &Edit,
+    ) -> Result<ApplyOutcome, RejectReason> {
         authority::check_edit(self.id, authored.author, edit)?;
         match &self.identity {
             Some(identity) => identity.allows_edit(authored.author, edit)?,
@@ -206,8 +225,12 @@ impl Record {
         if self.has_or_buffers(edit.section, &authored.id) {
             return Ok(ApplyOutcome::Duplicate);
         }
-        let schema = self.identity.as_ref().map(|identity| SectionSchema::of(identity.kind, edit.section));
-        let body = SectionChange::of_edit(authored.author, authored.origin, authored.hlc, edit.clone());
+        let schema = self
+            .identity
+            .as_ref()
+            .map(|identity| SectionSchema::of(identity.kind, edit.section));
+        let body =
+            SectionChange::of_edit(authored.author, authored.origin, authored.hlc, edit.clone());
         let section = self.section(edit.section);
         Ok(match schema {
             Some(schema) => section.add(schema, authored.id, body),
@@ -216,7 +239,9 @@ impl Record {
     }
 
     fn has_or_buffers(&self, section: SectionId, id: &ChangeId) -> bool {
-        self.sections.get(&section).is_some_and(|section| section.has_or_buffers(id))
+        self.sections
+            .get(&section)
+            .is_some_and(|section| section.has_or_buffers(id))
     }
 
     fn section(&mut self, id: SectionId) -> &mut Section {
@@ -226,14 +251,19 @@ impl Record {
     /// Drops the buffered changes that turn out to be unauthorised once the create has defined the writers.
     fn drop_unauthorised_waiting(&mut self, identity: &Identity) {
         for (id, section) in &mut self.sections {
-            section.waiting.retain(|_, body| identity.audience.is_none() && identity.allows(body.author, *id).is_ok());
+            section.waiting.retain(|_, body| {
+                identity.audience.is_none() && identity.allows(body.author, *id).is_ok()
+            });
         }
-        self.sections.retain(|_, section| !section.waiting.is_empty());
+        self.sections
+            .retain(|_, section| !section.waiting.is_empty());
     }
 
     /// Applies the buffered changes that were waiting only for the create.
     fn apply_waiting(&mut self) {
-        let Some(identity) = &self.identity else { return };
+        let Some(identity) = &self.identity else {
+            return;
+        };
         for (id, section) in &mut self.sections {
             section.apply_ready(SectionSchema::of(identity.kind, *id));
         }
@@ -244,20 +274,31 @@ impl Record {
     /// Returns `None` if the change would be applied, is a duplicate, or would be rejected.
     #[must_use]
     pub fn missing_dependency(&self, authored: AuthoredChange<'_>) -> Option<MissingDependency> {
-        let Change::Edit(edit) = authored.change else { return None };
+        let Change::Edit(edit) = authored.change else {
+            return None;
+        };
         authority::check_edit(self.id, authored.author, edit).ok()?;
-        let Some(identity) = &self.identity else { return Some(MissingDependency::Create) };
+        let Some(identity) = &self.identity else {
+            return Some(MissingDependency::Create);
+        };
         identity.allows_edit(authored.author, edit).ok()?;
         if self.contains(edit.section, &authored.id) {
             return None;
         }
-        let missing = edit.deps.iter().find(|dep| !self.contains(edit.section, dep));
+        let missing = edit
+            .deps
+            .iter()
+            .find(|dep| !self.contains(edit.section, dep));
         missing.map(|dep| MissingDependency::Change(*dep))
     }
 
     /// Returns why a change is quarantined, or `None` if it took effect or is not in the section.
     #[must_use]
-    pub fn quarantine_reason(&self, section: SectionId, change: &ChangeId) -> Option<QuarantineReason> {
+    pub fn quarantine_reason(
+        &self,
+        section: SectionId,
+        change: &ChangeId,
+    ) -> Option<QuarantineReason> {
         let graph = &self.sections.get(&section)?.graph;
         graph.nodes[graph.find(change)?].quarantine
     }
@@ -269,21 +310,46 @@ impl Record {
     ///
     /// # Errors
     /// Returns the reason why the edit would be quarantined, so that the caller can avoid writing it.
-    pub fn new_edit(&self, editor: Editor, section: SectionId, ops: Vec<Op>) -> Result<Edit, QuarantineReason> {
+    pub fn new_edit(
+        &self,
+        editor: Editor,
+        section: SectionId,
+        ops: Vec<Op>,
+    ) -> Result<Edit, QuarantineReason> {
         let (record, audience, source) = (self.id, self.audience().cloned(), Source::Person);
-        let mut edit = Edit { record, section, deps: Vec::new(), seen: Seen::default(), ops, source, audience };
-        let (Some(identity), Some(state)) = (&self.identity, self.sections.get(&section)) else { return Ok(edit) };
-        (edit.deps, edit.seen) =
-            state.context_for_edit(editor, section == SectionId::Core && identity.writers.len() > 1);
+        let mut edit = Edit {
+            record,
+            section,
+            deps: Vec::new(),
+            seen: Seen::default(),
+            ops,
+            source,
+            audience,
+        };
+        let (Some(identity), Some(state)) = (&self.identity, self.sections.get(&section)) else {
+            return Ok(edit);
+        };
+        (edit.deps, edit.seen) = state.context_for_edit(
+            editor,
+            section == SectionId::Core && identity.writers.len() > 1,
+        );
         let schema = SectionSchema::of(identity.kind, section);
         if let Some(label) = state.graph.label_set_by_others(editor.member)
             && assigned_label(schema, ChangeKind::Edit, &edit.ops) < Some(label)
         {
-            edit.ops.push(Op::Set { field: TLP.to_owned(), value: Value::Text(label.to_string()) });
+            edit.ops.push(Op::Set {
+                field: TLP.to_owned(),
+                value: Value::Text(label.to_string()),
+            });
         }
-        let change = SectionChange::of_edit(editor.member, editor.node, Hlc::default(), edit.clone());
+        let change =
+            SectionChange::of_edit(editor.member, editor.node, Hlc::default(), edit.clone());
         let fits = state.admits(schema, &change);
-        if fits { Ok(edit) } else { Err(QuarantineReason::SectionFull) }
+        if fits {
+            Ok(edit)
+        } else {
+            Err(QuarantineReason::SectionFull)
+        }
     }
 
     /// Returns the members that have used [`SECTION_WARNING_PERCENT`] or more of a section limit, with their percentage.
@@ -291,10 +357,16 @@ impl Record {
     pub fn members_near_limit(&self) -> BTreeMap<MemberCode, u8> {
         let mut members = BTreeMap::new();
         for graph in self.sections.values().map(|section| &section.graph) {
-            for head in graph.member_heads().into_iter().map(|head| &graph.nodes[head]) {
+            for head in graph
+                .member_heads()
+                .into_iter()
+                .map(|head| &graph.nodes[head])
+            {
                 if head.usage.percent() >= SECTION_WARNING_PERCENT {
                     let percent: &mut u8 = members.entry(head.author).or_default();
-                    *percent = u8::try_from(head.usage.percent()).unwrap_or(u8::MAX).max(*percent);
+                    *percent = u8::try_from(head.usage.percent())
+                        .unwrap_or(u8::MAX)
+                        .max(*percent);
                 }
             }
         }
@@ -304,7 +376,10 @@ impl Record {
     /// Returns the sorted heads of a section: the changes that no other change follows.
     #[must_use]
     pub fn heads(&self, section: SectionId) -> Vec<ChangeId> {
-        self.sections.get(&section).map(|section| section.graph.heads()).unwrap_or_default()
+        self.sections
+            .get(&section)
+            .map(|section| section.graph.heads())
+            .unwrap_or_default()
     }
 
     /// Returns the newest heads of a section, up to the limit on the dependencies of one change.
@@ -313,7 +388,11 @@ impl Record {
     #[must_use]
     pub fn deps_for_edit(&self, section: SectionId) -> Vec<ChangeId> {
         let heads = self.heads(section);
-        let nodes = self.sections.get(&section).into_iter().flat_map(|section| &section.graph.nodes);
+        let nodes = self
+            .sections
+            .get(&section)
+            .into_iter()
+            .flat_map(|section| &section.graph.nodes);
         Section::newest_deps(nodes.filter(|node| heads.binary_search(&node.id).is_ok()))
     }
 
@@ -338,13 +417,19 @@ impl Record {
     /// Returns the ids of the changes that have taken effect.
     #[must_use]
     pub fn applied_changes(&self) -> BTreeSet<ChangeId> {
-        self.sections.values().flat_map(|section| section.graph.applied()).map(|node| node.id).collect()
+        self.sections
+            .values()
+            .flat_map(|section| section.graph.applied())
+            .map(|node| node.id)
+            .collect()
     }
 
     /// Returns whether a change is in a section's causal graph, either applied or quarantined.
     #[must_use]
     pub fn contains(&self, section: SectionId, change: &ChangeId) -> bool {
-        self.sections.get(&section).is_some_and(|section| section.graph.contains(change))
+        self.sections
+            .get(&section)
+            .is_some_and(|section| section.graph.contains(change))
     }
 
     /// Returns whether no person has changed the core section.
@@ -357,39 +442,62 @@ impl Record {
     /// Returns whether a change is in the causal graph of any section.
     #[must_use]
     pub fn has_change(&self, change: &ChangeId) -> bool {
-        self.sections.values().any(|section| section.graph.contains(change))
+        self.sections
+            .values()
+            .any(|section| section.graph.contains(change))
     }
 
     /// Returns the number of buffered changes.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
-        self.sections.values().map(|section| section.waiting.len()).sum()
+        self.sections
+            .values()
+            .map(|section| section.waiting.len())
+            .sum()
     }
 
     /// Returns the number of applied and quarantined changes.
     #[must_use]
     pub fn change_count(&self) -> usize {
-        self.sections.values().map(|section| section.graph.nodes.len()).sum()
+        self.sections
+            .values()
+            .map(|section| section.graph.nodes.len())
+            .sum()
     }
 
     /// Returns the approximate size in bytes of the record's content and causal graphs, as an estimate of its storage
     /// cost.
     #[must_use]
     pub fn weight(&self) -> usize {
-        let nodes = self.sections.values().flat_map(|section| &section.graph.nodes);
-        let size = |write: &Write| size_of::<Write>() + if write.is_live { write.bytes as usize } else { 0 };
-        nodes.map(|node| size_of::<ChangeId>() + node.writes.iter().map(size).sum::<usize>()).sum()
+        let nodes = self
+            .sections
+            .values()
+            .flat_map(|section| &section.graph.nodes);
+        let size = |write: &Write| {
+            size_of::<Write>()
+                + if write.is_live {
+                    write.bytes as usize
+                } else {
+                    0
+                }
+        };
+        nodes
+            .map(|node| size_of::<ChangeId>() + node.writes.iter().map(size).sum::<usize>())
+            .sum()
     }
 
     /// Returns the view of a part and the highest usage among its writers, or `None` if the record is not a part.
     #[must_use]
     pub fn stored_part(&self) -> Option<StoredPart> {
-        let View::Part(view) = self.view()? else { return None };
+        let View::Part(view) = self.view()? else {
+            return None;
+        };
         let graph = &self.sections.get(&SectionId::Core)?.graph;
         let (heads, mut part) = (graph.member_heads(), StoredPart::unedited(*view));
         for writer in &part.view.writers {
             let (usage, _) = graph.usage(*writer, &heads);
-            (part.bytes, part.history) = (part.bytes.max(usage.bytes), part.history.max(usage.history));
+            (part.bytes, part.history) =
+                (part.bytes.max(usage.bytes), part.history.max(usage.history));
         }
         Some(part)
     }

@@ -11,7 +11,9 @@ use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey};
 
 use crate::budget::Usage;
 use crate::document::Document;
-use crate::effect::{ChangeKind, Effect, FieldKey, KeyHash, assigned_label, assigned_status, digest, effect_of, ends};
+use crate::effect::{
+    ChangeKind, Effect, FieldKey, KeyHash, assigned_label, assigned_status, digest, effect_of, ends,
+};
 use crate::graph::{Graph, Node, Write, join};
 use crate::record::{ApplyOutcome, Editor, QuarantineReason};
 
@@ -29,9 +31,29 @@ pub(crate) struct SectionChange {
 }
 
 impl SectionChange {
-    pub(crate) fn of_edit(author: MemberCode, origin: NodeKey, hlc: Hlc, edit: Edit) -> SectionChange {
-        let Edit { deps, seen, ops, source, .. } = edit;
-        SectionChange { author, origin, hlc, deps, seen, ops, kind: ChangeKind::Edit, source }
+    pub(crate) fn of_edit(
+        author: MemberCode,
+        origin: NodeKey,
+        hlc: Hlc,
+        edit: Edit,
+    ) -> SectionChange {
+        let Edit {
+            deps,
+            seen,
+            ops,
+            source,
+            ..
+        } = edit;
+        SectionChange {
+            author,
+            origin,
+            hlc,
+            deps,
+            seen,
+            ops,
+            kind: ChangeKind::Edit,
+            source,
+        }
     }
 }
 
@@ -48,7 +70,11 @@ type Assignments<'a> = Vec<(FieldKey<'a>, Option<&'a Value>)>;
 
 impl Section {
     pub(crate) fn new() -> Section {
-        Section { document: Document::new(), graph: Graph::default(), waiting: BTreeMap::new() }
+        Section {
+            document: Document::new(),
+            graph: Graph::default(),
+            waiting: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn has_or_buffers(&self, id: &ChangeId) -> bool {
@@ -65,7 +91,12 @@ impl Section {
     }
 
     /// Applies a change, or buffers it until its dependencies have arrived.
-    pub(crate) fn add(&mut self, schema: Option<SectionSchema>, id: ChangeId, change: SectionChange) -> ApplyOutcome {
+    pub(crate) fn add(
+        &mut self,
+        schema: Option<SectionSchema>,
+        id: ChangeId,
+        change: SectionChange,
+    ) -> ApplyOutcome {
         if !self.is_ready(&change) {
             return self.buffer(id, change);
         }
@@ -77,8 +108,12 @@ impl Section {
     /// Applies buffered changes until none has all its dependencies.
     pub(crate) fn apply_ready(&mut self, schema: Option<SectionSchema>) {
         loop {
-            let ready: Vec<ChangeId> =
-                self.waiting.iter().filter(|(_, change)| self.is_ready(change)).map(|(id, _)| *id).collect();
+            let ready: Vec<ChangeId> = self
+                .waiting
+                .iter()
+                .filter(|(_, change)| self.is_ready(change))
+                .map(|(id, _)| *id)
+                .collect();
             if ready.is_empty() {
                 return;
             }
@@ -94,7 +129,12 @@ impl Section {
         change.deps.iter().all(|dep| self.graph.contains(dep))
     }
 
-    fn insert(&mut self, schema: Option<SectionSchema>, id: ChangeId, change: &SectionChange) -> ApplyOutcome {
+    fn insert(
+        &mut self,
+        schema: Option<SectionSchema>,
+        id: ChangeId,
+        change: &SectionChange,
+    ) -> ApplyOutcome {
         let (mut node, assignments) = self.node_of(schema, id, change);
         node.quarantine = match self.graph.admit(&node, ends(&change.ops)) {
             Some(usage) => {
@@ -107,7 +147,9 @@ impl Section {
             (node.writes, node.seen) = (Vec::new(), Vec::new());
             node.usage = self.graph.usage_after_quarantined(&node);
         }
-        let outcome = node.quarantine.map_or(ApplyOutcome::Applied, ApplyOutcome::Quarantined);
+        let outcome = node
+            .quarantine
+            .map_or(ApplyOutcome::Applied, ApplyOutcome::Quarantined);
         self.graph.nodes.push(node);
         outcome
     }
@@ -128,7 +170,9 @@ impl Section {
         let (mut assignments, mut is_newer) = (BTreeMap::<KeyHash, _>::new(), false);
         for op in &change.ops {
             match effect_of(schema, change.kind, op) {
-                Effect::Put(field, value) => drop(assignments.insert(field.hash(), (field, Some(value)))),
+                Effect::Put(field, value) => {
+                    drop(assignments.insert(field.hash(), (field, Some(value))))
+                }
                 Effect::Delete(field) => drop(assignments.insert(field.hash(), (field, None))),
                 Effect::Ignored => {}
                 Effect::Newer => is_newer = true,
@@ -142,7 +186,11 @@ impl Section {
             digest: value.filter(|_| is_baseline).and_then(digest),
             is_live: value.is_some(),
         });
-        let deps: Vec<usize> = change.deps.iter().filter_map(|dep| self.graph.find(dep)).collect();
+        let deps: Vec<usize> = change
+            .deps
+            .iter()
+            .filter_map(|dep| self.graph.find(dep))
+            .collect();
         let node = Node {
             id,
             author: change.author,
@@ -168,9 +216,17 @@ impl Section {
     /// Removes the values that the new change `node` replaces, and stores those of its own that nothing has replaced.
     ///
     /// On failure, the section is unchanged.
-    fn write(&mut self, node: &mut Node, assignments: &Assignments<'_>) -> Result<(), QuarantineReason> {
-        let (past, future) = (self.graph.past(&node.deps, &node.seen), self.graph.future(node));
-        let (mut replaced, mut deleted, mut freed_bytes, mut live_bytes) = (Vec::new(), Vec::new(), 0, 0);
+    fn write(
+        &mut self,
+        node: &mut Node,
+        assignments: &Assignments<'_>,
+    ) -> Result<(), QuarantineReason> {
+        let (past, future) = (
+            self.graph.past(&node.deps, &node.seen),
+            self.graph.future(node),
+        );
+        let (mut replaced, mut deleted, mut freed_bytes, mut live_bytes) =
+            (Vec::new(), Vec::new(), 0, 0);
         for (index, other) in self.graph.nodes.iter().enumerate() {
             let wins = !future[index] && deletion_wins(node, other);
             let loses = !past[index] && deletion_wins(other, node);
@@ -179,7 +235,12 @@ impl Section {
                 if !(old.is_live || future[index] || loses) {
                     continue;
                 }
-                let Ok(own) = node.writes.binary_search_by_key(&old.key, |write| write.key) else { continue };
+                let Ok(own) = node
+                    .writes
+                    .binary_search_by_key(&old.key, |write| write.key)
+                else {
+                    continue;
+                };
                 let (field, value) = assignments[own];
                 if old.is_live && (past[index] || (wins && value.is_none())) {
                     replaced.push((index, position));
@@ -189,17 +250,26 @@ impl Section {
                 node.writes[own].is_live &= !(future[index] || (loses && old.bytes == 0));
             }
         }
-        let live = assignments.iter().zip(&node.writes).filter(|(_, write)| write.is_live);
+        let live = assignments
+            .iter()
+            .zip(&node.writes)
+            .filter(|(_, write)| write.is_live);
         let index = self.graph.nodes.len();
-        let added: Vec<_> = live.filter_map(|((field, value), _)| Some(((*field, index), (*value)?))).collect();
+        let added: Vec<_> = live
+            .filter_map(|((field, value), _)| Some(((*field, index), (*value)?)))
+            .collect();
         if !(added.is_empty() && deleted.is_empty()) {
             // The update works on a copy, because Automerge may panic and leave a document partly modified.
             let updated = catch_unwind(AssertUnwindSafe(|| {
                 #[cfg(test)]
                 provoke_panic(assignments);
-                self.document.updated(&deleted, &added, freed_bytes, live_bytes)
+                self.document
+                    .updated(&deleted, &added, freed_bytes, live_bytes)
             }));
-            self.document = updated.ok().and_then(Result::ok).ok_or(QuarantineReason::Underivable)?;
+            self.document = updated
+                .ok()
+                .and_then(Result::ok)
+                .ok_or(QuarantineReason::Underivable)?;
         }
         for (index, position) in replaced {
             self.graph.nodes[index].writes[position].is_live = false;
@@ -219,22 +289,45 @@ impl Section {
 
     /// Returns the dependencies of a new edit by `editor`, which are its own member's latest changes, and what it has
     /// seen of other members. `is_shared` states whether other members may write the section.
-    pub(crate) fn context_for_edit(&self, editor: Editor, is_shared: bool) -> (Vec<ChangeId>, Seen) {
+    pub(crate) fn context_for_edit(
+        &self,
+        editor: Editor,
+        is_shared: bool,
+    ) -> (Vec<ChangeId>, Seen) {
         let graph = &self.graph;
-        let heads = graph.member_heads().into_iter().map(|head| &graph.nodes[head]);
+        let heads = graph
+            .member_heads()
+            .into_iter()
+            .map(|head| &graph.nodes[head]);
         let deps = Section::newest_deps(heads.filter(|head| head.author == editor.member));
         if !is_shared {
             return (deps, Seen::default());
         }
         let indexes: Vec<usize> = deps.iter().filter_map(|dep| graph.find(dep)).collect();
-        let inherited = join(graph.marked(&graph.ancestors(&indexes)).flat_map(|node| &node.seen).copied());
-        let unseen = graph.nodes.iter().filter(|node| node.author != editor.member && !node.is_in(&inherited));
-        let actors = join(unseen.map(|node| (node.actor, node.depth))).into_iter().take(CHANGE_SEEN_MAX).collect();
+        let inherited = join(
+            graph
+                .marked(&graph.ancestors(&indexes))
+                .flat_map(|node| &node.seen)
+                .copied(),
+        );
+        let unseen = graph
+            .nodes
+            .iter()
+            .filter(|node| node.author != editor.member && !node.is_in(&inherited));
+        let actors = join(unseen.map(|node| (node.actor, node.depth)))
+            .into_iter()
+            .take(CHANGE_SEEN_MAX)
+            .collect();
         // A malicious co-writer can claim to have seen changes that do not exist yet. Avoid the actors that it names.
-        let (claimed, depth) =
-            (join(graph.nodes.iter().flat_map(|node| &node.seen).copied()), graph.depth_after(&indexes));
+        let (claimed, depth) = (
+            join(graph.nodes.iter().flat_map(|node| &node.seen).copied()),
+            graph.depth_after(&indexes),
+        );
         let mut series = editor.incarnation.0;
-        while claimed.get(&ActorId::derive(&editor.node, series)).is_some_and(|seen| *seen >= depth) {
+        while claimed
+            .get(&ActorId::derive(&editor.node, series))
+            .is_some_and(|seen| *seen >= depth)
+        {
             series = series.wrapping_add(1);
         }
         (deps, Seen { series, actors })
@@ -254,7 +347,13 @@ fn deletion_wins(deleter: &Node, writer: &Node) -> bool {
 #[cfg(test)]
 fn provoke_panic(assignments: &Assignments<'_>) {
     let is_trigger = |value: &Value| matches!(value, Value::Text(text) if text == "panic, please");
-    assert!(!assignments.iter().filter_map(|(_, value)| *value).any(is_trigger), "injected panic");
+    assert!(
+        !assignments
+            .iter()
+            .filter_map(|(_, value)| *value)
+            .any(is_trigger),
+        "injected panic"
+    );
 }
 
 #[cfg(test)]

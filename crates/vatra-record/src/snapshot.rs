@@ -102,7 +102,10 @@ fn load(saved: &[u8]) -> Result<Record, LoadError> {
             let audience = Audience::try_from(read_members(&mut r)?)
                 .map_err(|_| corrupt("invalid audience"))?
                 .with_exercise(exercise);
-            Some(Identity { audience: Some(audience), ..read_identity(&mut r)? })
+            Some(Identity {
+                audience: Some(audience),
+                ..read_identity(&mut r)?
+            })
         }
         _ => return Err(corrupt("invalid identity")),
     };
@@ -112,7 +115,11 @@ fn load(saved: &[u8]) -> Result<Record, LoadError> {
         sections.insert(section_id, section);
     }
     r.end()?;
-    Ok(Record { id, identity, sections })
+    Ok(Record {
+        id,
+        identity,
+        sections,
+    })
 }
 
 fn write_identity(w: &mut Writer, identity: &Identity) {
@@ -140,7 +147,13 @@ fn read_identity(r: &mut Reader<'_>) -> Result<Identity, LoadError> {
         1 => IdSource::External(r.text()?.to_owned()),
         _ => return Err(corrupt("invalid id source")),
     };
-    Ok(Identity { kind, owner, writers, id_source, audience: None })
+    Ok(Identity {
+        kind,
+        owner,
+        writers,
+        id_source,
+        audience: None,
+    })
 }
 
 fn write_members(w: &mut Writer, members: &[MemberCode]) {
@@ -153,7 +166,9 @@ fn read_members(r: &mut Reader<'_>) -> Result<Vec<MemberCode>, LoadError> {
 }
 
 fn read_member(r: &mut Reader<'_>) -> Result<MemberCode, LoadError> {
-    r.text()?.parse().map_err(|_| corrupt("invalid member code"))
+    r.text()?
+        .parse()
+        .map_err(|_| corrupt("invalid member code"))
 }
 
 fn write_section(w: &mut Writer, record: RecordId, id: SectionId, section: &Section) {
@@ -179,7 +194,8 @@ fn read_section(r: &mut Reader<'_>) -> Result<(SectionId, Section), LoadError> {
         member => SectionId::Response(member.parse().map_err(|_| corrupt("invalid section"))?),
     };
     let garbage_bytes = r.count()?;
-    let document = Document::load(r.blob()?, garbage_bytes).map_err(|_| corrupt("invalid document"))?;
+    let document =
+        Document::load(r.blob()?, garbage_bytes).map_err(|_| corrupt("invalid document"))?;
     let mut graph = Graph::default();
     for _ in 0..r.count()? {
         let node = read_node(r, &graph)?;
@@ -190,7 +206,14 @@ fn read_section(r: &mut Reader<'_>) -> Result<(SectionId, Section), LoadError> {
         let (change_id, body) = read_waiting(r)?;
         waiting.insert(change_id, body);
     }
-    Ok((id, Section { document, graph, waiting }))
+    Ok((
+        id,
+        Section {
+            document,
+            graph,
+            waiting,
+        },
+    ))
 }
 
 /// Code for a change that sets no status, or no label. No `AlertStatus` or `Tlp` has this number.
@@ -200,11 +223,20 @@ const UNSET: u8 = u8::MAX;
 fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
     let node = &graph.nodes[index];
     let previous = graph.nodes[..index].last();
-    let is_new_actor = previous.is_none_or(|previous| (previous.author, previous.actor) != (node.author, node.actor));
+    let is_new_actor = previous
+        .is_none_or(|previous| (previous.author, previous.actor) != (node.author, node.actor));
     let is_full = node.quarantine == Some(QuarantineReason::SectionFull);
     let is_underivable = node.quarantine == Some(QuarantineReason::Underivable);
     let has_time = node.source_time.is_some();
-    w.flags([is_new_actor, has_time, node.is_create, node.is_baseline, node.is_newer, is_full, is_underivable]);
+    w.flags([
+        is_new_actor,
+        has_time,
+        node.is_create,
+        node.is_baseline,
+        node.is_newer,
+        is_full,
+        is_underivable,
+    ]);
     if is_new_actor {
         w.text(node.author.as_str());
         w.u64(node.actor.0);
@@ -235,34 +267,67 @@ fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
 
 /// Reads the node that follows those in `graph`.
 fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
-    let [is_new_actor, has_time, is_create, is_baseline, is_newer, is_full, is_underivable] = r.flags()?;
+    let [
+        is_new_actor,
+        has_time,
+        is_create,
+        is_baseline,
+        is_newer,
+        is_full,
+        is_underivable,
+    ] = r.flags()?;
     let (author, actor) = match graph.nodes.last().filter(|_| !is_new_actor) {
         Some(previous) => (previous.author, previous.actor),
         None => (read_member(r)?, ActorId(r.u64()?)),
     };
     let source_time = has_time.then(|| r.u64()).transpose()?.map(WallMs);
-    let (id, hlc, source) = (ChangeId(r.array()?), Hlc(r.u64()?), Source::from_number(r.u8()?.into()));
+    let (id, hlc, source) = (
+        ChangeId(r.array()?),
+        Hlc(r.u64()?),
+        Source::from_number(r.u8()?.into()),
+    );
     let status = match r.u8()? {
         UNSET => None,
-        number => Some(*AlertStatus::ALL.get(usize::from(number)).ok_or(corrupt("invalid status"))?),
+        number => Some(
+            *AlertStatus::ALL
+                .get(usize::from(number))
+                .ok_or(corrupt("invalid status"))?,
+        ),
     };
     let label = match r.u8()? {
         UNSET => None,
-        number => Some(*Tlp::ALL.get(usize::from(number)).ok_or(corrupt("invalid label"))?),
+        number => Some(
+            *Tlp::ALL
+                .get(usize::from(number))
+                .ok_or(corrupt("invalid label"))?,
+        ),
     };
-    let usage = Usage { bytes: r.count()?, history: r.count()? };
+    let usage = Usage {
+        bytes: r.count()?,
+        history: r.count()?,
+    };
     let deps = r.list(|r| {
         let distance = r.count()?.saturating_add(1);
-        graph.nodes.len().checked_sub(distance).ok_or(corrupt("changes are not in causal order"))
+        graph
+            .nodes
+            .len()
+            .checked_sub(distance)
+            .ok_or(corrupt("changes are not in causal order"))
     })?;
     let seen = r.list(|r| Ok((ActorId(r.u64()?), r.u32()?)))?;
     let writes = r.list(|r| {
         let [is_live, has_digest] = r.flags()?;
         let (key, bytes) = (u128::from_le_bytes(r.array()?), r.u32()?);
-        Ok(Write { key, bytes, digest: has_digest.then(|| r.u64()).transpose()?, is_live })
+        Ok(Write {
+            key,
+            bytes,
+            digest: has_digest.then(|| r.u64()).transpose()?,
+            is_live,
+        })
     })?;
-    let quarantine =
-        is_full.then_some(QuarantineReason::SectionFull).or(is_underivable.then_some(QuarantineReason::Underivable));
+    let quarantine = is_full
+        .then_some(QuarantineReason::SectionFull)
+        .or(is_underivable.then_some(QuarantineReason::Underivable));
     let depth = graph.depth_after(&deps);
     Ok(Node {
         id,
@@ -286,13 +351,36 @@ fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
 }
 
 /// Writes a buffered change as an encoded edit. Creates have no dependencies and are never buffered.
-fn write_waiting(w: &mut Writer, record: RecordId, section: SectionId, id: &ChangeId, body: &SectionChange) {
+fn write_waiting(
+    w: &mut Writer,
+    record: RecordId,
+    section: SectionId,
+    id: &ChangeId,
+    body: &SectionChange,
+) {
     w.raw(&id.0);
     w.text(body.author.as_str());
     w.raw(&body.origin.0);
     w.u64(body.hlc.0);
-    let SectionChange { deps, seen, ops, source, .. } = body.clone();
-    w.blob(&Change::Edit(Edit { record, section, deps, seen, ops, source, audience: None }).encode());
+    let SectionChange {
+        deps,
+        seen,
+        ops,
+        source,
+        ..
+    } = body.clone();
+    w.blob(
+        &Change::Edit(Edit {
+            record,
+            section,
+            deps,
+            seen,
+            ops,
+            source,
+            audience: None,
+        })
+        .encode(),
+    );
 }
 
 fn read_waiting(r: &mut Reader<'_>) -> Result<(ChangeId, SectionChange), LoadError> {

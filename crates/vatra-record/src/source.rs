@@ -34,28 +34,51 @@ impl Record {
     #[must_use]
     pub fn source_changes(&self, now: &[Op], is_partial: bool) -> SourceChanges {
         let mut changes = SourceChanges::default();
-        let schema = self.identity.as_ref().and_then(|identity| SectionSchema::of(identity.kind, SectionId::Core));
-        let (Some(schema), Some(core)) = (schema, self.sections.get(&SectionId::Core)) else { return changes };
-        let mut imports: Vec<&Node> = core.graph.applied().filter(|node| node.is_baseline).collect();
+        let schema = self
+            .identity
+            .as_ref()
+            .and_then(|identity| SectionSchema::of(identity.kind, SectionId::Core));
+        let (Some(schema), Some(core)) = (schema, self.sections.get(&SectionId::Core)) else {
+            return changes;
+        };
+        let mut imports: Vec<&Node> = core
+            .graph
+            .applied()
+            .filter(|node| node.is_baseline)
+            .collect();
         imports.sort_by_key(|node| (node.depth, node.source_time, node.hlc, node.id));
         let old_label = imports.iter().rev().find_map(|node| node.label);
         let new_label = assigned_label(Some(schema), ChangeKind::Create, now);
         if new_label > core.graph.label() {
-            changes.ops.extend(
-                new_label.map(|label| Op::Set { field: TLP.to_owned(), value: Value::Text(label.to_string()) }),
-            );
+            changes.ops.extend(new_label.map(|label| Op::Set {
+                field: TLP.to_owned(),
+                value: Value::Text(label.to_string()),
+            }));
         } else if new_label < core.graph.label() && new_label != old_label {
             changes.kept.insert(TLP.to_owned());
         }
         let mut before: BTreeMap<KeyHash, Option<u64>> = BTreeMap::new();
-        before.extend(imports.iter().flat_map(|node| &node.writes).map(|write| (write.key, write.digest)));
+        before.extend(
+            imports
+                .iter()
+                .flat_map(|node| &node.writes)
+                .map(|write| (write.key, write.digest)),
+        );
         let (now, owned) = (state(schema, now), core.document.cells());
         let cells = cells(core, &owned);
-        let local: BTreeMap<FieldKey<'_>, &[Cell<'_>]> =
-            cells.chunk_by(|a, b| a.field == b.field).map(|group| (group[0].field, group)).collect();
+        let local: BTreeMap<FieldKey<'_>, &[Cell<'_>]> = cells
+            .chunk_by(|a, b| a.field == b.field)
+            .map(|group| (group[0].field, group))
+            .collect();
         let fields: BTreeSet<FieldKey<'_>> = local.keys().chain(now.keys()).copied().collect();
-        for field in fields.into_iter().filter(|field| is_source_controlled(schema, field)) {
-            let (values, value) = (local.get(&field).copied().unwrap_or_default(), now.get(&field).copied());
+        for field in fields
+            .into_iter()
+            .filter(|field| is_source_controlled(schema, field))
+        {
+            let (values, value) = (
+                local.get(&field).copied().unwrap_or_default(),
+                now.get(&field).copied(),
+            );
             let old = match values {
                 // After concurrent imports, the value that is shown is the one to compare with.
                 [cell] if cell.is_automatic => digest(cell.value),
@@ -67,7 +90,8 @@ impl Record {
                 continue;
             }
             let local_equals = |wanted: Option<u64>| {
-                (wanted.is_none() || !values.is_empty()) && values.iter().all(|cell| digest(cell.value) == wanted)
+                (wanted.is_none() || !values.is_empty())
+                    && values.iter().all(|cell| digest(cell.value) == wanted)
             };
             // Apply the source's value only if no local edit has diverged from it.
             if local_equals(old) || local_equals(new) {
@@ -101,7 +125,11 @@ fn state(schema: SectionSchema, ops: &[Op]) -> State<'_> {
 /// excluded.
 fn is_source_controlled(schema: SectionSchema, field: &FieldKey<'_>) -> bool {
     let is_fixed = schema.rule(field.name) == Some(Rule::Register(Join::Immutable));
-    !is_fixed && !matches!(field.name, ISSUED_AT | MODIFIED_AT | SERIAL | TLP | "status" | "source_states")
+    !is_fixed
+        && !matches!(
+            field.name,
+            ISSUED_AT | MODIFIED_AT | SERIAL | TLP | "status" | "source_states"
+        )
 }
 
 fn is_grow_only(schema: SectionSchema, field: &FieldKey<'_>) -> bool {
@@ -111,8 +139,18 @@ fn is_grow_only(schema: SectionSchema, field: &FieldKey<'_>) -> bool {
 fn op(target: FieldKey<'_>, value: Option<&Value>) -> Op {
     let name = target.name.to_owned();
     match (target.element, value) {
-        (None, value) => Op::Set { field: name, value: value.cloned().unwrap_or(Value::Null) },
-        (Some(key), Some(value)) => Op::Add { set: name, key: key.to_owned(), value: value.clone() },
-        (Some(key), None) => Op::Remove { set: name, key: key.to_owned() },
+        (None, value) => Op::Set {
+            field: name,
+            value: value.cloned().unwrap_or(Value::Null),
+        },
+        (Some(key), Some(value)) => Op::Add {
+            set: name,
+            key: key.to_owned(),
+            value: value.clone(),
+        },
+        (Some(key), None) => Op::Remove {
+            set: name,
+            key: key.to_owned(),
+        },
     }
 }

@@ -16,7 +16,13 @@ use crate::project::{self, Cell, CoreMeta, SectionMeta};
 ///
 /// Returns `None` if the create is invalid or unauthorised.
 #[must_use]
-pub fn view_of_create(record: RecordId, id: ChangeId, author: MemberCode, hlc: Hlc, create: &Create) -> Option<View> {
+pub fn view_of_create(
+    record: RecordId,
+    id: ChangeId,
+    author: MemberCode,
+    hlc: Hlc,
+    create: &Create,
+) -> Option<View> {
     let identity = Identity::from_create(record, author, create).ok()?;
     let schema = SectionSchema::of(create.kind, SectionId::Core);
     let mut is_newer = false;
@@ -25,9 +31,14 @@ pub fn view_of_create(record: RecordId, id: ChangeId, author: MemberCode, hlc: H
     let is_automatic = create.source.is_automatic();
     for op in &create.ops {
         match effect_of(schema, ChangeKind::Create, op) {
-            Effect::Put(field, value) => {
-                cells.push(Cell { field, value, hlc, writer: id, is_automatic, source_time: None })
-            }
+            Effect::Put(field, value) => cells.push(Cell {
+                field,
+                value,
+                hlc,
+                writer: id,
+                is_automatic,
+                source_time: None,
+            }),
             Effect::Delete(field) => cells.retain(|cell| cell.field != field),
             Effect::Ignored => {}
             Effect::Newer => is_newer = true,
@@ -37,13 +48,23 @@ pub fn view_of_create(record: RecordId, id: ChangeId, author: MemberCode, hlc: H
     cells.sort_by_key(|cell| cell.field);
     repeats |= cells.windows(2).any(|pair| pair[0].field == pair[1].field);
     if repeats {
-        cells = cells.chunk_by(|a, b| a.field == b.field).filter_map(|group| group.last().copied()).collect();
+        cells = cells
+            .chunk_by(|a, b| a.field == b.field)
+            .filter_map(|group| group.last().copied())
+            .collect();
     }
     let newest_at = project::authored_at(hlc, &cells);
     let core = CoreMeta {
-        section: SectionMeta { heads: vec![id], newest_at, is_newer },
+        section: SectionMeta {
+            heads: vec![id],
+            newest_at,
+            is_newer,
+        },
         merged_status: match (create.kind, assigned_status(schema, &create.ops)) {
-            (RecordKind::Alert, Some(status)) => MergedStatus { status, ..MergedStatus::active() },
+            (RecordKind::Alert, Some(status)) => MergedStatus {
+                status,
+                ..MergedStatus::active()
+            },
             _ => MergedStatus::active(),
         },
         label: assigned_label(schema, ChangeKind::Create, &create.ops),

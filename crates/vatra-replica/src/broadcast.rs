@@ -49,46 +49,77 @@ impl Replica {
         sources: &[EntrySource],
         effects: &mut Vec<Effect>,
     ) {
-        for (entry, _) in entries.iter().zip(sources).filter(|(_, sources)| **sources != EntrySource::Local) {
+        for (entry, _) in entries
+            .iter()
+            .zip(sources)
+            .filter(|(_, sources)| **sources != EntrySource::Local)
+        {
             if let Some(state) = self.logs.get(&entry.header().log) {
                 self.fetch.rates.record(now.mono, state.member(), 1);
             }
         }
         let topology = self.gossip.topology(self.identity.key(), &mut self.peers);
-        Broadcaster { topology, peers: &mut self.peers, logs: &self.logs }.broadcast(now, entries, sources, effects);
-        for header in entries.iter().map(|entry| entry.header()).filter(|header| header.class == Class::Flash) {
+        Broadcaster {
+            topology,
+            peers: &mut self.peers,
+            logs: &self.logs,
+        }
+        .broadcast(now, entries, sources, effects);
+        for header in entries
+            .iter()
+            .map(|entry| entry.header())
+            .filter(|header| header.class == Class::Flash)
+        {
             if header.seq.0 >= self.logs.durable_height(&header.log) {
                 self.gossip.schedule.record_ahead(header.log, header.seq.0);
             }
         }
-        self.gossiper().record_heights(now, entries.iter().map(|entry| entry.header().log));
+        self.gossiper()
+            .record_heights(now, entries.iter().map(|entry| entry.header().log));
     }
 
     /// Queues an announcement of `logs` for all greeted peers.
     pub(crate) fn announce_logs(&mut self, now: Now, logs: &[LogId]) {
         if !logs.is_empty() {
-            self.peers.announce(logs, |_, peer| peer.greeted.then(|| now.mono.plus(ANNOUNCE_URGENT_MS)));
+            self.peers.announce(logs, |_, peer| {
+                peer.greeted.then(|| now.mono.plus(ANNOUNCE_URGENT_MS))
+            });
         }
         self.gossiper().record_heights(now, logs.iter().copied());
     }
 
     /// Queues an announcement of every log on which a peer may be behind, after a push to it was dropped.
     pub(crate) fn announce_everything(&mut self, now: Now, key: NodeKey) {
-        let Some(peer) = self.peers.get(&key) else { return };
-        let missing = self.logs.iter().filter(|(log, state)| peer.heights.of(log) < state.durable().height);
+        let Some(peer) = self.peers.get(&key) else {
+            return;
+        };
+        let missing = self
+            .logs
+            .iter()
+            .filter(|(log, state)| peer.heights.of(log) < state.durable().height);
         let missing: Vec<LogId> = missing.map(|(log, _)| *log).collect();
         let due = announcement_due(now, Class::Routine, peer);
-        self.peers.announce(&missing, |other, _| (*other == key).then_some(due));
+        self.peers
+            .announce(&missing, |other, _| (*other == key).then_some(due));
     }
 
     pub(crate) fn send_announcements(&mut self, now: Now, key: NodeKey, effects: &mut Vec<Effect>) {
-        let Some(peer) = self.peers.get_mut(&key) else { return };
+        let Some(peer) = self.peers.get_mut(&key) else {
+            return;
+        };
         let logs = peer.outgoing.take_announced().into_iter();
         let heights = logs.map(|log| (log, self.logs.durable_height(&log)));
-        let missing: Vec<_> = heights.filter(|(log, height)| *height > peer.heights.of(log)).collect();
+        let missing: Vec<_> = heights
+            .filter(|(log, height)| *height > peer.heights.of(log))
+            .collect();
         for heights in missing.chunks(ANNOUNCE_LOGS_MAX) {
             peer.outgoing.announced_at = Some(now.mono);
-            effects.push(Effect::Send { peer: key, message: Message::Have { heights: heights.to_vec() } });
+            effects.push(Effect::Send {
+                peer: key,
+                message: Message::Have {
+                    heights: heights.to_vec(),
+                },
+            });
         }
     }
 }
@@ -110,7 +141,9 @@ impl Broadcaster<'_> {
             }
             let class = entry.header().class;
             match pushes.last_mut() {
-                Some((last_class, last_targets, batch)) if *last_class == class && *last_targets == targets => {
+                Some((last_class, last_targets, batch))
+                    if *last_class == class && *last_targets == targets =>
+                {
                     batch.push(entry.clone());
                 }
                 _ => pushes.push((class, targets, vec![entry.clone()])),
@@ -118,7 +151,11 @@ impl Broadcaster<'_> {
         }
         pushes.sort_by_key(|(class, _, _)| *class);
         for (class, peers, entries) in pushes {
-            effects.push(Effect::Push { peers, class, entries });
+            effects.push(Effect::Push {
+                peers,
+                class,
+                entries,
+            });
         }
         self.announce_closed_gaps(now, entries, source);
     }
@@ -129,34 +166,52 @@ impl Broadcaster<'_> {
     fn push_targets(&mut self, entry: &CheckedEntry, source: EntrySource) -> Vec<NodeKey> {
         let header = entry.header();
         let is_pushed = source.is_along_tree() || header.class.is_urgent();
-        let Some(state) = self.logs.get(&header.log).filter(|_| is_pushed) else { return Vec::new() };
+        let Some(state) = self.logs.get(&header.log).filter(|_| is_pushed) else {
+            return Vec::new();
+        };
         let is_missing = |peer: &NodeKey| {
             let state = self.peers.get(peer);
             Some(*peer) != source.peer()
-                && state.is_some_and(|peer| peer.greeted && peer.heights.of(&header.log) <= header.seq.0)
+                && state.is_some_and(|peer| {
+                    peer.greeted && peer.heights.of(&header.log) <= header.seq.0
+                })
         };
-        self.topology.children(&state.origin()).iter().filter(|child| is_missing(child)).copied().collect()
+        self.topology
+            .children(&state.origin())
+            .iter()
+            .filter(|child| is_missing(child))
+            .copied()
+            .collect()
     }
 
     /// Queues an announcement for peers that may be missing `entry` and do not get it by push.
     ///
     /// A pushed entry is announced to the peers that this node watches. A fetched entry is also announced to peers that
     /// are not linked to its sender, and a local or imported entry to all peers.
-    fn announce(&mut self, now: Now, entry: &CheckedEntry, pushed: &[NodeKey], source: EntrySource) {
+    fn announce(
+        &mut self,
+        now: Now,
+        entry: &CheckedEntry,
+        pushed: &[NodeKey],
+        source: EntrySource,
+    ) {
         let (log, class) = (entry.header().log, entry.header().class);
         let height = self.logs.durable_height(&log);
         let topology = &self.topology;
         self.peers.announce(&[log], |key, peer| {
             let is_responsible = match source {
                 EntrySource::Pushed(_) => !peer.outgoing.is_watched_by_others,
-                EntrySource::Fetched(sender) => !peer.outgoing.is_watched_by_others || !topology.linked(&sender, key),
+                EntrySource::Fetched(sender) => {
+                    !peer.outgoing.is_watched_by_others || !topology.linked(&sender, key)
+                }
                 // No other node has the entry yet, so a child that withholds it must not be able to hide it from our
                 // other neighbours.
                 EntrySource::Local | EntrySource::File => true,
             };
             let is_pushed = pushed.contains(key);
             // A fetched urgent entry is pushed without the entries below it, so those still need an announcement.
-            let is_missing = !(is_pushed && source.is_along_tree()) && peer.heights.of(&log) < height;
+            let is_missing =
+                !(is_pushed && source.is_along_tree()) && peer.heights.of(&log) < height;
             let class = if is_pushed { Class::Routine } else { class };
             (peer.greeted && is_responsible && Some(*key) != source.peer() && is_missing)
                 .then(|| announcement_due(now, class, peer))
@@ -167,10 +222,17 @@ impl Broadcaster<'_> {
     ///
     /// The entries beyond the gap arrived earlier, when no height covered them. The peer that closed the gap may be
     /// missing them, as may the peers that it is not linked to.
-    fn announce_closed_gaps(&mut self, now: Now, entries: &[Arc<CheckedEntry>], source: &[EntrySource]) {
+    fn announce_closed_gaps(
+        &mut self,
+        now: Now,
+        entries: &[Arc<CheckedEntry>],
+        source: &[EntrySource],
+    ) {
         let mut ends: BTreeMap<LogId, (u64, Class, BTreeSet<NodeKey>)> = BTreeMap::new();
         for (header, source) in entries.iter().map(|entry| entry.header()).zip(source) {
-            let (end, class, senders) = ends.entry(header.log).or_insert((0, header.class, BTreeSet::new()));
+            let (end, class, senders) =
+                ends.entry(header.log)
+                    .or_insert((0, header.class, BTreeSet::new()));
             *end = (*end).max(header.seq.0.saturating_add(1));
             *class = (*class).min(header.class);
             senders.extend(source.peer());
@@ -182,7 +244,9 @@ impl Broadcaster<'_> {
             }
             let topology = &self.topology;
             self.peers.announce(&[log], |key, peer| {
-                let is_reached = senders.iter().any(|sender| sender != key && topology.linked(sender, key));
+                let is_reached = senders
+                    .iter()
+                    .any(|sender| sender != key && topology.linked(sender, key));
                 let is_responsible = !peer.outgoing.is_watched_by_others || !is_reached;
                 (peer.greeted && peer.heights.of(&log) < height && is_responsible)
                     .then(|| announcement_due(now, class, peer))
@@ -198,7 +262,14 @@ fn announcement_due(now: Now, class: Class, peer: &Peer) -> MonoMs {
         (false, Cost::Metered) => ANNOUNCE_METERED_MS,
         (false, _) => ANNOUNCE_MS,
     };
-    let gap_ms = if class == Class::Flash { ANNOUNCE_FLASH_GAP_MS } else { ANNOUNCE_GAP_MS };
-    let earliest = peer.outgoing.announced_at.map_or(now.mono, |last| last.plus(gap_ms));
+    let gap_ms = if class == Class::Flash {
+        ANNOUNCE_FLASH_GAP_MS
+    } else {
+        ANNOUNCE_GAP_MS
+    };
+    let earliest = peer
+        .outgoing
+        .announced_at
+        .map_or(now.mono, |last| last.plus(gap_ms));
     now.mono.plus(collect_ms).max(earliest)
 }

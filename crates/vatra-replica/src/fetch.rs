@@ -76,7 +76,9 @@ impl Replica {
 impl Fetcher<'_> {
     /// Releases the requests that were in flight on a closed link, so that other peers can be asked for their ranges.
     pub(crate) fn handle_link_down(&mut self, key: &NodeKey, peer: &Peer) {
-        self.fetch.changed.extend(peer.heights.iter().map(|(log, _)| *log));
+        self.fetch
+            .changed
+            .extend(peer.heights.iter().map(|(log, _)| *log));
         self.release(&peer.requests.iter().copied().collect::<Vec<_>>());
         // The peer sends its stranded entries again on the next link.
         self.fetch.unsaved.retain(|(from, _), _| from != key);
@@ -104,11 +106,16 @@ impl Fetch {
 
     /// Discards the record of which ranges were already served, so that they can be requested again.
     pub(crate) fn clear_responses(&mut self) {
-        self.states.values_mut().for_each(FetchState::clear_responses);
+        self.states
+            .values_mut()
+            .for_each(FetchState::clear_responses);
     }
 
     /// Returns the number of logs being fetched and the number of ranges tracked for them.
     pub(crate) fn counts(&self) -> (usize, usize) {
-        (self.states.len(), self.states.values().map(FetchState::ranges).sum())
+        (
+            self.states.len(),
+            self.states.values().map(FetchState::ranges).sum(),
+        )
     }
 }

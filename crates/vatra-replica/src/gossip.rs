@@ -57,7 +57,10 @@ impl Replica {
 
 impl Gossip {
     pub(crate) fn new(now: Now) -> Gossip {
-        Gossip { schedule: BeaconSchedule::new(now), ..Gossip::default() }
+        Gossip {
+            schedule: BeaconSchedule::new(now),
+            ..Gossip::default()
+        }
     }
 
     pub(crate) fn beacons(&self) -> &Beacons {
@@ -99,14 +102,25 @@ impl Gossip {
         let mut reported = ReportedLinks::new();
         for (node, known) in self.beacons.iter() {
             let links = &known.beacon.neighbours;
-            let links = links.iter().map(|link| (link.node, (link.rtt_ms, Cost::from_u8(link.cost))));
+            let links = links
+                .iter()
+                .map(|link| (link.node, (link.rtt_ms, Cost::from_u8(link.cost))));
             reported.insert(*node, links.collect());
         }
         // Use the values that we advertised rather than the latest measurements, so that all nodes compute the same
         // trees.
-        let advertised =
-            |key: &NodeKey, peer: &Peer| self.schedule.advertised_link(key).unwrap_or(peer.path.advertised());
-        reported.insert(me, peers.greeted().map(|(key, peer)| (*key, advertised(key, peer))).collect());
+        let advertised = |key: &NodeKey, peer: &Peer| {
+            self.schedule
+                .advertised_link(key)
+                .unwrap_or(peer.path.advertised())
+        };
+        reported.insert(
+            me,
+            peers
+                .greeted()
+                .map(|(key, peer)| (*key, advertised(key, peer)))
+                .collect(),
+        );
         reported
     }
 }

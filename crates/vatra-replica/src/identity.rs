@@ -5,8 +5,8 @@ use vatra_model::charter::Charter;
 use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_model::wire::{Hello, LogDescriptor, PROTOCOL_VERSION};
 use vatra_model::{
-    CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Realm,
-    Secret, Seq, WallMs,
+    CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, MonoMs,
+    NodeKey, Realm, Secret, Seq, WallMs,
 };
 use vatra_seal::ContentKey;
 
@@ -60,7 +60,10 @@ impl Identity {
             boot: restored.boot,
             hlc: restored.hlc,
             wall: now.wall,
-            confirmation: Confirmation { awaited_until: None, may_trust_unproven_height: true },
+            confirmation: Confirmation {
+                awaited_until: None,
+                may_trust_unproven_height: true,
+            },
         }
     }
 
@@ -138,7 +141,10 @@ impl Identity {
 
     /// Returns the descriptor that other nodes need to verify our log.
     pub(crate) fn descriptor(&self) -> LogDescriptor {
-        LogDescriptor { certificate: self.certificate.encode().as_slice().into(), incarnation: self.incarnation }
+        LogDescriptor {
+            certificate: self.certificate.encode().as_slice().into(),
+            incarnation: self.incarnation,
+        }
     }
 
     /// Signs the next entry of our log. `key` is the key that the entry announces or that `changes` are sealed with.
@@ -166,7 +172,8 @@ impl Identity {
             expires_hours: 0,
             key: key.map(ContentKey::reference),
         };
-        Entry::sign(&draft, changes, &self.secret).expect("changes are grouped within the entry limits")
+        Entry::sign(&draft, changes, &self.secret)
+            .expect("changes are grouped within the entry limits")
     }
 
     /// Starts a new incarnation with a new log. The old log remains, and its missing entries are fetched from peers.

@@ -27,12 +27,19 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let reject = |reject| Effect::Event(Event::Rejected { peer, reject });
-        let (received, received_bytes) = (entries.len() as u64, entries.iter().map(|entry| entry_bytes(entry)).sum());
+        let (received, received_bytes) = (
+            entries.len() as u64,
+            entries.iter().map(|entry| entry_bytes(entry)).sum(),
+        );
         let (entries, pruned) = self.register_logs(peer, logs, entries, effects);
         if !self.writes.can_write() {
             // The entries cannot be stored now. They are requested again once writes succeed.
-            for (peer, entry) in peer.iter().flat_map(|peer| entries.iter().map(move |entry| (*peer, entry))) {
-                self.fetcher().record_unsaved(peer, entry.header().log, entry.header().seq.0);
+            for (peer, entry) in peer
+                .iter()
+                .flat_map(|peer| entries.iter().map(move |entry| (*peer, entry)))
+            {
+                self.fetcher()
+                    .record_unsaved(peer, entry.header().log, entry.header().seq.0);
             }
             return;
         }
@@ -43,12 +50,15 @@ impl Replica {
             (Some(peer), Some(_)) => EntrySource::Fetched(peer),
         };
         self.stranded.record_unsolicited(now, request, &entries);
-        let requested =
-            peer.and_then(|peer| self.peers.get(&peer)?.requests.get(request?)).map(|requested| requested.want);
+        let requested = peer
+            .and_then(|peer| self.peers.get(&peer)?.requests.get(request?))
+            .map(|requested| requested.want);
         let (mut counted, mut new, mut next) = (if peer.is_none() { pruned } else { 0 }, 0, 0);
         let is_requested = |entry: &CheckedEntry| {
             let header = entry.header();
-            requested.is_some_and(|want| want.log == header.log && (want.from..want.to).contains(&header.seq.0))
+            requested.is_some_and(|want| {
+                want.log == header.log && (want.from..want.to).contains(&header.seq.0)
+            })
         };
         if let (Some(peer), Some(request)) = (peer, request)
             && entries.iter().any(|entry| is_requested(entry))
@@ -60,14 +70,20 @@ impl Replica {
             if let Some(state) = peer.and_then(|peer| self.peers.get_mut(&peer)) {
                 state.heights.record_entry(header.log, header.seq.0);
             }
-            let is_below = self.logs.get(&header.log).is_some_and(|state| header.seq.0 < state.accepted().height);
+            let is_below = self
+                .logs
+                .get(&header.log)
+                .is_some_and(|state| header.seq.0 < state.accepted().height);
             match self.ingest_entry(now, entry, source, effects) {
                 Ok(InsertOutcome::Suspect) if !is_below => {}
                 // The entry is not stored and may have been dropped, so do not count it: the file must be imported
                 // again.
                 Ok(InsertOutcome::Deferred) if peer.is_none() => {}
                 Ok(accepted) => {
-                    new += u64::from(matches!(accepted, InsertOutcome::New | InsertOutcome::Stray));
+                    new += u64::from(matches!(
+                        accepted,
+                        InsertOutcome::New | InsertOutcome::Stray
+                    ));
                     if peer.is_none() || is_requested(entry) {
                         counted += 1;
                         next = next.max(header.seq.0.saturating_add(1));
@@ -84,13 +100,26 @@ impl Replica {
             }
         }
         if let Some(peer) = peer {
-            entries.iter().for_each(|entry| self.fetcher().request_announcement(now, peer, entry.header(), effects));
+            entries.iter().for_each(|entry| {
+                self.fetcher()
+                    .request_announcement(now, peer, entry.header(), effects)
+            });
         }
         match (peer, request) {
-            (None, _) => effects.push(Effect::Event(Event::FileImported { new, duplicates: counted - new })),
+            (None, _) => effects.push(Effect::Event(Event::FileImported {
+                new,
+                duplicates: counted - new,
+            })),
             (Some(peer), Some(request)) => {
                 if let Some(peer) = self.peers.get_mut(&peer) {
-                    peer.requests.record_progress(now.mono, request, counted, next, received, received_bytes);
+                    peer.requests.record_progress(
+                        now.mono,
+                        request,
+                        counted,
+                        next,
+                        received,
+                        received_bytes,
+                    );
                 }
             }
             (Some(_), None) => {}
@@ -112,18 +141,30 @@ impl Replica {
         let is_pruned = |entry: &CheckedEntry| {
             let mut of_entry = logs.iter().filter(|log| log.id == entry.header().log);
             of_entry.any(|log| {
-                self.removals().for_member(log.certificate.member).pruned.has_entry(log.id, entry.header().seq.0)
+                self.removals()
+                    .for_member(log.certificate.member)
+                    .pruned
+                    .has_entry(log.id, entry.header().seq.0)
             })
         };
-        let pruned =
-            entries.extract_if(.., |entry| self.logs.get(&entry.header().log).is_none() && is_pruned(entry)).count();
-        let with_entries: BTreeSet<LogId> = entries.iter().map(|entry| entry.header().log).collect();
+        let pruned = entries
+            .extract_if(.., |entry| {
+                self.logs.get(&entry.header().log).is_none() && is_pruned(entry)
+            })
+            .count();
+        let with_entries: BTreeSet<LogId> =
+            entries.iter().map(|entry| entry.header().log).collect();
         let (mut rejected_logs, mut may_write_nothing) = (BTreeSet::new(), BTreeSet::new());
         // Descriptors are unsigned and any node can forge them, so register only logs that come with a signed entry.
-        for log in logs.into_iter().filter(|log| with_entries.contains(&log.id)) {
+        for log in logs
+            .into_iter()
+            .filter(|log| with_entries.contains(&log.id))
+        {
             let (id, certificate) = (log.id, log.descriptor.certificate.clone());
             match self.register_log(log) {
-                Ok(()) if self.has_written(&id) && self.learn_from(&certificate) => effects.push(Effect::TrustChanged),
+                Ok(()) if self.has_written(&id) && self.learn_from(&certificate) => {
+                    effects.push(Effect::TrustChanged)
+                }
                 Ok(()) => {}
                 Err(Reject::NotEntitled { .. }) => drop(may_write_nothing.insert(id)),
                 Err(rejection) => {
@@ -153,10 +194,15 @@ impl Replica {
         source: EntrySource,
         effects: &mut Vec<Effect>,
     ) -> Result<InsertOutcome, Reject> {
-        if self.logs.get(&entry.header().log).is_some_and(|state| state.removals.permits_omissions(entry))
+        if self
+            .logs
+            .get(&entry.header().log)
+            .is_some_and(|state| state.removals.permits_omissions(entry))
             && let Some(found) = self.fetch.repair.accept_replacement(now.mono, entry)
         {
-            found.into_iter().for_each(|entry| self.writes.stage(entry, source, Placement::Repair));
+            found
+                .into_iter()
+                .for_each(|entry| self.writes.stage(entry, source, Placement::Repair));
             return Ok(InsertOutcome::Repair);
         }
         let header = *entry.header();
@@ -170,7 +216,10 @@ impl Replica {
                 self.writes.stage(entry.clone(), source, Placement::Refetch);
                 return Ok(InsertOutcome::Repair);
             }
-            if !is_complete && !state.contains(header.seq.0) && state.member() == self.identity.member() {
+            if !is_complete
+                && !state.contains(header.seq.0)
+                && state.member() == self.identity.member()
+            {
                 self.logs.record_omissions(entry);
             }
         }
@@ -178,7 +227,9 @@ impl Replica {
         self.logs.check_quota(entry)?;
         let accepted = self.logs.insert(entry)?;
         self.fetch.log_changed(header.log);
-        if matches!(source, EntrySource::Pushed(_)) && accepted_height(self.logs.get(&header.log)) > before {
+        if matches!(source, EntrySource::Pushed(_))
+            && accepted_height(self.logs.get(&header.log)) > before
+        {
             self.logs.record_growth(&header.log, now.mono);
         }
         if before == 0 && self.learn_writer(&header.log) {
@@ -191,7 +242,11 @@ impl Replica {
                     self.begin_incarnation(IncarnationReason::StaleStore, effects);
                 }
                 self.identity.observe(header.hlc, now);
-                let placement = if accepted == InsertOutcome::Stray { Placement::Stray } else { Placement::InPlace };
+                let placement = if accepted == InsertOutcome::Stray {
+                    Placement::Stray
+                } else {
+                    Placement::InPlace
+                };
                 self.logs.charge_staged(entry);
                 self.writes.stage(entry.clone(), source, placement);
             }
@@ -208,13 +263,17 @@ impl Replica {
     /// A member can certify a key without its holder's consent. A signed entry shows consent, because it names the log
     /// ID and therefore the member.
     pub(crate) fn learn_writer(&mut self, log: &LogId) -> bool {
-        let Some(state) = self.logs.get(log) else { return false };
+        let Some(state) = self.logs.get(log) else {
+            return false;
+        };
         let certificate = state.checked.descriptor.certificate.clone();
         self.has_written(log) && self.learn_from(&certificate)
     }
 
     fn has_written(&self, log: &LogId) -> bool {
-        self.logs.get(log).is_some_and(|state| state.accepted().height > 0)
+        self.logs
+            .get(log)
+            .is_some_and(|state| state.accepted().height > 0)
     }
 
     fn learn_from(&mut self, certificate: &[u8]) -> bool {
@@ -231,8 +290,11 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let heights: Vec<(LogId, u64)> = heights.into_iter().collect();
-        self.fetcher().learn_heights(now, peer, heights.iter().copied());
-        heights.into_iter().for_each(|(log, height)| self.check_own_height(log, height, effects));
+        self.fetcher()
+            .learn_heights(now, peer, heights.iter().copied());
+        heights
+            .into_iter()
+            .for_each(|(log, height)| self.check_own_height(log, height, effects));
     }
 
     /// Starts a new incarnation if another node reports more of our current log than we have, which implies a stale

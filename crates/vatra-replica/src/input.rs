@@ -6,7 +6,9 @@ use std::sync::Arc;
 use vatra_seal::Readers;
 
 use vatra_model::wire::{Message, Want};
-use vatra_model::{CheckedEntry, Class, EntryHash, ForkProof, LogId, MonoMs, NodeKey, Seq, SignedHeader, WallMs};
+use vatra_model::{
+    CheckedEntry, Class, EntryHash, ForkProof, LogId, MonoMs, NodeKey, Seq, SignedHeader, WallMs,
+};
 
 use crate::gossip::Cost;
 use crate::log::{AheadRow, CheckedFork, LogRow};
@@ -42,7 +44,10 @@ pub enum Input {
     },
     /// A control message arrived from a peer. Beacons and entries have their own inputs, because the driver verifies
     /// their signatures first.
-    Message { peer: NodeKey, message: Box<Message> },
+    Message {
+        peer: NodeKey,
+        message: Box<Message>,
+    },
     /// A verified beacon arrived from a peer.
     Beacon {
         /// The peer that sent the beacon, which may be relaying it for another node.
@@ -82,7 +87,10 @@ pub enum Input {
     /// The operator of this site supplied a newer, verified charter.
     Charter { bytes: Vec<u8> },
     /// A verified fork proof was read from a file. Proofs from peers arrive as [`Input::Message`].
-    Fork { log: Box<CheckedLog>, fork: Box<CheckedFork> },
+    Fork {
+        log: Box<CheckedLog>,
+        fork: Box<CheckedFork>,
+    },
     /// The result of [`Effect::LoadHeaders`].
     HeadersLoaded {
         log: LogId,
@@ -107,7 +115,9 @@ pub enum Input {
     },
     /// Sets the entries whose deleted bytes are needed again, and requests some of them from every peer. Advertised
     /// heights do not change.
-    Refetch { missing: vatra_model::erasure::Pruned },
+    Refetch {
+        missing: vatra_model::erasure::Pruned,
+    },
     /// Time has passed. The driver must deliver an input no later than [`crate::Replica::deadline`].
     Tick,
 }
@@ -253,7 +263,11 @@ pub enum Event {
         reject: Reject,
     },
     /// An erasure or pruning statement has no effect. Its entry is stored nevertheless.
-    InvalidStatement { log: LogId, seq: Seq, reason: vatra_model::erasure::InvalidStatement },
+    InvalidStatement {
+        log: LogId,
+        seq: Seq,
+        reason: vatra_model::erasure::InvalidStatement,
+    },
     /// The origin of a log was proved to have equivocated. The trunk of the log ends before `seq`.
     Forked { log: LogId, seq: u64 },
     /// A stored entry is unreadable and will be fetched again.
@@ -266,7 +280,10 @@ pub enum Event {
     /// when the log is next compared with a peer's.
     ForkCheckDropped { log: LogId },
     /// This node started a new incarnation and writes to new logs from now on.
-    NewIncarnation { incarnation: vatra_model::Incarnation, reason: IncarnationReason },
+    NewIncarnation {
+        incarnation: vatra_model::Incarnation,
+        reason: IncarnationReason,
+    },
     /// A newer charter was installed.
     CharterInstalled { epoch: u64 },
     /// A peer's wall clock differs from ours by more than `CLOCK_SKEW_FLAG_MS`.

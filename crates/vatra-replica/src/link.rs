@@ -40,7 +40,9 @@ impl SentDescriptors {
         for entry in entries {
             let log = entry.header.log;
             if !self.0.contains(&log) && !logs.contains_key(&log) {
-                let Some(found) = descriptor(&log) else { continue };
+                let Some(found) = descriptor(&log) else {
+                    continue;
+                };
                 logs.insert(log, found);
             }
             // The receiver reconstructs `prev` from the preceding entry, so entries from different branches of a fork
@@ -56,7 +58,11 @@ impl SentDescriptors {
             }
             last = Some(entry);
         }
-        EntriesFrame { request, logs: logs.into_values().collect(), runs }
+        EntriesFrame {
+            request,
+            logs: logs.into_values().collect(),
+            runs,
+        }
     }
 
     /// Records that `frame` was queued, so that later frames omit the descriptors of its logs.
@@ -105,8 +111,16 @@ impl ReceivedDescriptors {
     ///
     /// Returns [`Reject`] for the first invalid descriptor or entry, or for entries without a descriptor.
     /// No entries of the frame are returned in that case.
-    pub fn verify(&mut self, trust: &Trust, frame: EntriesFrame) -> Result<ReceivedEntries, Reject> {
-        let mut received = ReceivedEntries { request: frame.request, entries: Vec::new(), skipped: None };
+    pub fn verify(
+        &mut self,
+        trust: &Trust,
+        frame: EntriesFrame,
+    ) -> Result<ReceivedEntries, Reject> {
+        let mut received = ReceivedEntries {
+            request: frame.request,
+            entries: Vec::new(),
+            skipped: None,
+        };
         if self.recent.len() >= LANE_LOGS {
             let recent = std::mem::take(&mut self.recent);
             self.logs.retain(|log, _| recent.contains(log));
@@ -124,10 +138,19 @@ impl ReceivedDescriptors {
             if self.unverified.contains_key(&run.log) {
                 continue;
             }
-            let log = self.logs.get(&run.log).ok_or(Reject::UndescribedLog(run.log))?;
+            let log = self
+                .logs
+                .get(&run.log)
+                .ok_or(Reject::UndescribedLog(run.log))?;
             let id = run.log;
-            let reject = |(seq, source): (Seq, EntryError)| Reject::Entry { log: id, seq: seq.0, source };
-            received.entries.extend(run.check(&log.public, &mut budget_bytes).map_err(reject)?);
+            let reject = |(seq, source): (Seq, EntryError)| Reject::Entry {
+                log: id,
+                seq: seq.0,
+                source,
+            };
+            received
+                .entries
+                .extend(run.check(&log.public, &mut budget_bytes).map_err(reject)?);
         }
         Ok(received)
     }
@@ -138,7 +161,9 @@ impl ReceivedDescriptors {
     #[must_use]
     pub fn logs_of(&self, entries: &[Arc<CheckedEntry>]) -> Vec<CheckedLog> {
         let logs: BTreeSet<LogId> = entries.iter().map(|entry| entry.header().log).collect();
-        logs.iter().filter_map(|log| self.logs.get(log).cloned()).collect()
+        logs.iter()
+            .filter_map(|log| self.logs.get(log).cloned())
+            .collect()
     }
 
     /// Returns the node that writes `log`, if a verified descriptor has been received for it.
@@ -153,14 +178,17 @@ impl ReceivedDescriptors {
         descriptor: LogDescriptor,
         received: &mut ReceivedEntries,
     ) -> Result<LogId, Reject> {
-        let certificate = SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
+        let certificate =
+            SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
         let id = certificate.certificate().log(descriptor.incarnation);
         match trust.check_log(descriptor.clone()) {
             Ok(log) => {
                 self.logs.insert(id, log);
             }
             // A charter that has not arrived yet may list the member or its new root key.
-            Err(reject @ Reject::Admit(AdmitError::UnknownMember(_) | AdmitError::Certificate(_))) => {
+            Err(
+                reject @ Reject::Admit(AdmitError::UnknownMember(_) | AdmitError::Certificate(_)),
+            ) => {
                 self.unverified.insert(id, descriptor);
                 received.skipped.get_or_insert(reject);
             }

@@ -16,7 +16,9 @@ use bincode::{Decode, Encode};
 use vatra_model::charter::MemberRole;
 use vatra_model::erasure::{ChangeRef, DroppedChanges, ErasureLedger};
 use vatra_model::wire::LogDescriptor;
-use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, LogId, MemberCode, NodeKey, Seq, SignedHeader};
+use vatra_model::{
+    CheckedEntry, EntryHash, Frontier, Head, LogId, MemberCode, NodeKey, Seq, SignedHeader,
+};
 
 use crate::input::Batch;
 use crate::trust::CheckedLog;
@@ -49,7 +51,11 @@ pub struct AheadRow {
 impl AheadRow {
     pub(crate) fn of(signed: &SignedHeader) -> Option<AheadRow> {
         let header = signed.header().ok()?;
-        Some(AheadRow { seq: header.seq.0, hash: signed.hash(), prev: header.prev })
+        Some(AheadRow {
+            seq: header.seq.0,
+            hash: signed.hash(),
+            prev: header.prev,
+        })
     }
 }
 
@@ -145,12 +151,19 @@ impl LogState {
 
     /// Returns the sequence numbers of the durable entries beyond a gap, in ascending order.
     pub(crate) fn ahead_durable(&self) -> impl Iterator<Item = u64> {
-        self.ahead.iter().filter(|(_, ahead)| ahead.durable).map(|(seq, _)| *seq)
+        self.ahead
+            .iter()
+            .filter(|(_, ahead)| ahead.durable)
+            .map(|(seq, _)| *seq)
     }
 
     /// Returns the highest sequence number of a durable entry beyond a gap.
     pub(crate) fn ahead_last(&self) -> Option<u64> {
-        self.ahead.iter().rev().find(|(_, ahead)| ahead.durable).map(|(seq, _)| *seq)
+        self.ahead
+            .iter()
+            .rev()
+            .find(|(_, ahead)| ahead.durable)
+            .map(|(seq, _)| *seq)
     }
 
     pub(crate) fn ahead_count(&self) -> usize {
@@ -164,20 +177,29 @@ impl LogState {
 
     /// Returns the hash of the entry at `seq` if it is durable and beyond a gap.
     pub(crate) fn hash_ahead(&self, seq: u64) -> Option<EntryHash> {
-        self.ahead.get(&seq).filter(|ahead| ahead.durable).map(|ahead| ahead.hash)
+        self.ahead
+            .get(&seq)
+            .filter(|ahead| ahead.durable)
+            .map(|ahead| ahead.hash)
     }
 
     /// Returns whether the entry at `seq` is durable and not pruned.
     pub(crate) fn contains_durable(&self, seq: u64) -> bool {
         let is_beyond = self.ahead.get(&seq).is_some_and(|ahead| ahead.durable);
-        (seq < self.durable.height || is_beyond || self.closing.contains(&seq)) && !self.is_pruned(seq)
+        (seq < self.durable.height || is_beyond || self.closing.contains(&seq))
+            && !self.is_pruned(seq)
     }
 
     /// Returns the first sequence number that a fork or revocation excludes from the log, or `u64::MAX` if there is
     /// none.
     pub(crate) fn end(&self) -> u64 {
-        let revoked = self.revocation.map_or(u64::MAX, |revocation| revocation.end.height());
-        self.fork.as_ref().map_or(u64::MAX, |fork| fork.seq).min(revoked)
+        let revoked = self
+            .revocation
+            .map_or(u64::MAX, |revocation| revocation.end.height());
+        self.fork
+            .as_ref()
+            .map_or(u64::MAX, |fork| fork.seq)
+            .min(revoked)
     }
 
     /// Returns whether the head is unknown pending a store lookup after a fork or revocation.
@@ -189,7 +211,10 @@ impl LogState {
     /// covers the strays.
     pub(crate) fn advertised_head(&self) -> Option<Head> {
         match &self.fork {
-            Some(fork) => Some(Head { height: self.durable.height.min(fork.seq), head: fork.head()? }),
+            Some(fork) => Some(Head {
+                height: self.durable.height.min(fork.seq),
+                head: fork.head()?,
+            }),
             None if self.unresolved_end().is_some() => None,
             _ => Some(self.durable),
         }
@@ -197,21 +222,42 @@ impl LogState {
 
     /// Returns the last hash of the trunk, if the log is forked and its trunk is complete and durable.
     pub(crate) fn complete_trunk_hash(&self) -> Option<EntryHash> {
-        let fork = self.fork.as_ref().filter(|fork| fork.is_scanned && fork.is_saved)?;
+        let fork = self
+            .fork
+            .as_ref()
+            .filter(|fork| fork.is_scanned && fork.is_saved)?;
         (self.durable.height == fork.seq && !self.ends_in_pruned()).then_some(self.durable.head)
     }
 
     fn update_fork_head(&mut self) {
-        let (log, trunk) = (self.checked.id, if self.ends_in_pruned() { EntryHash::ZERO } else { self.durable.head });
-        if let Some(fork) = self.fork.as_mut().filter(|fork| fork.is_scanned && fork.is_saved) {
+        let (log, trunk) = (
+            self.checked.id,
+            if self.ends_in_pruned() {
+                EntryHash::ZERO
+            } else {
+                self.durable.head
+            },
+        );
+        if let Some(fork) = self
+            .fork
+            .as_mut()
+            .filter(|fork| fork.is_scanned && fork.is_saved)
+        {
             fork.update_head(log, trunk);
         }
     }
 
     fn row(&self) -> LogRow {
         // A row is allowed to lag behind the stored entries, so an empty head is safe while the real one is unknown.
-        let head = if self.is_unresolved() { Head::EMPTY } else { self.accepted };
-        LogRow { descriptor: self.checked.descriptor.clone(), head }
+        let head = if self.is_unresolved() {
+            Head::EMPTY
+        } else {
+            self.accepted
+        };
+        LogRow {
+            descriptor: self.checked.descriptor.clone(),
+            head,
+        }
     }
 
     fn unsaved_fork(&self) -> Option<&Fork> {
@@ -225,11 +271,24 @@ impl LogState {
 
 impl Logs {
     /// Replaces the state of a log with its state on disk, but keeps an earlier fork that has not been written yet.
-    pub(crate) fn restore(&mut self, checked: CheckedLog, head: Head, ahead: Vec<AheadRow>, fork: Option<Fork>) {
+    pub(crate) fn restore(
+        &mut self,
+        checked: CheckedLog,
+        head: Head,
+        ahead: Vec<AheadRow>,
+        fork: Option<Fork>,
+    ) {
         let known = self.logs.remove(&checked.id).and_then(|known| known.fork);
         let mut state = LogState::new(checked, head, false, &self.removals);
         for row in ahead {
-            state.ahead.insert(row.seq, Ahead { hash: row.hash, prev: row.prev, durable: true });
+            state.ahead.insert(
+                row.seq,
+                Ahead {
+                    hash: row.hash,
+                    prev: row.prev,
+                    durable: true,
+                },
+            );
         }
         state.fork = fork;
         state.close_gap();
@@ -270,7 +329,9 @@ impl Logs {
     }
 
     pub(crate) fn durable_heights(&self) -> impl Iterator<Item = (LogId, u64)> {
-        self.logs.iter().map(|(log, state)| (*log, state.durable.height))
+        self.logs
+            .iter()
+            .map(|(log, state)| (*log, state.durable.height))
     }
 
     /// Returns the hash of a forked log's stray set.
@@ -282,7 +343,9 @@ impl Logs {
     /// only when none of it remains valid.
     pub(crate) fn covers(&self, entry: &CheckedEntry) -> bool {
         let header = entry.header();
-        self.logs.get(&header.log).is_some_and(|state| state.covers(header.seq.0, entry.hash()))
+        self.logs
+            .get(&header.log)
+            .is_some_and(|state| state.covers(header.seq.0, entry.hash()))
     }
 
     /// Returns the number of logs.
@@ -301,19 +364,26 @@ impl Logs {
         let (mut rows, mut forks) = (Vec::new(), Vec::new());
         let logs = &self.logs;
         self.touched.retain(|log| {
-            let Some(state) = logs.get(log) else { return false };
+            let Some(state) = logs.get(log) else {
+                return false;
+            };
             let (is_unsaved, fork) = (state.is_unsaved(), state.unsaved_fork());
             if is_unsaved {
                 rows.push((*log, state.row()));
             }
             if let Some(fork) = fork {
-                forks.push(CheckedFork { log: *log, seq: fork.seq, proof: fork.proof.clone() });
+                forks.push(CheckedFork {
+                    log: *log,
+                    seq: fork.seq,
+                    proof: fork.proof.clone(),
+                });
             }
             is_unsaved || fork.is_some()
         });
         let is_open = |state: &LogState| state.is_unsaved() || state.unsaved_fork().is_some();
         debug_assert!(
-            logs.iter().all(|(log, state)| self.touched.contains(log) || !is_open(state)),
+            logs.iter()
+                .all(|(log, state)| self.touched.contains(log) || !is_open(state)),
             "every log with unwritten changes is in `touched`"
         );
         (rows, forks)
@@ -331,7 +401,9 @@ impl Logs {
                 state.unsaved = false;
                 // Ignore a head beyond `accepted`: the log may have been cut back to its trunk while the batch was in
                 // flight.
-                if row.head.height > state.durable.height && row.head.height <= state.accepted.height {
+                if row.head.height > state.durable.height
+                    && row.head.height <= state.accepted.height
+                {
                     state.durable = row.head;
                     state.closing = state.closing.split_off(&row.head.height);
                     if let Some(fork) = &mut state.fork {
@@ -341,7 +413,11 @@ impl Logs {
             }
         }
         for fork in &batch.forks {
-            if let Some(known) = self.logs.get_mut(&fork.log).and_then(|state| state.fork.as_mut()) {
+            if let Some(known) = self
+                .logs
+                .get_mut(&fork.log)
+                .and_then(|state| state.fork.as_mut())
+            {
                 known.is_saved |= known.seq == fork.seq;
                 forked.insert(fork.log);
             }
@@ -349,14 +425,24 @@ impl Logs {
         let mut strays = Vec::new();
         for entry in &batch.entries {
             let header = entry.header();
-            let Some(state) = self.logs.get_mut(&header.log) else { continue };
+            let Some(state) = self.logs.get_mut(&header.log) else {
+                continue;
+            };
             let stray = (header.seq.0, entry.hash());
             if batch.strays.contains(&entry.hash()) {
-                if state.fork.as_mut().is_some_and(|fork| fork.mark_durable(stray)) {
+                if state
+                    .fork
+                    .as_mut()
+                    .is_some_and(|fork| fork.mark_durable(stray))
+                {
                     strays.push((header.log, stray));
                     forked.insert(header.log);
                 }
-            } else if let Some(ahead) = state.ahead.get_mut(&header.seq.0).filter(|ahead| ahead.hash == stray.1) {
+            } else if let Some(ahead) = state
+                .ahead
+                .get_mut(&header.seq.0)
+                .filter(|ahead| ahead.hash == stray.1)
+            {
                 ahead.durable = true;
             } else if (state.durable.height..state.accepted.height).contains(&header.seq.0) {
                 state.closing.insert(header.seq.0);
@@ -388,19 +474,27 @@ impl Logs {
 
     /// Returns the frontier (version vector): the advertised head of every non-empty log.
     pub(crate) fn frontier(&self) -> Frontier {
-        let heads = self.logs.iter().filter_map(|(log, state)| Some((*log, state.advertised_head()?)));
+        let heads = self
+            .logs
+            .iter()
+            .filter_map(|(log, state)| Some((*log, state.advertised_head()?)));
         Frontier(heads.filter(|(_, head)| *head != Head::EMPTY).collect())
     }
 
     /// Returns whether a new entry can safely be appended: the log is known, is not forked, and has no entries beyond a
     /// gap.
     pub(crate) fn can_append(&self, log: &LogId) -> bool {
-        self.logs.get(log).is_some_and(|state| state.ahead.is_empty() && state.fork.is_none())
+        self.logs
+            .get(log)
+            .is_some_and(|state| state.ahead.is_empty() && state.fork.is_none())
     }
 
     /// Returns the sequence number and `prev` hash for the next entry of `log`.
     pub(crate) fn next(&self, log: &LogId) -> (Seq, EntryHash) {
-        let head = self.logs.get(log).map_or(Head::EMPTY, |state| state.accepted);
+        let head = self
+            .logs
+            .get(log)
+            .map_or(Head::EMPTY, |state| state.accepted);
         (Seq(head.height), head.head)
     }
 }

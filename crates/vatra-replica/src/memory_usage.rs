@@ -27,7 +27,12 @@ impl Replica {
         let kept = self.forks.suspects().chain(self.fetch.repair.candidates());
         let waiting: usize = self.writes.entries().chain(kept).map(entry_bytes).sum();
         let peers: usize = self.peers.iter().map(|(_, peer)| peer_bytes(peer)).sum();
-        let beacons: usize = self.gossip.beacons().iter().map(|(_, beacons)| beacon_bytes(beacons)).sum();
+        let beacons: usize = self
+            .gossip
+            .beacons()
+            .iter()
+            .map(|(_, beacons)| beacon_bytes(beacons))
+            .sum();
         let (fetched, ranges) = self.fetch.counts();
         let (heads, versions) = self.peers.cache.counts();
         let records = self.peers.cache.rate_limiter_count() + self.fetch.repair.len();
@@ -49,7 +54,9 @@ fn entry_bytes(entry: &Arc<CheckedEntry>) -> usize {
 fn log_bytes(log: &LogState) -> usize {
     let fork = log.fork.as_ref();
     let waiting: usize = fork.map_or(0, |fork| fork.waiting().map(entry_bytes).sum());
-    LOG_BYTES + (log.ahead_count() + fork.map_or(0, crate::log::Fork::stray_count)) * ITEM_BYTES + waiting
+    LOG_BYTES
+        + (log.ahead_count() + fork.map_or(0, crate::log::Fork::stray_count)) * ITEM_BYTES
+        + waiting
 }
 
 fn peer_bytes(peer: &Peer) -> usize {
@@ -59,6 +66,9 @@ fn peer_bytes(peer: &Peer) -> usize {
 
 /// Returns the size of a node's beacon and pulse, which are kept both encoded and decoded.
 fn beacon_bytes(known: &KnownBeacon) -> usize {
-    let pulse = known.pulse.as_ref().map_or(0, |(_, signed)| signed.body.len());
+    let pulse = known
+        .pulse
+        .as_ref()
+        .map_or(0, |(_, signed)| signed.body.len());
     RECORD_BYTES + 2 * (known.signed.body.len() + pulse) + known.heights.len() * HEIGHT_BYTES
 }

@@ -84,21 +84,34 @@ impl Peer {
     /// Returns the time at which `request` times out, either for lack of progress or for exceeding its maximum
     /// duration.
     fn request_deadline(&self, request: &OpenRequest) -> MonoMs {
-        let duration_max = if request.want.classes.is_urgent() { URGENT_REQUEST_MS_MAX } else { REQUEST_MS_MAX };
-        let endless = request.sent_at.plus(duration_max + 4 * self.path.timeout_ms());
+        let duration_max = if request.want.classes.is_urgent() {
+            URGENT_REQUEST_MS_MAX
+        } else {
+            REQUEST_MS_MAX
+        };
+        let endless = request
+            .sent_at
+            .plus(duration_max + 4 * self.path.timeout_ms());
         request.progress_at.plus(self.timeout_ms()).min(endless)
     }
 
     /// Returns the time of the next request timeout or the end of the backoff, whichever is earlier.
     fn next_stall(&self) -> Option<MonoMs> {
-        let requests = self.requests.iter().map(|request| self.request_deadline(request));
+        let requests = self
+            .requests
+            .iter()
+            .map(|request| self.request_deadline(request));
         requests.chain(self.requests.backoff_until()).min()
     }
 
     /// Cancels and returns the requests that have timed out.
     pub(crate) fn drop_stalled(&mut self, now: MonoMs) -> Vec<OpenRequest> {
-        let stalled: Vec<_> =
-            self.requests.iter().filter(|request| self.request_deadline(request) <= now).copied().collect();
+        let stalled: Vec<_> = self
+            .requests
+            .iter()
+            .filter(|request| self.request_deadline(request) <= now)
+            .copied()
+            .collect();
         self.requests.cancel_stalled(now, &stalled);
         stalled
     }
@@ -124,7 +137,10 @@ pub(crate) struct Peers {
 
 impl Peers {
     pub(crate) fn new(first_request: u32) -> Peers {
-        Peers { next_request: first_request.max(1), ..Peers::default() }
+        Peers {
+            next_request: first_request.max(1),
+            ..Peers::default()
+        }
     }
 
     pub(crate) fn get(&self, peer: &NodeKey) -> Option<&Peer> {
@@ -154,27 +170,58 @@ impl Peers {
 
     /// Returns the highest height of `log` reported by any linked peer.
     pub(crate) fn highest(&self, log: &LogId) -> u64 {
-        self.links.values().map(|peer| peer.heights.of(log)).max().unwrap_or(0)
+        self.links
+            .values()
+            .map(|peer| peer.heights.of(log))
+            .max()
+            .unwrap_or(0)
     }
 
     /// Returns the longest time that a push may take over any link, in milliseconds.
     pub(crate) fn push_wait_ms(&self) -> u64 {
         // Without links no push can arrive, so any non-zero value works.
-        self.links.values().map(|peer| peer.path.push_wait_ms()).max().unwrap_or(1_000)
+        self.links
+            .values()
+            .map(|peer| peer.path.push_wait_ms())
+            .max()
+            .unwrap_or(1_000)
     }
 
     /// Sends a range request and returns its ID, or `None` if the peer is not linked and greeted.
-    pub(crate) fn request(&mut self, now: Now, peer: NodeKey, want: Want, effects: &mut Vec<Effect>) -> Option<u32> {
-        let want = Want { request: self.next_request_id(), ..want };
-        self.links.get_mut(&peer).filter(|peer| peer.greeted)?.requests.begin(now.mono, want);
-        effects.push(Effect::Send { peer, message: Message::Want(want) });
+    pub(crate) fn request(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        want: Want,
+        effects: &mut Vec<Effect>,
+    ) -> Option<u32> {
+        let want = Want {
+            request: self.next_request_id(),
+            ..want
+        };
+        self.links
+            .get_mut(&peer)
+            .filter(|peer| peer.greeted)?
+            .requests
+            .begin(now.mono, want);
+        effects.push(Effect::Send {
+            peer,
+            message: Message::Want(want),
+        });
         Some(want.request)
     }
 
     /// Completes a request on receipt of `Done`, and returns its final state.
-    pub(crate) fn finish(&mut self, now: Now, peer: &NodeKey, request: u32, more: bool) -> Option<OpenRequest> {
+    pub(crate) fn finish(
+        &mut self,
+        now: Now,
+        peer: &NodeKey,
+        request: u32,
+        more: bool,
+    ) -> Option<OpenRequest> {
         let peer = self.links.get_mut(peer)?;
-        peer.requests.finish(now.mono, request, peer.path.idle_rtt_ms(), more)
+        peer.requests
+            .finish(now.mono, request, peer.path.idle_rtt_ms(), more)
     }
 
     pub(crate) fn next_request_id(&mut self) -> u32 {
@@ -184,7 +231,11 @@ impl Peers {
     }
 
     /// Queues `logs` for announcement to each peer for which `due` returns a deadline.
-    pub(crate) fn announce(&mut self, logs: &[LogId], due: impl Fn(&NodeKey, &Peer) -> Option<MonoMs>) {
+    pub(crate) fn announce(
+        &mut self,
+        logs: &[LogId],
+        due: impl Fn(&NodeKey, &Peer) -> Option<MonoMs>,
+    ) {
         for (key, peer) in self.links.iter_mut() {
             if let Some(due) = due(key, peer) {
                 peer.outgoing.announce(logs, due);
@@ -202,9 +253,13 @@ impl Peers {
         wait_ms: u64,
         enqueue: impl FnOnce(&mut Peer) -> bool,
     ) {
-        let Some(peer) = self.links.get_mut(peer).filter(|peer| peer.greeted) else { return };
+        let Some(peer) = self.links.get_mut(peer).filter(|peer| peer.greeted) else {
+            return;
+        };
         if enqueue(peer) {
-            let due = peer.outgoing.schedule_gossip(now.mono.plus(wait_ms), peer.path.cost());
+            let due = peer
+                .outgoing
+                .schedule_gossip(now.mono.plus(wait_ms), peer.path.cost());
             self.due = self.due.into_iter().chain([due]).min();
         }
     }
@@ -213,10 +268,17 @@ impl Peers {
     pub(crate) fn due_now(&mut self, now: Now) -> (Vec<NodeKey>, Vec<NodeKey>) {
         let is_due = |due: Option<MonoMs>| due.is_some_and(|due| due <= now.mono);
         let due = |which: fn(&Outgoing) -> Option<MonoMs>| {
-            self.links.iter().filter(|(_, peer)| is_due(which(&peer.outgoing))).map(|(key, _)| *key).collect()
+            self.links
+                .iter()
+                .filter(|(_, peer)| is_due(which(&peer.outgoing)))
+                .map(|(key, _)| *key)
+                .collect()
         };
         let (gossip_due, announces) = (due(Outgoing::gossip_at), due(Outgoing::announce_at));
-        let all = self.links.values().flat_map(|peer| [peer.outgoing.gossip_at(), peer.outgoing.announce_at()]);
+        let all = self
+            .links
+            .values()
+            .flat_map(|peer| [peer.outgoing.gossip_at(), peer.outgoing.announce_at()]);
         self.due = all.flatten().filter(|due| *due > now.mono).min();
         (gossip_due, announces)
     }
@@ -233,7 +295,10 @@ impl Peers {
 
     /// Returns whether the frontier of at least one linked peer is known.
     pub(crate) fn has_any_frontier(&self) -> bool {
-        self.greeted()
-            .any(|(key, _)| self.cache.get(key).is_some_and(|known| known.received.is_some() && !known.is_partial))
+        self.greeted().any(|(key, _)| {
+            self.cache
+                .get(key)
+                .is_some_and(|known| known.received.is_some() && !known.is_partial)
+        })
     }
 }

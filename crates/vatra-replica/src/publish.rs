@@ -28,7 +28,11 @@ pub const BATCH_ENTRY_BYTES_MAX: usize = 128 * 1024;
 
 /// Returns the class to send with. Exercise traffic is always `Bulk`, so that it never delays real alerts.
 fn lane(class: Class, readers: &Readers) -> Class {
-    if readers.audience().exercise().is_some() { Class::Bulk } else { class }
+    if readers.audience().exercise().is_some() {
+        Class::Bulk
+    } else {
+        class
+    }
 }
 
 /// Local publications that are waiting to be signed.
@@ -60,11 +64,21 @@ pub(crate) struct SignedPublication {
 impl Outbox {
     /// Returns an upper bound of the bytes that the waiting publications will use of the quota.
     pub(crate) fn charged_bytes(&self) -> u64 {
-        if self.waiting.is_empty() { 0 } else { self.charged_bytes }
+        if self.waiting.is_empty() {
+            0
+        } else {
+            self.charged_bytes
+        }
     }
 
     pub(crate) fn reject_all(&mut self, effects: &mut Vec<Effect>) {
-        effects.extend(self.waiting.drain(..).map(|waiting| Effect::PublishRejected { token: waiting.token }));
+        effects.extend(
+            self.waiting
+                .drain(..)
+                .map(|waiting| Effect::PublishRejected {
+                    token: waiting.token,
+                }),
+        );
     }
 }
 
@@ -80,7 +94,13 @@ struct Group {
 
 impl Group {
     fn new(class: Class, key: Option<Arc<ContentKey>>) -> Group {
-        Group { class, key, changes: Vec::new(), bytes: 0, sources: Vec::new() }
+        Group {
+            class,
+            key,
+            changes: Vec::new(),
+            bytes: 0,
+            sources: Vec::new(),
+        }
     }
 
     fn can_add(&self, class: Class, key: Option<KeyRef>, bytes: usize) -> bool {
@@ -89,7 +109,8 @@ impl Group {
             _ => (ENTRY_CHANGES_MAX, BATCH_ENTRY_BYTES_MAX),
         };
         (self.class, self.key.as_deref().map(ContentKey::reference)) == (class, key)
-            && (self.changes.is_empty() || (self.changes.len() < changes_max && self.bytes + bytes <= bytes_max))
+            && (self.changes.is_empty()
+                || (self.changes.len() < changes_max && self.bytes + bytes <= bytes_max))
     }
 }
 
@@ -103,17 +124,32 @@ impl Replica {
         changes: Vec<Vec<u8>>,
         effects: &mut Vec<Effect>,
     ) {
-        let bytes_max = if readers.is_some() { PLAIN_BYTES_MAX } else { CHANGE_BYTES_MAX };
+        let bytes_max = if readers.is_some() {
+            PLAIN_BYTES_MAX
+        } else {
+            CHANGE_BYTES_MAX
+        };
         if changes.iter().any(|change| change.len() > bytes_max) {
             return effects.push(Effect::PublishRejected { token });
         }
         if changes.is_empty() {
-            return effects.push(Effect::Published { token, log: self.own_log(), locations: Vec::new() });
+            return effects.push(Effect::Published {
+                token,
+                log: self.own_log(),
+                locations: Vec::new(),
+            });
         }
-        let class = readers.as_ref().map_or(class, |readers| lane(class, readers));
+        let class = readers
+            .as_ref()
+            .map_or(class, |readers| lane(class, readers));
         let bytes = self.publication_bytes(&changes, readers.as_deref());
         self.writes.outbox.charged_bytes = self.writes.outbox.charged_bytes() + bytes;
-        self.writes.outbox.waiting.push(PendingPublication { token, class, readers, changes });
+        self.writes.outbox.waiting.push(PendingPublication {
+            token,
+            class,
+            readers,
+            changes,
+        });
     }
 
     /// Returns an upper bound of the bytes that a publication of `changes` uses of the quota. This includes the key
@@ -122,13 +158,31 @@ impl Replica {
     pub fn publication_bytes(&self, changes: &[Vec<u8>], readers: Option<&Readers>) -> u64 {
         let is_new = |readers: &&Readers| {
             self.identity.sealer.key_for(readers).is_none()
-                && !self.writes.outbox.waiting.iter().rev().any(|waiting| waiting.readers.as_deref() == Some(readers))
+                && !self
+                    .writes
+                    .outbox
+                    .waiting
+                    .iter()
+                    .rev()
+                    .any(|waiting| waiting.readers.as_deref() == Some(readers))
         };
-        let announcement = readers.filter(is_new).map(|readers| charged_bytes(1, readers.announcement_bytes()));
+        let announcement = readers
+            .filter(is_new)
+            .map(|readers| charged_bytes(1, readers.announcement_bytes()));
         // Sealing adds 32 bytes and pads the result to a power of two.
         let sealed_len = |change: &Vec<u8>| (change.len() + 32).next_power_of_two().max(256);
-        let len = |change: &Vec<u8>| if readers.is_some() { sealed_len(change) } else { change.len() };
-        changes.iter().map(|change| charged_bytes(1, 4 + len(change))).chain(announcement).sum()
+        let len = |change: &Vec<u8>| {
+            if readers.is_some() {
+                sealed_len(change)
+            } else {
+                change.len()
+            }
+        };
+        changes
+            .iter()
+            .map(|change| charged_bytes(1, 4 + len(change)))
+            .chain(announcement)
+            .sum()
     }
 
     /// Sets the threads that seal large batches of local changes. By default, they are sealed on the calling thread.
@@ -139,7 +193,12 @@ impl Replica {
     /// Returns the number of local changes that are waiting to be signed.
     #[must_use]
     pub fn unsigned_count(&self) -> usize {
-        self.writes.outbox.waiting.iter().map(|waiting| waiting.changes.len()).sum()
+        self.writes
+            .outbox
+            .waiting
+            .iter()
+            .map(|waiting| waiting.changes.len())
+            .sum()
     }
 
     /// Starts a new incarnation if a local write is waiting and no peer has confirmed our log in time.
@@ -154,11 +213,17 @@ impl Replica {
 
     /// Returns the confirmation deadline, if a local write is waiting for it.
     pub(crate) fn confirm_deadline(&self) -> Option<MonoMs> {
-        self.identity.unconfirmed_until().filter(|_| !self.writes.outbox.waiting.is_empty())
+        self.identity
+            .unconfirmed_until()
+            .filter(|_| !self.writes.outbox.waiting.is_empty())
     }
 
     /// Signs and stages the queued publications, most urgent class first, and returns their locations.
-    pub(crate) fn sign_outbox(&mut self, now: Now, effects: &mut Vec<Effect>) -> Vec<SignedPublication> {
+    pub(crate) fn sign_outbox(
+        &mut self,
+        now: Now,
+        effects: &mut Vec<Effect>,
+    ) -> Vec<SignedPublication> {
         if self.writes.outbox.waiting.is_empty() || self.identity.unconfirmed_until().is_some() {
             return Vec::new();
         }
@@ -169,12 +234,25 @@ impl Replica {
         let mut waiting = Vec::new();
         for call in std::mem::take(&mut self.writes.outbox.waiting) {
             // Seal only now, when the incarnation and therefore the log are final.
-            waiting.push((call.readers.as_ref().map(|readers| self.key_for(now, readers)), call));
+            waiting.push((
+                call.readers
+                    .as_ref()
+                    .map(|readers| self.key_for(now, readers)),
+                call,
+            ));
         }
-        let sealed = waiting.iter_mut().filter_map(|(key, call)| Some((key.as_deref()?, &mut call.changes)));
-        let sealed = sealed.flat_map(|(key, changes)| changes.iter_mut().map(move |change| (key, change)));
+        let sealed = waiting
+            .iter_mut()
+            .filter_map(|(key, call)| Some((key.as_deref()?, &mut call.changes)));
+        let sealed =
+            sealed.flat_map(|(key, changes)| changes.iter_mut().map(move |change| (key, change)));
         self.identity.sealer.seal(sealed.collect());
-        waiting.sort_by_key(|(key, call)| (call.class, key.as_ref().map(|key| key.reference().announced)));
+        waiting.sort_by_key(|(key, call)| {
+            (
+                call.class,
+                key.as_ref().map(|key| key.reference().announced),
+            )
+        });
         let signed = waiting.iter().map(|(_, waiting)| SignedPublication {
             token: waiting.token,
             log: self.own_log(),
@@ -182,9 +260,15 @@ impl Replica {
         });
         let mut signed: Vec<SignedPublication> = signed.collect();
         let mut group = Group::new(Class::Flash, None);
-        for (call, (key, PendingPublication { class, changes, .. })) in waiting.into_iter().enumerate() {
+        for (call, (key, PendingPublication { class, changes, .. })) in
+            waiting.into_iter().enumerate()
+        {
             for (index, change) in changes.into_iter().enumerate() {
-                if !group.can_add(class, key.as_deref().map(ContentKey::reference), change.len()) {
+                if !group.can_add(
+                    class,
+                    key.as_deref().map(ContentKey::reference),
+                    change.len(),
+                ) {
                     let full = std::mem::replace(&mut group, Group::new(class, key.clone()));
                     self.sign_group(now, full, &mut signed);
                 }
@@ -213,17 +297,33 @@ impl Replica {
             let (log, seq) = (self.own_log(), self.next_seq());
             let key = self.identity.sealer.create_key(log, seq, readers);
             // A later alert of any class may need the announcement, so it must be as urgent as the most urgent of them.
-            self.sign_entry(now, lane(Class::Flash, readers), Some(&key), key.announcement().to_changes());
+            self.sign_entry(
+                now,
+                lane(Class::Flash, readers),
+                Some(&key),
+                key.announcement().to_changes(),
+            );
             key
         })
     }
 
-    fn sign_entry(&mut self, now: Now, class: Class, key: Option<&ContentKey>, changes: Vec<Vec<u8>>) -> Seq {
+    fn sign_entry(
+        &mut self,
+        now: Now,
+        class: Class,
+        key: Option<&ContentKey>,
+        changes: Vec<Vec<u8>>,
+    ) -> Seq {
         let (seq, prev) = self.logs.next(&self.own_log());
         let entry = self.identity.sign(now, seq, prev, class, key, changes);
         let offered = self.logs.insert(&entry);
-        assert_eq!(offered, Ok(InsertOutcome::New), "a newly signed entry must extend our own log");
-        self.writes.stage(Arc::new(entry), EntrySource::Local, Placement::InPlace);
+        assert_eq!(
+            offered,
+            Ok(InsertOutcome::New),
+            "a newly signed entry must extend our own log"
+        );
+        self.writes
+            .stage(Arc::new(entry), EntrySource::Local, Placement::InPlace);
         seq
     }
 
@@ -252,7 +352,12 @@ impl Replica {
             incarnation: self.identity.incarnation(),
             predecessors: std::mem::take(&mut self.writes.outbox.predecessors),
         };
-        self.sign_entry(now, Class::Priority, None, vec![Change::Open(open).encode()]);
+        self.sign_entry(
+            now,
+            Class::Priority,
+            None,
+            vec![Change::Open(open).encode()],
+        );
         true
     }
 

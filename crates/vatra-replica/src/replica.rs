@@ -3,7 +3,9 @@
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::wire::LogDescriptor;
-use vatra_model::{EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MonoMs, Secret, Seq, WallMs};
+use vatra_model::{
+    EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MonoMs, Secret, Seq, WallMs,
+};
 
 use crate::broadcast::StrandedEntries;
 use crate::fetch::Fetch;
@@ -114,7 +116,10 @@ impl Replica {
         replica.leave_ended_term(&mut Vec::new());
         replica.recount_usage();
         let has_written = replica.next_seq().0 > 0;
-        let has_others = replica.trust.nodes().any(|certificate| certificate.key != me);
+        let has_others = replica
+            .trust
+            .nodes()
+            .any(|certificate| certificate.key != me);
         // A backup may also predate our first entry. Only an incarnation that starts with this boot needs no
         // confirmation.
         if has_others && (has_written || replica.identity.boot > 1) {
@@ -138,7 +143,9 @@ impl Replica {
         let id = checked.id;
         let fork = match log.fork {
             Some(proof) => {
-                let fork_seq = proof.check(id, &checked.public).map_err(|source| Reject::Fork { log: id, source })?;
+                let fork_seq = proof
+                    .check(id, &checked.public)
+                    .map_err(|source| Reject::Fork { log: id, source })?;
                 Some(Fork::restored(fork_seq, proof, &log.strays))
             }
             None => None,
@@ -160,20 +167,34 @@ impl Replica {
             self.begin_incarnation(IncarnationReason::ClockSetBack, effects);
         }
         match input {
-            Input::Addresses { observed, lan } => self.gossip.schedule.set_addresses(now.mono, observed, lan),
+            Input::Addresses { observed, lan } => {
+                self.gossip.schedule.set_addresses(now.mono, observed, lan)
+            }
             Input::LinkUp { peer, cost } => self.link_up(now, peer, cost, effects),
             Input::LinkDown { peer } => self.link_down(now, peer),
             Input::RoundTrip { peer, rtt_ms } => self.round_trip(now, peer, rtt_ms),
             Input::Message { peer, message } => self.handle_message(now, peer, *message, effects),
             Input::Beacon { peer, beacon } => self.handle_beacon(now, peer, *beacon, effects),
-            Input::Entries { peer, request, logs, entries } => {
+            Input::Entries {
+                peer,
+                request,
+                logs,
+                entries,
+            } => {
                 self.handle_entries(now, peer, request, logs, entries, effects);
             }
-            Input::Publish { token, readers, class, changes } => {
+            Input::Publish {
+                token,
+                readers,
+                class,
+                changes,
+            } => {
                 self.handle_publication(token, class, readers, changes, effects);
             }
             Input::Persisted { batch } => self.handle_persisted(now, batch, effects),
-            Input::PersistFailed { batch, logs } => self.handle_persist_failed(now, batch, logs, effects),
+            Input::PersistFailed { batch, logs } => {
+                self.handle_persist_failed(now, batch, logs, effects)
+            }
             Input::Shed { peer } => self.announce_everything(now, peer),
             Input::Charter { bytes } => {
                 self.handle_charter(now, None, &bytes, effects);
@@ -184,22 +205,37 @@ impl Replica {
                     effects.push(Effect::Event(Event::Rejected { peer: None, reject }));
                 }
             }
-            Input::HeadersLoaded { log, from, count_max, headers, stray } => {
+            Input::HeadersLoaded {
+                log,
+                from,
+                count_max,
+                headers,
+                stray,
+            } => {
                 self.learn_end(log, from, count_max, &headers);
                 self.adopt_stored(log, count_max, &headers);
-                self.fetcher().learn_expected(now, log, from, &headers, effects);
+                self.fetcher()
+                    .learn_expected(now, log, from, &headers, effects);
                 if count_max > 1 || self.forks.is_bisecting(&log) {
                     self.handle_loaded_headers(
                         now,
-                        HeaderQuery { log, from, count_max },
+                        HeaderQuery {
+                            log,
+                            from,
+                            count_max,
+                        },
                         &headers,
                         stray.as_deref(),
                         effects,
                     );
                 }
             }
-            Input::Corrupt { log, seqs } => self.fetcher().handle_corruption(now, log, &seqs, effects),
-            Input::UpdateStatements { due, replaced } => self.update_statements(&due, &replaced, effects),
+            Input::Corrupt { log, seqs } => {
+                self.fetcher().handle_corruption(now, log, &seqs, effects)
+            }
+            Input::UpdateStatements { due, replaced } => {
+                self.update_statements(&due, &replaced, effects)
+            }
             Input::Refetch { missing } => self.fetcher().refetch(now, missing, effects),
             Input::Tick => {}
         }
@@ -219,8 +255,12 @@ impl Replica {
         self.gossiper().run_schedule(now, effects);
         if self.peers.deadline().is_some_and(|due| due <= now.mono) {
             let (gossip_due, announces) = self.peers.due_now(now);
-            gossip_due.into_iter().for_each(|peer| self.gossiper().send_gossip(now, peer, effects));
-            announces.into_iter().for_each(|peer| self.send_announcements(now, peer, effects));
+            gossip_due
+                .into_iter()
+                .for_each(|peer| self.gossiper().send_gossip(now, peer, effects));
+            announces
+                .into_iter()
+                .for_each(|peer| self.send_announcements(now, peer, effects));
             if self.peers.next_stall().is_some_and(|due| due <= now.mono) {
                 self.fetch.invalidate_plan();
             }
@@ -237,7 +277,8 @@ impl Replica {
             self.fetcher().allow_fetch_of_all(now);
         }
         if is_backstop || self.stranded.due().is_some_and(|due| due <= now.mono) {
-            self.stranded.send_round(now, &self.logs, &mut self.peers, effects);
+            self.stranded
+                .send_round(now, &self.logs, &mut self.peers, effects);
         }
         if is_backstop {
             self.forks.end_stale_bisections(now);
@@ -251,11 +292,25 @@ impl Replica {
     /// Returns the time by which the driver must deliver the next input, which may be [`crate::Input::Tick`].
     #[must_use]
     pub fn deadline(&self) -> MonoMs {
-        let fetch =
-            [self.fetch.next_grace_end(), self.fetch.repair.due(), self.writes.retry(), self.confirm_deadline()];
-        let others = [self.peers.deadline(), self.stranded.due(), self.forks.strays.deadline(&self.peers)];
-        let always = self.backstop.min(self.gossip.deadline(&self.peers, &self.logs));
-        fetch.into_iter().chain(others).flatten().fold(always, MonoMs::min)
+        let fetch = [
+            self.fetch.next_grace_end(),
+            self.fetch.repair.due(),
+            self.writes.retry(),
+            self.confirm_deadline(),
+        ];
+        let others = [
+            self.peers.deadline(),
+            self.stranded.due(),
+            self.forks.strays.deadline(&self.peers),
+        ];
+        let always = self
+            .backstop
+            .min(self.gossip.deadline(&self.peers, &self.logs));
+        fetch
+            .into_iter()
+            .chain(others)
+            .flatten()
+            .fold(always, MonoMs::min)
     }
 
     /// Returns the frontier (version vector) that this node advertises: the durable contiguous head of each log.
@@ -309,6 +364,12 @@ impl Replica {
     /// Returns the durable contiguous height and last hash of `log`. An unknown log has height 0.
     #[must_use]
     pub fn head(&self, log: &LogId) -> Head {
-        self.logs.get(log).map_or(Head { height: 0, head: EntryHash::ZERO }, |state| state.durable())
+        self.logs.get(log).map_or(
+            Head {
+                height: 0,
+                head: EntryHash::ZERO,
+            },
+            |state| state.durable(),
+        )
     }
 }

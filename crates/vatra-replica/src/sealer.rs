@@ -24,7 +24,12 @@ pub(crate) struct Sealer {
 
 impl Sealer {
     pub(crate) fn new(seed: [u8; 32]) -> Sealer {
-        Sealer { seed, keys: BTreeMap::new(), workers: Workers::default(), packers: Vec::new() }
+        Sealer {
+            seed,
+            keys: BTreeMap::new(),
+            workers: Workers::default(),
+            packers: Vec::new(),
+        }
     }
 
     pub(crate) fn key_for(&self, readers: &Readers) -> Option<Arc<ContentKey>> {
@@ -32,10 +37,20 @@ impl Sealer {
     }
 
     /// Creates a key for `readers`, evicting the oldest if necessary. The caller must announce it at `seq` of `log`.
-    pub(crate) fn create_key(&mut self, log: LogId, seq: Seq, readers: &Readers) -> Arc<ContentKey> {
+    pub(crate) fn create_key(
+        &mut self,
+        log: LogId,
+        seq: Seq,
+        readers: &Readers,
+    ) -> Arc<ContentKey> {
         if self.keys.len() >= KEYS_MAX {
-            let oldest = self.keys.values().map(|key| key.reference().announced).min();
-            self.keys.retain(|_, key| Some(key.reference().announced) != oldest);
+            let oldest = self
+                .keys
+                .values()
+                .map(|key| key.reference().announced)
+                .min();
+            self.keys
+                .retain(|_, key| Some(key.reference().announced) != oldest);
         }
         let key = Arc::new(ContentKey::derive(&self.seed, log, seq, readers.clone()));
         self.keys.insert(readers.clone(), key.clone());
@@ -48,11 +63,17 @@ impl Sealer {
             return;
         }
         let workers = self.workers.for_changes(changes.len());
-        self.packers.resize_with(self.packers.len().max(workers.count()), Packer::new);
+        self.packers
+            .resize_with(self.packers.len().max(workers.count()), Packer::new);
         let share = changes.len().div_ceil(workers.count());
-        workers.map(changes.chunks_mut(share).zip(&mut self.packers).collect(), |(changes, packer)| {
-            changes.iter_mut().for_each(|(key, change)| **change = key.seal(packer, change));
-        });
+        workers.map(
+            changes.chunks_mut(share).zip(&mut self.packers).collect(),
+            |(changes, packer)| {
+                changes
+                    .iter_mut()
+                    .for_each(|(key, change)| **change = key.seal(packer, change));
+            },
+        );
     }
 
     /// Drops all keys. Required whenever their announcements may no longer be in this node's current log.
@@ -68,13 +89,18 @@ mod tests {
     #[test]
     fn oldest_key_is_evicted_at_limit() {
         let readers = |number: u64| {
-            let audience = vec![format!("M{number}").parse().unwrap()].try_into().unwrap();
+            let audience = vec![format!("M{number}").parse().unwrap()]
+                .try_into()
+                .unwrap();
             Readers::with_keys(&audience, |_| None)
         };
         let mut sealer = Sealer::new([1; 32]);
         for number in 1..=6 {
             sealer.create_key(LogId([1; 16]), Seq(number), &readers(number));
         }
-        assert_eq!(Vec::from_iter((1..=6).filter(|number| sealer.key_for(&readers(*number)).is_some())), [3, 4, 5, 6]);
+        assert_eq!(
+            Vec::from_iter((1..=6).filter(|number| sealer.key_for(&readers(*number)).is_some())),
+            [3, 4, 5, 6]
+        );
     }
 }

@@ -173,8 +173,12 @@ impl Replica {
 
     fn nodes(&self) -> Vec<NodeStatus> {
         let admitted = self.trust.nodes().map(|certificate| certificate.key);
-        let known: BTreeSet<NodeKey> = admitted.chain(self.gossip.beacons().iter().map(|(node, _)| *node)).collect();
-        let others = known.into_iter().filter(|node| *node != self.identity.key());
+        let known: BTreeSet<NodeKey> = admitted
+            .chain(self.gossip.beacons().iter().map(|(node, _)| *node))
+            .collect();
+        let others = known
+            .into_iter()
+            .filter(|node| *node != self.identity.key());
         let reachable = self.reachable();
         let status = |node: NodeKey| {
             let latest = self.gossip.beacons().get(&node);
@@ -200,14 +204,17 @@ impl Replica {
             let ours = self.trust.charter().short_hash(latest.beacon.charter_epoch);
             ours.is_some_and(|ours| ours != latest.beacon.charter_hash)
         };
-        self.peers.with_other_charter.contains(node) || self.gossip.beacons().get(node).is_some_and(differs)
+        self.peers.with_other_charter.contains(node)
+            || self.gossip.beacons().get(node).is_some_and(differs)
     }
 
     /// Returns the other nodes to which a path of live links leads, according to the latest beacons.
     #[must_use]
     pub fn reachable(&self) -> BTreeSet<NodeKey> {
         let me = self.identity.key();
-        self.gossip.topology_snapshot(me, &self.peers).reachable(&me)
+        self.gossip
+            .topology_snapshot(me, &self.peers)
+            .reachable(&me)
     }
 
     /// Returns whether a node's latest advertisement could postdate the end of our own link to it.
@@ -215,11 +222,18 @@ impl Replica {
     /// The topology alone is not enough, because it keeps a path to a failed node until its other neighbours notice the
     /// failure.
     fn is_seen_since_unlink(&self, node: &NodeKey) -> bool {
-        let (Some(unlinked_at), Some(latest)) = (self.peers.unlinked.get(node), self.gossip.beacons().get(node)) else {
+        let (Some(unlinked_at), Some(latest)) = (
+            self.peers.unlinked.get(node),
+            self.gossip.beacons().get(node),
+        ) else {
             return true;
         };
         latest.last_seen > *unlinked_at
-            || latest.beacon.neighbours.iter().all(|neighbour| neighbour.node != self.identity.key())
+            || latest
+                .beacon
+                .neighbours
+                .iter()
+                .all(|neighbour| neighbour.node != self.identity.key())
     }
 
     /// Returns the lag and connectivity of each member.
@@ -228,12 +242,17 @@ impl Replica {
         for member in &self.trust.charter().current().members {
             lags.insert(member.code, MemberLag::default());
         }
-        for (member, (entries, behind_ms)) in self.fetch.missing(now, &self.logs, &self.peers, self.gossip.beacons()) {
+        for (member, (entries, behind_ms)) in
+            self.fetch
+                .missing(now, &self.logs, &self.peers, self.gossip.beacons())
+        {
             let lag = lags.entry(member).or_default();
             (lag.entries, lag.behind_ms) = (entries, behind_ms);
         }
         for node in self.nodes() {
-            let Some(lag) = node.member.map(|member| lags.entry(member).or_default()) else { continue };
+            let Some(lag) = node.member.map(|member| lags.entry(member).or_default()) else {
+                continue;
+            };
             lag.linked |= node.linked;
             lag.reachable |= node.reachable;
             lag.last_seen = lag.last_seen.max(node.last_seen);
@@ -241,12 +260,16 @@ impl Replica {
         }
         for (member, lag) in &mut lags {
             lag.unlinked_since = lag.unlinked_since.filter(|_| !lag.linked);
-            lag.eta_ms = (lag.entries > 0).then(|| self.fetch.rates.eta_ms(now.mono, member, lag.entries)).flatten();
+            lag.eta_ms = (lag.entries > 0)
+                .then(|| self.fetch.rates.eta_ms(now.mono, member, lag.entries))
+                .flatten();
         }
         lags
     }
 
-    fn log_statuses<'l>(logs: impl Iterator<Item = (&'l LogId, &'l crate::log::LogState)>) -> Vec<LogStatus> {
+    fn log_statuses<'l>(
+        logs: impl Iterator<Item = (&'l LogId, &'l crate::log::LogState)>,
+    ) -> Vec<LogStatus> {
         let status = |(log, state): (&LogId, &crate::log::LogState)| LogStatus {
             log: *log,
             origin: state.origin(),
@@ -270,25 +293,49 @@ impl Replica {
             false => **height > seq.0,
         });
         let mut holders: BTreeSet<NodeKey> = nodes.map(|(node, _)| *node).collect();
-        let ahead =
-            self.gossip.beacons().iter().filter(|(_, latest)| !is_stray && latest.ahead.contains(&(*log, seq.0)));
+        let ahead = self
+            .gossip
+            .beacons()
+            .iter()
+            .filter(|(_, latest)| !is_stray && latest.ahead.contains(&(*log, seq.0)));
         holders.extend(ahead.map(|(node, _)| *node));
         if is_stray || state.is_some_and(|state| state.contains_durable(seq.0)) {
             holders.insert(self.identity.key());
         }
-        let admitted: BTreeSet<NodeKey> = self.trust.nodes().map(|certificate| certificate.key).collect();
+        let admitted: BTreeSet<NodeKey> = self
+            .trust
+            .nodes()
+            .map(|certificate| certificate.key)
+            .collect();
         let others = admitted.difference(&holders).copied().collect();
-        Reach { holders, others, heights }
+        Reach {
+            holders,
+            others,
+            heights,
+        }
     }
 
     /// Returns the highest known height of `log` at each node, including this one.
     fn known_heights(&self, log: &LogId) -> BTreeMap<NodeKey, u64> {
-        let own = self.logs.get(log).map(|state| (self.identity.key(), state.durable().height));
-        let announced =
-            self.gossip.beacons().iter().filter_map(|(node, latest)| Some((*node, *latest.heights.get(log)?)));
-        let linked = self.peers.iter().map(|(node, peer)| (*node, peer.heights.of(log)));
+        let own = self
+            .logs
+            .get(log)
+            .map(|state| (self.identity.key(), state.durable().height));
+        let announced = self
+            .gossip
+            .beacons()
+            .iter()
+            .filter_map(|(node, latest)| Some((*node, *latest.heights.get(log)?)));
+        let linked = self
+            .peers
+            .iter()
+            .map(|(node, peer)| (*node, peer.heights.of(log)));
         let mut heights = BTreeMap::new();
-        for (node, height) in own.into_iter().chain(announced).chain(linked.filter(|(_, height)| *height > 0)) {
+        for (node, height) in own
+            .into_iter()
+            .chain(announced)
+            .chain(linked.filter(|(_, height)| *height > 0))
+        {
             let highest = heights.entry(node).or_insert(height);
             *highest = height.max(*highest);
         }
@@ -304,7 +351,9 @@ impl Replica {
     /// Returns whether an entry has been accepted, whether or not it is durable yet.
     #[must_use]
     pub fn has_entry(&self, log: &LogId, seq: Seq) -> bool {
-        self.logs.get(log).is_some_and(|state| state.contains(seq.0))
+        self.logs
+            .get(log)
+            .is_some_and(|state| state.contains(seq.0))
     }
 
     /// Returns the heights that `node` has reported in gossip or over a link. The map is empty if it has reported none
@@ -314,8 +363,18 @@ impl Replica {
     /// sequence numbers, and pruning on the basis of its height would lose them.
     #[must_use]
     pub fn heights_of(&self, node: &NodeKey) -> BTreeMap<LogId, u64> {
-        let mut heights = self.gossip.beacons().get(node).map(|latest| latest.heights.clone()).unwrap_or_default();
-        for (log, known) in self.peers.get(node).into_iter().flat_map(|peer| peer.heights.iter()) {
+        let mut heights = self
+            .gossip
+            .beacons()
+            .get(node)
+            .map(|latest| latest.heights.clone())
+            .unwrap_or_default();
+        for (log, known) in self
+            .peers
+            .get(node)
+            .into_iter()
+            .flat_map(|peer| peer.heights.iter())
+        {
             let height = heights.entry(*log).or_insert(0);
             *height = (*height).max(*known);
         }
@@ -331,9 +390,15 @@ impl Replica {
     pub fn federation_time(&self, now: Now) -> WallMs {
         let mut members = BTreeMap::from([(self.identity.member(), vec![now.wall])]);
         for (node, latest) in self.gossip.beacons().iter() {
-            let clock = latest.pulse.as_ref().map_or(latest.beacon.clock, |(pulse, _)| pulse.clock);
+            let clock = latest
+                .pulse
+                .as_ref()
+                .map_or(latest.beacon.clock, |(pulse, _)| pulse.clock);
             if let Some(member) = self.trust.member(node) {
-                members.entry(member).or_default().push(clock.plus(now.mono.since(latest.last_seen)));
+                members
+                    .entry(member)
+                    .or_default()
+                    .push(clock.plus(now.mono.since(latest.last_seen)));
             }
         }
         let lower_median = |mut clocks: Vec<WallMs>| {
@@ -346,7 +411,11 @@ impl Replica {
     /// Returns the frontier hash that each node last advertised.
     #[must_use]
     pub fn announced_frontiers(&self) -> BTreeMap<NodeKey, [u8; 32]> {
-        self.gossip.beacons().iter().map(|(node, latest)| (*node, latest.frontier_hash())).collect()
+        self.gossip
+            .beacons()
+            .iter()
+            .map(|(node, latest)| (*node, latest.frontier_hash()))
+            .collect()
     }
 
     /// Returns the IDs of all registered logs, in ascending order.

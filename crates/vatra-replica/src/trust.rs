@@ -78,7 +78,12 @@ impl Trust {
     /// Creates a trust store for `charter` with no known nodes.
     #[must_use]
     pub fn new(charter: Charter) -> Trust {
-        Trust { charter, scheme: None, nodes: BTreeMap::new(), configured: Vec::new() }
+        Trust {
+            charter,
+            scheme: None,
+            nodes: BTreeMap::new(),
+            configured: Vec::new(),
+        }
     }
 
     /// Replaces the signature scheme for entries and beacons, for use in simulations (ADR 0019).
@@ -122,7 +127,11 @@ impl Trust {
         self.remember(signed, true)
     }
 
-    fn remember(&mut self, signed: &SignedCertificate, has_consented: bool) -> Result<bool, AdmitError> {
+    fn remember(
+        &mut self,
+        signed: &SignedCertificate,
+        has_consented: bool,
+    ) -> Result<bool, AdmitError> {
         let (key, certificate) = (signed.certificate().key, signed.certificate());
         if let Some(known) = self.nodes.get_mut(&key)
             && known.signed == *signed
@@ -132,8 +141,9 @@ impl Trust {
         }
         let role = self.charter.admit(signed)?;
         let known = self.nodes.get_mut(&key);
-        let is_same_member =
-            known.as_ref().is_some_and(|known| known.signed.certificate().member == certificate.member);
+        let is_same_member = known
+            .as_ref()
+            .is_some_and(|known| known.signed.certificate().member == certificate.member);
         let has_consented = match known {
             Some(known) if is_same_member => {
                 known.has_consented |= has_consented;
@@ -154,14 +164,26 @@ impl Trust {
                 source,
             })
         })?;
-        self.nodes.insert(key, KnownNode { signed: signed.clone(), public, role, has_consented });
+        self.nodes.insert(
+            key,
+            KnownNode {
+                signed: signed.clone(),
+                public,
+                role,
+                has_consented,
+            },
+        );
         Ok(true)
     }
 
     /// Returns whether another certificate of this member fits within the limits.
     fn has_capacity(&self, signed: &SignedCertificate) -> bool {
         let member = signed.certificate().member;
-        let of_member = self.nodes.values().filter(|known| known.signed.certificate().member == member).count();
+        let of_member = self
+            .nodes
+            .values()
+            .filter(|known| known.signed.certificate().member == member)
+            .count();
         self.nodes.len() < CERTIFICATES_MAX && of_member < CERTIFICATES_PER_MEMBER_MAX
     }
 
@@ -178,13 +200,14 @@ impl Trust {
     pub(crate) fn install(&mut self, charter: Charter, own: &SignedCertificate) {
         self.charter = charter;
         let charter = &self.charter;
-        self.nodes.retain(|_, known| match charter.admit(&known.signed) {
-            Ok(role) => {
-                known.role = role;
-                true
-            }
-            Err(_) => false,
-        });
+        self.nodes
+            .retain(|_, known| match charter.admit(&known.signed) {
+                Ok(role) => {
+                    known.role = role;
+                    true
+                }
+                Err(_) => false,
+            });
         // Our own certificate was dropped if an earlier epoch removed our member, and this epoch may list it again.
         let _ = self.learn_from_node(own);
         let configured = std::mem::take(&mut self.configured);
@@ -225,9 +248,17 @@ impl Trust {
     ///
     /// Returns [`Reject`] if the signature is invalid.
     pub fn check_pulse(&self, signed: &SignedPulse, node: &NodeKey) -> Result<bool, Reject> {
-        let Some(known) = self.nodes.get(node) else { return Ok(false) };
-        let malformed = |e: VerifyError| Reject::Malformed { what: "pulse", detail: e.to_string() };
-        signed.verify(&known.public).map(|()| true).map_err(malformed)
+        let Some(known) = self.nodes.get(node) else {
+            return Ok(false);
+        };
+        let malformed = |e: VerifyError| Reject::Malformed {
+            what: "pulse",
+            detail: e.to_string(),
+        };
+        signed
+            .verify(&known.public)
+            .map(|()| true)
+            .map_err(malformed)
     }
 
     /// Verifies a log descriptor against the charter.
@@ -238,21 +269,36 @@ impl Trust {
     ///
     /// Returns [`Reject`] if the certificate is invalid in the log's term.
     pub fn check_log(&self, descriptor: LogDescriptor) -> Result<CheckedLog, Reject> {
-        let signed = SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
+        let signed =
+            SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
         let certificate = signed.certificate().clone();
-        let (role, term) = (self.charter.log_role(certificate.member), descriptor.incarnation.term());
+        let (role, term) = (
+            self.charter.log_role(certificate.member),
+            descriptor.incarnation.term(),
+        );
         let public = match self.nodes.get(&certificate.key) {
-            Some(known) if known.signed == signed && term == self.charter.term(certificate.member) => {
+            Some(known)
+                if known.signed == signed && term == self.charter.term(certificate.member) =>
+            {
                 known.public.clone()
             }
             _ => {
                 self.charter.admit_in_term(&signed, term)?;
-                let malformed = |e: VerifyError| Reject::Malformed { what: "node key", detail: e.to_string() };
+                let malformed = |e: VerifyError| Reject::Malformed {
+                    what: "node key",
+                    detail: e.to_string(),
+                };
                 self.public(&certificate.key).map_err(malformed)?
             }
         };
         let id = certificate.log(descriptor.incarnation);
-        Ok(CheckedLog { id, descriptor, certificate, role, public })
+        Ok(CheckedLog {
+            id,
+            descriptor,
+            certificate,
+            role,
+            public,
+        })
     }
 
     /// Verifies a fork proof: the log's descriptor, and the origin's signatures on two conflicting headers.
@@ -262,8 +308,17 @@ impl Trust {
     /// Returns [`Reject`] if the descriptor or the proof is invalid.
     pub fn check_fork(&self, proof: ForkProof) -> Result<(CheckedLog, CheckedFork), Reject> {
         let log = self.check_log(proof.log.clone())?;
-        let fork_seq = proof.check(log.id, &log.public).map_err(|source| Reject::Fork { log: log.id, source })?;
-        let fork = CheckedFork { log: log.id, seq: fork_seq, proof };
+        let fork_seq = proof
+            .check(log.id, &log.public)
+            .map_err(|source| Reject::Fork {
+                log: log.id,
+                source,
+            })?;
+        let fork = CheckedFork {
+            log: log.id,
+            seq: fork_seq,
+            proof,
+        };
         Ok((log, fork))
     }
 
@@ -277,25 +332,39 @@ impl Trust {
     /// Returns [`Reject`] if the beacon is malformed, its signature is invalid, or its certificate is not admitted
     /// for another reason.
     pub fn check_beacon(&self, signed: SignedBeacon) -> Result<Option<CheckedBeacon>, Reject> {
-        let malformed = |detail: String| Reject::Malformed { what: "beacon", detail };
+        let malformed = |detail: String| Reject::Malformed {
+            what: "beacon",
+            detail,
+        };
         let beacon = signed.beacon().map_err(|e| malformed(e.to_string()))?;
         let certificate = match &beacon.certificate {
             Some(bytes) => Some(SignedCertificate::decode(bytes).map_err(AdmitError::Certificate)?),
             None => None,
         };
-        if certificate.as_ref().is_some_and(|certificate| certificate.certificate().key != beacon.node) {
+        if certificate
+            .as_ref()
+            .is_some_and(|certificate| certificate.certificate().key != beacon.node)
+        {
             return Err(malformed("certificate belongs to a different node".into()));
         }
         let public = match (&certificate, self.nodes.get(&beacon.node)) {
             (_, Some(known)) => known.public.clone(),
             (Some(certificate), None) => match self.charter.admit(certificate) {
-                Ok(_) => self.public(&beacon.node).map_err(|e| malformed(e.to_string()))?,
+                Ok(_) => self
+                    .public(&beacon.node)
+                    .map_err(|e| malformed(e.to_string()))?,
                 Err(AdmitError::Revoked(_)) => return Ok(None),
                 Err(error) => return Err(error.into()),
             },
             (None, None) => return Ok(None),
         };
-        signed.verify(&public).map_err(|e| malformed(e.to_string()))?;
-        Ok(Some(CheckedBeacon { signed, beacon, certificate }))
+        signed
+            .verify(&public)
+            .map_err(|e| malformed(e.to_string()))?;
+        Ok(Some(CheckedBeacon {
+            signed,
+            beacon,
+            certificate,
+        }))
     }
 }

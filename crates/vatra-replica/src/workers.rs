@@ -21,7 +21,12 @@ impl Workers {
     /// # Errors
     /// Fails if the operating system cannot start a thread.
     pub fn start(count: usize, name: &'static str) -> Result<Workers, ThreadPoolBuildError> {
-        let build = || ThreadPoolBuilder::new().num_threads(count).thread_name(move |_| name.to_owned()).build();
+        let build = || {
+            ThreadPoolBuilder::new()
+                .num_threads(count)
+                .thread_name(move |_| name.to_owned())
+                .build()
+        };
         Ok(Workers((count > 1).then(build).transpose()?.map(Arc::new)))
     }
 
@@ -41,7 +46,11 @@ impl Workers {
     ///
     /// # Panics
     /// Propagates a panic of `function`.
-    pub fn map<T: Send, R: Send>(&self, items: Vec<T>, function: impl Fn(T) -> R + Send + Sync) -> Vec<R> {
+    pub fn map<T: Send, R: Send>(
+        &self,
+        items: Vec<T>,
+        function: impl Fn(T) -> R + Send + Sync,
+    ) -> Vec<R> {
         match &self.0 {
             Some(pool) => pool.install(|| items.into_par_iter().map(function).collect()),
             None => items.into_iter().map(function).collect(),
@@ -56,10 +65,18 @@ mod tests {
     #[test]
     fn only_large_batches_leave_calling_thread() {
         let workers = Workers::start(2, "worker").unwrap();
-        for (changes, is_parallel) in [(PARALLEL_CHANGES_MIN - 1, false), (PARALLEL_CHANGES_MIN, true)] {
+        for (changes, is_parallel) in [
+            (PARALLEL_CHANGES_MIN - 1, false),
+            (PARALLEL_CHANGES_MIN, true),
+        ] {
             let on_worker = |item| (item, std::thread::current().name() == Some("worker"));
-            let results = workers.for_changes(changes).map(Vec::from_iter(0..100), on_worker);
-            assert_eq!(results, Vec::from_iter((0..100).map(|item| (item, is_parallel))));
+            let results = workers
+                .for_changes(changes)
+                .map(Vec::from_iter(0..100), on_worker);
+            assert_eq!(
+                results,
+                Vec::from_iter((0..100).map(|item| (item, is_parallel)))
+            );
         }
     }
 }

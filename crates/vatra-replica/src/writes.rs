@@ -81,8 +81,17 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
-    pub(crate) fn stage(&mut self, entry: Arc<CheckedEntry>, source: EntrySource, placement: Placement) {
-        self.staged.push(Staged { entry, source, placement });
+    pub(crate) fn stage(
+        &mut self,
+        entry: Arc<CheckedEntry>,
+        source: EntrySource,
+        placement: Placement,
+    ) {
+        self.staged.push(Staged {
+            entry,
+            source,
+            placement,
+        });
     }
 
     /// Stages a newly installed charter.
@@ -94,18 +103,25 @@ impl Writes {
     pub(crate) fn retain_of(&mut self, log: &LogId, belongs: impl Fn(&CheckedEntry) -> bool) {
         self.staged.retain(|staged| {
             // Keep repairs: they only rewrite a row that is already stored.
-            staged.placement == Placement::Repair || staged.entry.header().log != *log || belongs(&staged.entry)
+            staged.placement == Placement::Repair
+                || staged.entry.header().log != *log
+                || belongs(&staged.entry)
         });
     }
 
     /// Returns the entries of the in-flight batch.
     pub(crate) fn in_flight(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
-        self.in_flight.iter().flat_map(|flight| &flight.batch.entries)
+        self.in_flight
+            .iter()
+            .flat_map(|flight| &flight.batch.entries)
     }
 
     /// Returns all staged and in-flight entries.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
-        self.staged.iter().map(|staged| &staged.entry).chain(self.in_flight())
+        self.staged
+            .iter()
+            .map(|staged| &staged.entry)
+            .chain(self.in_flight())
     }
 
     pub(crate) fn is_writable(&self) -> bool {
@@ -147,28 +163,49 @@ impl Replica {
         }
         let of_others = self.writes.staged.len();
         let tokens = self.sign_outbox(now, effects);
-        let own = Vec::from_iter(self.writes.staged.iter().skip(of_others).map(|staged| staged.entry.clone()));
+        let own = Vec::from_iter(
+            self.writes
+                .staged
+                .iter()
+                .skip(of_others)
+                .map(|staged| staged.entry.clone()),
+        );
         own.iter().for_each(|entry| self.logs.charge_staged(entry));
         self.learn_statements(&own, effects);
         let removals = self.logs.take_removals();
         let (logs, forks) = self.logs.unsaved();
         let writes = &mut self.writes;
         let charter = writes.charter.take();
-        let is_empty = logs.is_empty() && forks.is_empty() && writes.staged.is_empty() && removals.is_none();
+        let is_empty =
+            logs.is_empty() && forks.is_empty() && writes.staged.is_empty() && removals.is_none();
         if is_empty && charter.is_none() && writes.incarnation.is_none() {
             return;
         }
         let staged = std::mem::take(&mut writes.staged);
         let hashes_of = |placement: Placement| {
-            staged.iter().filter(move |staged| staged.placement == placement).map(|staged| staged.entry.hash())
+            staged
+                .iter()
+                .filter(move |staged| staged.placement == placement)
+                .map(|staged| staged.entry.hash())
         };
-        let (strays, repaired) = (hashes_of(Placement::Stray).collect(), hashes_of(Placement::Repair).collect());
+        let (strays, repaired) = (
+            hashes_of(Placement::Stray).collect(),
+            hashes_of(Placement::Repair).collect(),
+        );
         let refetched = hashes_of(Placement::Refetch).collect();
         let identity = &self.identity;
-        let incarnation = writes.incarnation.take().map(|reason| (identity.incarnation(), identity.opened(), reason));
-        let is_just_signed = !staged.is_empty() && staged.iter().all(|staged| staged.source == EntrySource::Local);
-        let (source, entries) =
-            staged.into_iter().map(|staged| (staged.source, self.logs.stripped(staged.entry))).unzip();
+        let incarnation = writes
+            .incarnation
+            .take()
+            .map(|reason| (identity.incarnation(), identity.opened(), reason));
+        let is_just_signed = !staged.is_empty()
+            && staged
+                .iter()
+                .all(|staged| staged.source == EntrySource::Local);
+        let (source, entries) = staged
+            .into_iter()
+            .map(|staged| (staged.source, self.logs.stripped(staged.entry)))
+            .unzip();
         writes.last_batch += 1;
         let (id, hlc) = (writes.last_batch, identity.latest_hlc());
         let batch = Arc::new(Batch {
@@ -186,15 +223,25 @@ impl Replica {
             hlc,
         });
         effects.push(Effect::Persist(batch.clone()));
-        writes.in_flight = Some(InFlight { batch, source, publications: tokens });
+        writes.in_flight = Some(InFlight {
+            batch,
+            source,
+            publications: tokens,
+        });
     }
 
     /// Handles a durable batch. Only now are publications acknowledged and entries sent to peers.
     pub(crate) fn handle_persisted(&mut self, now: Now, batch: u64, effects: &mut Vec<Effect>) {
-        let Some(done) = self.writes.in_flight.take() else { return };
-        assert_eq!(done.batch.id, batch, "only one batch is in flight at a time");
+        let Some(done) = self.writes.in_flight.take() else {
+            return;
+        };
+        assert_eq!(
+            done.batch.id, batch,
+            "only one batch is in flight at a time"
+        );
         let strays = self.logs.mark_durable(&done.batch);
-        self.logs.reset_staged(self.writes.entries().map(Arc::as_ref));
+        self.logs
+            .reset_staged(self.writes.entries().map(Arc::as_ref));
         for (log, stray) in strays {
             self.forks.strays.announce(now, log, Some(stray));
             self.forks.check_broken_chain(&log, &mut self.logs);
@@ -205,8 +252,19 @@ impl Replica {
         }
         self.handle_forks_saved(&done.batch, effects);
         self.forks.queue_deferred_lookups(&self.logs);
-        let forked = |log: &LogId| self.logs.get(log).is_some_and(|state| state.complete_trunk_hash().is_some());
-        for log in done.batch.logs.iter().map(|(log, _)| *log).filter(forked).collect::<Vec<_>>() {
+        let forked = |log: &LogId| {
+            self.logs
+                .get(log)
+                .is_some_and(|state| state.complete_trunk_hash().is_some())
+        };
+        for log in done
+            .batch
+            .logs
+            .iter()
+            .map(|(log, _)| *log)
+            .filter(forked)
+            .collect::<Vec<_>>()
+        {
             // The trunk may have just become complete, so check that the strays at the fork point chain to it.
             self.forks.strays.announce(now, log, None);
             self.forks.check_broken_chain(&log, &mut self.logs);
@@ -219,14 +277,32 @@ impl Replica {
             });
         }
         let is_apart = |hash| {
-            [&done.batch.strays, &done.batch.repaired, &done.batch.refetched].iter().any(|set| set.contains(&hash))
+            [
+                &done.batch.strays,
+                &done.batch.repaired,
+                &done.batch.refetched,
+            ]
+            .iter()
+            .any(|set| set.contains(&hash))
         };
         // A revocation that arrived during the write may have invalidated the entry.
         let is_spread = |entry: &CheckedEntry| !is_apart(entry.hash()) && self.logs.covers(entry);
-        let spread = done.batch.entries.iter().zip(&done.source).filter(|(entry, _)| is_spread(entry));
-        let (entries, source): (Vec<_>, Vec<_>) = spread.map(|(entry, source)| (entry.clone(), *source)).unzip();
+        let spread = done
+            .batch
+            .entries
+            .iter()
+            .zip(&done.source)
+            .filter(|(entry, _)| is_spread(entry));
+        let (entries, source): (Vec<_>, Vec<_>) = spread
+            .map(|(entry, source)| (entry.clone(), *source))
+            .unzip();
         self.broadcast(now, &entries, &source, effects);
-        for entry in done.batch.entries.iter().filter(|entry| done.batch.repaired.contains(&entry.hash())) {
+        for entry in done
+            .batch
+            .entries
+            .iter()
+            .filter(|entry| done.batch.repaired.contains(&entry.hash()))
+        {
             self.finish_repair(now, entry, effects);
         }
         let mut fetcher = self.fetcher();
@@ -245,8 +321,16 @@ impl Replica {
         if !self.fetch.repair.complete(log, seq) {
             return;
         }
-        let height = self.logs.get(&log).map_or(0, |state| state.accepted().height);
-        if seq.0 >= height && !self.fetch.repair.has_corrupt_entries(&log, height..u64::MAX) {
+        let height = self
+            .logs
+            .get(&log)
+            .map_or(0, |state| state.accepted().height);
+        if seq.0 >= height
+            && !self
+                .fetch
+                .repair
+                .has_corrupt_entries(&log, height..u64::MAX)
+        {
             // The stranded entries were sent to peers without this one.
             self.stranded.resend(now, log, &mut self.peers);
         }
@@ -265,13 +349,31 @@ impl Replica {
         logs: Vec<RestoredLog>,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(failed) = self.writes.in_flight.take() else { return };
-        assert_eq!(failed.batch.id, batch, "only one batch is in flight at a time");
-        effects
-            .extend(failed.publications.iter().map(|publication| Effect::PublishRejected { token: publication.token }));
+        let Some(failed) = self.writes.in_flight.take() else {
+            return;
+        };
+        assert_eq!(
+            failed.batch.id, batch,
+            "only one batch is in flight at a time"
+        );
+        effects.extend(
+            failed
+                .publications
+                .iter()
+                .map(|publication| Effect::PublishRejected {
+                    token: publication.token,
+                }),
+        );
         self.writes.outbox.reject_all(effects);
-        self.writes.charter = self.writes.charter.take().or_else(|| failed.batch.charter.clone());
-        self.writes.incarnation = self.writes.incarnation.or(failed.batch.incarnation.map(|(_, _, reason)| reason));
+        self.writes.charter = self
+            .writes
+            .charter
+            .take()
+            .or_else(|| failed.batch.charter.clone());
+        self.writes.incarnation = self
+            .writes
+            .incarnation
+            .or(failed.batch.incarnation.map(|(_, _, reason)| reason));
         self.writes.staged.clear();
         self.identity.sealer.clear();
         self.logs.reset_staged(std::iter::empty());
@@ -284,7 +386,10 @@ impl Replica {
             let _ = self.restore_log(log);
         }
         // Announce any part of the batch that did reach the disk. It is no longer pushed.
-        let grown = self.logs.durable_heights().filter(|(log, height)| *height > before.get(log).copied().unwrap_or(0));
+        let grown = self
+            .logs
+            .durable_heights()
+            .filter(|(log, height)| *height > before.get(log).copied().unwrap_or(0));
         let grown: Vec<LogId> = grown.map(|(log, _)| log).collect();
         self.announce_logs(now, &grown);
         for (entry, source) in failed.batch.entries.iter().zip(failed.source) {
@@ -307,10 +412,18 @@ impl Replica {
     }
 
     /// Starts a new incarnation, and stages it for the next batch.
-    pub(crate) fn begin_incarnation(&mut self, reason: IncarnationReason, effects: &mut Vec<Effect>) {
-        self.identity.begin_incarnation(self.trust.charter().term(self.identity.member()));
+    pub(crate) fn begin_incarnation(
+        &mut self,
+        reason: IncarnationReason,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.identity
+            .begin_incarnation(self.trust.charter().term(self.identity.member()));
         self.writes.incarnation = Some(reason);
-        effects.push(Effect::Event(Event::NewIncarnation { incarnation: self.identity.incarnation(), reason }));
+        effects.push(Effect::Event(Event::NewIncarnation {
+            incarnation: self.identity.incarnation(),
+            reason,
+        }));
     }
 
     /// Sets whether the store accepts writes, which is advertised to other nodes. Catch-up pauses while the store is

@@ -49,16 +49,24 @@ impl Cipher {
         Hkdf::<Sha256>::new(Some(salt), secret)
             .expand(info.as_bytes(), &mut *keys)
             .expect("64 bytes is a valid HKDF output length");
-        Cipher { nonces: keyed(&keys[..32]), aead_key: Zeroizing::new(*keys.last_chunk().expect("there are 64 bytes")) }
+        Cipher {
+            nonces: keyed(&keys[..32]),
+            aead_key: Zeroizing::new(*keys.last_chunk().expect("there are 64 bytes")),
+        }
     }
 
     /// Returns a temporary AEAD key, because ring does not zeroise its keys.
     fn aead(&self) -> LessSafeKey {
-        LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &*self.aead_key).expect("the key is 32 bytes long"))
+        LessSafeKey::new(
+            UnboundKey::new(&CHACHA20_POLY1305, &*self.aead_key).expect("the key is 32 bytes long"),
+        )
     }
 
     pub(crate) fn seal(&self, plain: &[u8]) -> Vec<u8> {
-        let nonce: [u8; NONCE_BYTES] = *self.mac(plain).first_chunk().expect("the MAC is longer than the nonce");
+        let nonce: [u8; NONCE_BYTES] = *self
+            .mac(plain)
+            .first_chunk()
+            .expect("the MAC is longer than the nonce");
         let mut sealed = [&[FORMAT_VERSION][..], &nonce, plain, &[0; TAG_BYTES]].concat();
         let (text, tag) = sealed[1 + NONCE_BYTES..].split_at_mut(plain.len());
         let result = self.aead().seal_in_place_separate_tag(
@@ -71,19 +79,27 @@ impl Cipher {
     }
 
     pub(crate) fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
-        let ([version, nonce @ ..], msg) =
-            sealed.split_first_chunk::<{ 1 + NONCE_BYTES }>().ok_or(OpenError::Unreadable)?;
+        let ([version, nonce @ ..], msg) = sealed
+            .split_first_chunk::<{ 1 + NONCE_BYTES }>()
+            .ok_or(OpenError::Unreadable)?;
         if *version != FORMAT_VERSION {
             return Err(OpenError::Newer);
         }
         let mut plain = msg.to_vec();
-        let result =
-            self.aead().open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from([FORMAT_VERSION]), &mut plain);
+        let result = self.aead().open_in_place(
+            Nonce::assume_unique_for_key(*nonce),
+            Aad::from([FORMAT_VERSION]),
+            &mut plain,
+        );
         let len = result.map_err(|_| OpenError::Unreadable)?.len();
         plain.truncate(len);
         // Accept only the synthetic nonce, so that each plaintext has exactly one valid ciphertext.
         let nonce_matches = self.mac(&plain)[..NONCE_BYTES].ct_eq(nonce);
-        if nonce_matches.into() { Ok(plain) } else { Err(OpenError::Unreadable) }
+        if nonce_matches.into() {
+            Ok(plain)
+        } else {
+            Err(OpenError::Unreadable)
+        }
     }
 
     /// Seals less than 64 KiB of plaintext, padded so that the ciphertext size is a power of two.
@@ -91,7 +107,9 @@ impl Cipher {
     /// The plaintext is treated as being at least `min_len` bytes long.
     pub(crate) fn seal_padded(&self, text: &[u8], min_len: usize) -> Vec<u8> {
         let length = u16::try_from(text.len()).expect("the plaintext is shorter than 64 KiB");
-        let sealed_len = (OVERHEAD_BYTES + 2 + text.len().max(min_len)).next_power_of_two().max(PADDED_BYTES_MIN);
+        let sealed_len = (OVERHEAD_BYTES + 2 + text.len().max(min_len))
+            .next_power_of_two()
+            .max(PADDED_BYTES_MIN);
         let mut plain = [&length.to_le_bytes(), text].concat();
         plain.resize(sealed_len - OVERHEAD_BYTES, 0);
         self.seal(&plain)
@@ -100,7 +118,9 @@ impl Cipher {
     pub(crate) fn open_padded(&self, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
         let plain = self.open(sealed)?;
         let (length, rest) = plain.split_first_chunk().ok_or(OpenError::Unreadable)?;
-        rest.get(..usize::from(u16::from_le_bytes(*length))).map(<[u8]>::to_vec).ok_or(OpenError::Unreadable)
+        rest.get(..usize::from(u16::from_le_bytes(*length)))
+            .map(<[u8]>::to_vec)
+            .ok_or(OpenError::Unreadable)
     }
 
     pub(crate) fn mac(&self, bytes: &[u8]) -> [u8; 32] {

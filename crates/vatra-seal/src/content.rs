@@ -52,19 +52,40 @@ impl ContentKey {
     #[must_use]
     pub fn derive(seed: &[u8; 32], log: LogId, announced: Seq, readers: Readers) -> ContentKey {
         let context = context(readers.audience().realm(), log, announced);
-        let secret = Zeroizing::new(mac(seed, "vatra content key v1", &[&context, &readers.encode()]));
+        let secret = Zeroizing::new(mac(
+            seed,
+            "vatra content key v1",
+            &[&context, &readers.encode()],
+        ));
         ContentKey::new(secret, log, announced, readers)
     }
 
-    pub(crate) fn new(secret: Zeroizing<[u8; 32]>, log: LogId, announced: Seq, readers: Readers) -> ContentKey {
+    pub(crate) fn new(
+        secret: Zeroizing<[u8; 32]>,
+        log: LogId,
+        announced: Seq,
+        readers: Readers,
+    ) -> ContentKey {
         let context = context(readers.audience().realm(), log, announced);
         // The id looks random to relays. It commits each entry to the key and the readers, so that an origin cannot
         // show different content to different readers by signing two announcements.
         let tag = mac(&secret, "vatra key id v1", &[&context, &readers.encode()]);
         let id = KeyId(*tag.first_chunk().expect("the MAC is longer than a key id"));
         let derive = |info| Cipher::derive(&context, &secret, info);
-        let (changes, rows, masks) = (derive(CHANGE_KEY), derive("vatra row key v1"), derive("vatra mask key v1"));
-        ContentKey { secret, log, reference: KeyRef { id, announced }, readers, changes, rows, masks }
+        let (changes, rows, masks) = (
+            derive(CHANGE_KEY),
+            derive("vatra row key v1"),
+            derive("vatra mask key v1"),
+        );
+        ContentKey {
+            secret,
+            log,
+            reference: KeyRef { id, announced },
+            readers,
+            changes,
+            rows,
+            masks,
+        }
     }
 
     /// Recovers the key that `entry` of member `writer` announces, and verifies that every reader with a wrap receives
@@ -73,28 +94,55 @@ impl ContentKey {
     /// # Errors
     /// Returns [`UnwrapError::NoMatchingKey`] if no wrap is addressed to `keys`, or [`UnwrapError::Inconsistent`] if
     /// the entry is not a correct announcement.
-    pub fn unwrap(keys: &SealingKeys, entry: &Entry, writer: MemberCode) -> Result<ContentKey, UnwrapError> {
-        let (header, announcement) = (&entry.header, announcement_in(entry).ok_or(UnwrapError::Inconsistent)?);
-        let wraps = announcement.wraps.strip_prefix(&[SUITE]).ok_or(UnwrapError::NoMatchingKey)?;
+    pub fn unwrap(
+        keys: &SealingKeys,
+        entry: &Entry,
+        writer: MemberCode,
+    ) -> Result<ContentKey, UnwrapError> {
+        let (header, announcement) = (
+            &entry.header,
+            announcement_in(entry).ok_or(UnwrapError::Inconsistent)?,
+        );
+        let wraps = announcement
+            .wraps
+            .strip_prefix(&[SUITE])
+            .ok_or(UnwrapError::NoMatchingKey)?;
         let context = context(header.realm, header.log, header.seq);
         let info = wrap_info(&context);
         let open = |wrap: &[u8]| {
             let (enc, sealed) = wrap.split_at(ENC_BYTES);
-            let key = Zeroizing::new(keys.receivers(enc, &info).find_map(|mut hpke| hpke.open(sealed, &[]).ok())?);
+            let key = Zeroizing::new(
+                keys.receivers(enc, &info)
+                    .find_map(|mut hpke| hpke.open(sealed, &[]).ok())?,
+            );
             Some(Zeroizing::new(<[u8; 32]>::try_from(&key[..]).ok()?))
         };
-        let secret =
-            wraps.chunks_exact(WRAP_BYTES).take(MEMBERS_MAX).find_map(open).ok_or(UnwrapError::NoMatchingKey)?;
-        let head = Cipher::derive(&context, &secret, CHANGE_KEY).open(&announcement.head).ok();
+        let secret = wraps
+            .chunks_exact(WRAP_BYTES)
+            .take(MEMBERS_MAX)
+            .find_map(open)
+            .ok_or(UnwrapError::NoMatchingKey)?;
+        let head = Cipher::derive(&context, &secret, CHANGE_KEY)
+            .open(&announcement.head)
+            .ok();
         let readers = head.and_then(|head| Readers::decode_head(&head, wraps.len() / WRAP_BYTES));
-        let mut key = ContentKey::new(secret, header.log, header.seq, readers.ok_or(UnwrapError::Inconsistent)?);
+        let mut key = ContentKey::new(
+            secret,
+            header.log,
+            header.seq,
+            readers.ok_or(UnwrapError::Inconsistent)?,
+        );
         // Wraps are deterministic, so recomputing them verifies the wraps of all other readers too.
         let is_consistent = key.is_named_by(header)
             && key.readers.key_of(writer).is_some()
             && wraps.len() == key.readers.wrap_count() * WRAP_BYTES
             && key.try_announcement().as_ref() == Some(&announcement);
         key.readers.public_keys.clear();
-        if is_consistent { Ok(key) } else { Err(UnwrapError::Inconsistent) }
+        if is_consistent {
+            Ok(key)
+        } else {
+            Err(UnwrapError::Inconsistent)
+        }
     }
 
     /// Returns the maximum time that unwrapping `entry` takes, in units of about 0.1 ms.
@@ -102,7 +150,8 @@ impl ContentKey {
     /// Each wrap costs four units per key that is tried, and three to verify.
     #[must_use]
     pub fn unwrap_cost(keys: &SealingKeys, entry: &Entry) -> u64 {
-        let wraps = announcement_in(entry).map_or(0, |announcement| announcement.wraps.len() / WRAP_BYTES);
+        let wraps =
+            announcement_in(entry).map_or(0, |announcement| announcement.wraps.len() / WRAP_BYTES);
         (wraps.min(MEMBERS_MAX) * (4 * keys.public().count() + 3)) as u64
     }
 
@@ -113,9 +162,14 @@ impl ContentKey {
     #[must_use]
     pub fn save(&self, keys: &SealingKeys) -> Option<Vec<u8>> {
         let public = self.readers.keys().find(|key| keys.contains(key))?;
-        let (announced, readers) = (self.reference.announced.0.to_le_bytes(), self.readers.encode());
+        let (announced, readers) = (
+            self.reference.announced.0.to_le_bytes(),
+            self.readers.encode(),
+        );
         let plain = Zeroizing::new([&self.secret[..], &self.log.0, &announced, &readers].concat());
-        let sealed = keys.storage_cipher(public)?.seal_padded(&plain, self.readers.wrap_count() * READER_BYTES);
+        let sealed = keys
+            .storage_cipher(public)?
+            .seal_padded(&plain, self.readers.wrap_count() * READER_BYTES);
         Some([&public[..SAVED_TAG_BYTES], &sealed].concat())
     }
 
@@ -128,7 +182,12 @@ impl ContentKey {
         let (log, rest) = rest.split_first_chunk()?;
         let (announced, readers) = rest.split_first_chunk()?;
         let announced = Seq(u64::from_le_bytes(*announced));
-        Some(ContentKey::new(Zeroizing::new(*secret), LogId(*log), announced, Readers::decode(readers)?))
+        Some(ContentKey::new(
+            Zeroizing::new(*secret),
+            LogId(*log),
+            announced,
+            Readers::decode(readers)?,
+        ))
     }
 
     /// Returns the key wraps and the encrypted reader list (`head`). Both are deterministic given the key, so that
@@ -143,24 +202,42 @@ impl ContentKey {
             self.readers.keys().next().is_none(),
             "the key was not derived"
         );
-        self.try_announcement().expect("reader keys were validated when they were selected")
+        self.try_announcement()
+            .expect("reader keys were validated when they were selected")
     }
 
     fn try_announcement(&self) -> Option<KeyAnnouncement> {
         // Members that share a key get one wrap. The remaining wraps go to a key that is discarded. ML-KEM and X25519
         // ciphertexts do not reveal their recipient, so relays cannot tell these wraps from the others.
         let decoy = keys::public_key(&mac(&self.secret, "vatra padding recipient v1", &[]));
-        let recipients = self.readers.public_keys.iter().zip(repeat(0)).chain(repeat(&decoy).zip(0..=u8::MAX));
-        let wraps = recipients.take(self.readers.wrap_count()).map(|(key, copy)| self.wrap(key, copy));
+        let recipients = self
+            .readers
+            .public_keys
+            .iter()
+            .zip(repeat(0))
+            .chain(repeat(&decoy).zip(0..=u8::MAX));
+        let wraps = recipients
+            .take(self.readers.wrap_count())
+            .map(|(key, copy)| self.wrap(key, copy));
         let wraps: BTreeSet<Vec<u8>> = wraps.collect::<Option<_>>()?;
         let head = self.changes.seal(&self.readers.encode_head());
-        Some(KeyAnnouncement { wraps: [SUITE].into_iter().chain(wraps.into_iter().flatten()).collect(), head })
+        Some(KeyAnnouncement {
+            wraps: [SUITE]
+                .into_iter()
+                .chain(wraps.into_iter().flatten())
+                .collect(),
+            head,
+        })
     }
 
     /// Wraps this key for `recipient`. Each value of `copy` gives an unrelated ciphertext.
     pub(crate) fn wrap(&self, recipient: &SealingPublicKey, copy: u8) -> Option<Vec<u8>> {
         let context = context(self.realm(), self.log, self.reference.announced);
-        let ikm = Zeroizing::new(mac(&self.secret, "vatra wrap v1", &[&context, &recipient.id(), &[copy]]));
+        let ikm = Zeroizing::new(mac(
+            &self.secret,
+            "vatra wrap v1",
+            &[&context, &recipient.id(), &[copy]],
+        ));
         let (enc, mut hpke) = keys::sender(recipient, &wrap_info(&context), &ikm)?;
         Some([&enc[..], &hpke.seal(&*self.secret, &[]).ok()?].concat())
     }
@@ -200,7 +277,10 @@ impl ContentKey {
     /// # Panics
     /// Panics if `change` is longer than [`PLAIN_BYTES_MAX`].
     pub fn seal(&self, packer: &mut Packer, change: &[u8]) -> Vec<u8> {
-        assert!(change.len() <= PLAIN_BYTES_MAX, "oversized changes must be rejected before sealing");
+        assert!(
+            change.len() <= PLAIN_BYTES_MAX,
+            "oversized changes must be rejected before sealing"
+        );
         self.changes.seal_padded(&packer.pack(change), 0)
     }
 
@@ -209,7 +289,9 @@ impl ContentKey {
     /// # Errors
     /// Returns an [`OpenError`] if the input is not a valid ciphertext for this key.
     pub fn open(&self, packer: &mut Packer, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
-        packer.unpack(&self.changes.open_padded(sealed)?, CHANGE_BYTES_MAX).map_err(|_| OpenError::Unreadable)
+        packer
+            .unpack(&self.changes.open_padded(sealed)?, CHANGE_BYTES_MAX)
+            .map_err(|_| OpenError::Unreadable)
     }
 
     /// Encrypts a row of a reader's local store.
@@ -242,7 +324,11 @@ impl fmt::Debug for ContentKey {
 const CHANGE_KEY: &str = "vatra change key v1";
 
 fn announcement_in(entry: &Entry) -> Option<KeyAnnouncement> {
-    let parts: Vec<&[u8]> = entry.changes.iter().map(|change| change.bytes()).collect::<Option<_>>()?;
+    let parts: Vec<&[u8]> = entry
+        .changes
+        .iter()
+        .map(|change| change.bytes())
+        .collect::<Option<_>>()?;
     KeyAnnouncement::decode(&parts.concat())
 }
 

@@ -37,9 +37,14 @@ impl<W: Write> SealedWriter<W> {
         random: &[u8; 32],
     ) -> io::Result<SealedWriter<W>> {
         let sender = keys::sender(recipient, &info(founding), random);
-        let (enc, context) = sender.ok_or_else(|| invalid("the recipient's sealing key is invalid"))?;
+        let (enc, context) =
+            sender.ok_or_else(|| invalid("the recipient's sealing key is invalid"))?;
         sink.write_all(&[&SEALED_MAGIC[..], &[VERSION], &enc].concat())?;
-        Ok(SealedWriter { sink, context, buffer: Vec::new() })
+        Ok(SealedWriter {
+            sink,
+            context,
+            buffer: Vec::new(),
+        })
     }
 
     /// Writes the last chunk and returns the sink.
@@ -55,8 +60,12 @@ impl<W: Write> SealedWriter<W> {
         let length = u32::try_from(self.buffer.len()).expect("a chunk is smaller than 64 KiB");
         let mut plain = [&length.to_le_bytes()[..], &std::mem::take(&mut self.buffer)].concat();
         plain.resize(4 + DATA_BYTES, 0);
-        self.sink
-            .write_all(&self.context.seal(&plain, &[u8::from(is_last)]).map_err(|_| invalid("the file is too long"))?)
+        self.sink.write_all(
+            &self
+                .context
+                .seal(&plain, &[u8::from(is_last)])
+                .map_err(|_| invalid("the file is too long"))?,
+        )
     }
 }
 
@@ -92,13 +101,25 @@ impl<R: Read> SealedReader<R> {
     ///
     /// # Errors
     /// Returns an error if the input is not a sealed file, is not sealed for any of `keys`, or is corrupt.
-    pub fn new(mut source: R, keys: &SealingKeys, founding: &[u8; 32]) -> io::Result<SealedReader<R>> {
+    pub fn new(
+        mut source: R,
+        keys: &SealingKeys,
+        founding: &[u8; 32],
+    ) -> io::Result<SealedReader<R>> {
         let head = read_up_to(&mut source, SEALED_MAGIC.len() + 1 + ENC_BYTES)?;
-        let enc = head.strip_prefix(&SEALED_MAGIC).and_then(|rest| rest.strip_prefix(&[VERSION]));
-        let enc = enc.ok_or_else(|| invalid("the file is not a sealed file of a supported version"))?;
+        let enc = head
+            .strip_prefix(&SEALED_MAGIC)
+            .and_then(|rest| rest.strip_prefix(&[VERSION]));
+        let enc =
+            enc.ok_or_else(|| invalid("the file is not a sealed file of a supported version"))?;
         let contexts = keys.receivers(enc, &info(founding)).collect();
         let ahead = read_up_to(&mut source, CHUNK_BYTES)?;
-        let mut reader = SealedReader { source, contexts, ahead, opened: io::Cursor::default() };
+        let mut reader = SealedReader {
+            source,
+            contexts,
+            ahead,
+            opened: io::Cursor::default(),
+        };
         reader.open_chunk()?;
         Ok(reader)
     }
@@ -107,13 +128,19 @@ impl<R: Read> SealedReader<R> {
         // Read one chunk ahead, because the associated data depends on whether this chunk is the last.
         let next = read_up_to(&mut self.source, CHUNK_BYTES)?;
         let open = |mut context: Receiver| {
-            let plain = context.open(&self.ahead, &[u8::from(next.is_empty())]).ok()?;
+            let plain = context
+                .open(&self.ahead, &[u8::from(next.is_empty())])
+                .ok()?;
             let (length, rest) = plain.split_first_chunk()?;
-            Some((rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)?.to_vec(), context))
+            Some((
+                rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)?
+                    .to_vec(),
+                context,
+            ))
         };
         let opened = self.contexts.drain(..).find_map(open);
-        let (data, context) =
-            opened.ok_or_else(|| invalid("the file is sealed for another key, corrupt or truncated"))?;
+        let (data, context) = opened
+            .ok_or_else(|| invalid("the file is sealed for another key, corrupt or truncated"))?;
         (self.contexts, self.ahead, self.opened) = (vec![context], next, io::Cursor::new(data));
         Ok(())
     }

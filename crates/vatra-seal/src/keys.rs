@@ -33,7 +33,11 @@ pub struct SealingKeys(pub(crate) Vec<([u8; 32], PrivateKey)>);
 impl SealingKeys {
     /// Creates a key set from X-Wing seeds, ignoring duplicates.
     pub fn new<'s>(secrets: impl IntoIterator<Item = &'s [u8; 32]>) -> SealingKeys {
-        let mut keys: Vec<_> = secrets.into_iter().map(private_key).map(|key| (public_of(&key).id(), key)).collect();
+        let mut keys: Vec<_> = secrets
+            .into_iter()
+            .map(private_key)
+            .map(|key| (public_of(&key).id(), key))
+            .collect();
         keys.sort_by_key(|(public, _)| *public);
         keys.dedup_by_key(|(public, _)| *public);
         SealingKeys(keys)
@@ -58,7 +62,13 @@ impl SealingKeys {
 
     /// Adds the keys of `other`. Returns whether any of them is new.
     pub fn merge(&mut self, other: &SealingKeys) -> bool {
-        let new = Vec::from_iter(other.0.iter().filter(|(public, _)| !self.contains(public)).cloned());
+        let new = Vec::from_iter(
+            other
+                .0
+                .iter()
+                .filter(|(public, _)| !self.contains(public))
+                .cloned(),
+        );
         let has_new = !new.is_empty();
         self.0.extend(new);
         self.0.sort_by_key(|(public, _)| *public);
@@ -69,19 +79,30 @@ impl SealingKeys {
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 8] {
         let keys = Vec::from_iter(self.public().map(|key| &key[..]));
-        *mac(&[0; 32], "vatra key set v1", &keys).first_chunk().expect("the MAC has 32 bytes")
+        *mac(&[0; 32], "vatra key set v1", &keys)
+            .first_chunk()
+            .expect("the MAC has 32 bytes")
     }
 
     /// Returns the cipher for content keys at rest, derived from the secret whose key ID starts with `prefix`.
     pub(crate) fn storage_cipher(&self, prefix: &[u8]) -> Option<Cipher> {
-        let (_, private) = self.0.iter().find(|(public, _)| public.starts_with(prefix))?;
-        Some(Cipher::derive(&[], &Zeroizing::new(private.to_bytes().into()), "vatra stored key v1"))
+        let (_, private) = self
+            .0
+            .iter()
+            .find(|(public, _)| public.starts_with(prefix))?;
+        Some(Cipher::derive(
+            &[],
+            &Zeroizing::new(private.to_bytes().into()),
+            "vatra stored key v1",
+        ))
     }
 
     /// Returns a receiver context for each key. Only trial decryption reveals which one is correct.
     pub(crate) fn receivers(&self, enc: &[u8], info: &[u8]) -> impl Iterator<Item = Receiver> {
         let enc = <XWing as Kem>::EncappedKey::from_bytes(enc).ok();
-        self.0.iter().filter_map(move |(_, key)| hpke::setup_receiver(&OpModeR::Base, key, enc.as_ref()?, info).ok())
+        self.0.iter().filter_map(move |(_, key)| {
+            hpke::setup_receiver(&OpModeR::Base, key, enc.as_ref()?, info).ok()
+        })
     }
 }
 
@@ -104,7 +125,11 @@ pub fn public_key(secret: &[u8; 32]) -> SealingPublicKey {
 }
 
 fn public_of(key: &PrivateKey) -> SealingPublicKey {
-    SealingPublicKey::new(XWing::sk_to_pk(key).to_bytes()[..].try_into().expect("an X-Wing key has 1,216 bytes"))
+    SealingPublicKey::new(
+        XWing::sk_to_pk(key).to_bytes()[..]
+            .try_into()
+            .expect("an X-Wing key has 1,216 bytes"),
+    )
 }
 
 fn private_key(secret: &[u8; 32]) -> PrivateKey {
@@ -113,17 +138,30 @@ fn private_key(secret: &[u8; 32]) -> PrivateKey {
 
 /// Returns whether `key` passes the encapsulation key check of FIPS 203, section 7.2, and is not all zeros.
 pub(crate) fn is_valid(key: &SealingPublicKey) -> bool {
-    key.as_bytes().iter().any(|byte| *byte != 0) && <XWing as Kem>::PublicKey::from_bytes(key.as_bytes()).is_ok()
+    key.as_bytes().iter().any(|byte| *byte != 0)
+        && <XWing as Kem>::PublicKey::from_bytes(key.as_bytes()).is_ok()
 }
 
 /// Returns `enc` and the sender context for a recipient, deterministically from the secret `seed`.
 ///
 /// Returns `None` if the recipient's key is not [valid](is_valid).
-pub(crate) fn sender(recipient: &SealingPublicKey, info: &[u8], seed: &[u8; 32]) -> Option<(Vec<u8>, Sender)> {
-    let recipient = <XWing as Kem>::PublicKey::from_bytes(recipient.as_bytes()).ok().filter(|_| is_valid(recipient))?;
-    let randomness = Zeroizing::new([0, 1].map(|half| mac(seed, "vatra encapsulation v1", &[&[half]])));
-    let (enc, context): (_, Sender) =
-        hpke::setup_sender_with_rng(&OpModeS::Base, &recipient, info, &mut Ikm(randomness.as_flattened())).ok()?;
+pub(crate) fn sender(
+    recipient: &SealingPublicKey,
+    info: &[u8],
+    seed: &[u8; 32],
+) -> Option<(Vec<u8>, Sender)> {
+    let recipient = <XWing as Kem>::PublicKey::from_bytes(recipient.as_bytes())
+        .ok()
+        .filter(|_| is_valid(recipient))?;
+    let randomness =
+        Zeroizing::new([0, 1].map(|half| mac(seed, "vatra encapsulation v1", &[&[half]])));
+    let (enc, context): (_, Sender) = hpke::setup_sender_with_rng(
+        &OpModeS::Base,
+        &recipient,
+        info,
+        &mut Ikm(randomness.as_flattened()),
+    )
+    .ok()?;
     Some((enc.to_bytes().to_vec(), context))
 }
 

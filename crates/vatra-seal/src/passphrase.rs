@@ -15,12 +15,15 @@ pub fn encrypt(secret: &[u8; 32], passphrase: &str, salt: &[u8; 16]) -> Vec<u8> 
 #[must_use]
 pub fn decrypt(encrypted: &[u8], passphrase: &str) -> Option<[u8; 32]> {
     let (salt, sealed) = encrypted.split_first_chunk()?;
-    Zeroizing::new(cipher(passphrase, salt).open(sealed).ok()?)[..].try_into().ok()
+    Zeroizing::new(cipher(passphrase, salt).open(sealed).ok()?)[..]
+        .try_into()
+        .ok()
 }
 
 fn cipher(passphrase: &str, salt: &[u8; 16]) -> Cipher {
     let mut key = Zeroizing::new([0; 32]);
     let cost = scrypt::Params::new(17, 8, 1).expect("valid scrypt parameters");
-    scrypt::scrypt(passphrase.as_bytes(), salt, &cost, &mut *key).expect("32 bytes are a valid length");
+    scrypt::scrypt(passphrase.as_bytes(), salt, &cost, &mut *key)
+        .expect("32 bytes are a valid length");
     Cipher::derive(salt, &key, "vatra passphrase v1")
 }

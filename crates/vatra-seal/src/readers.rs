@@ -31,17 +31,37 @@ impl Readers {
     ///
     /// A member gets no wrap if it has left, is listed in `withheld`, or has an invalid key.
     #[must_use]
-    pub fn from_charter(audience: &Audience, charter: &Charter, withheld: &[MemberCode]) -> Readers {
-        let key_of = |member| charter.sealing_public_key(member).filter(|_| !withheld.contains(&member)).cloned();
+    pub fn from_charter(
+        audience: &Audience,
+        charter: &Charter,
+        withheld: &[MemberCode],
+    ) -> Readers {
+        let key_of = |member| {
+            charter
+                .sealing_public_key(member)
+                .filter(|_| !withheld.contains(&member))
+                .cloned()
+        };
         Readers::with_keys(audience, key_of)
     }
 
     /// Builds the reader list with the keys that `key_of` returns. Members with no valid key get no wrap.
-    pub fn with_keys(audience: &Audience, key_of: impl Fn(MemberCode) -> Option<SealingPublicKey>) -> Readers {
-        let keys = Vec::from_iter(audience.members().iter().map(|member| key_of(*member).filter(keys::is_valid)));
+    pub fn with_keys(
+        audience: &Audience,
+        key_of: impl Fn(MemberCode) -> Option<SealingPublicKey>,
+    ) -> Readers {
+        let keys = Vec::from_iter(
+            audience
+                .members()
+                .iter()
+                .map(|member| key_of(*member).filter(keys::is_valid)),
+        );
         Readers {
             audience: audience.clone(),
-            keys: keys.iter().map(|key| key.as_ref().map_or(NO_KEY, SealingPublicKey::id)).collect(),
+            keys: keys
+                .iter()
+                .map(|key| key.as_ref().map_or(NO_KEY, SealingPublicKey::id))
+                .collect(),
             public_keys: keys.into_iter().flatten().collect(),
         }
     }
@@ -55,15 +75,27 @@ impl Readers {
     /// Returns the ID of the key that a member's wrap is addressed to, or `None` if it has no wrap.
     #[must_use]
     pub fn key_of(&self, member: MemberCode) -> Option<&[u8; 32]> {
-        self.audience.members().binary_search(&member).ok().map(|index| &self.keys[index]).filter(|key| **key != NO_KEY)
+        self.audience
+            .members()
+            .binary_search(&member)
+            .ok()
+            .map(|index| &self.keys[index])
+            .filter(|key| **key != NO_KEY)
     }
 
     /// Returns the audience members that cannot obtain the content key, because they have no wrap or its key was never theirs.
     #[must_use]
     pub fn without_key(&self, charter: &Charter) -> Vec<MemberCode> {
-        let can_open =
-            |member: MemberCode| self.key_of(member).is_some_and(|key| charter.knows_sealing_key(member, key));
-        self.audience.members().iter().copied().filter(|member| !can_open(*member)).collect()
+        let can_open = |member: MemberCode| {
+            self.key_of(member)
+                .is_some_and(|key| charter.knows_sealing_key(member, key))
+        };
+        self.audience
+            .members()
+            .iter()
+            .copied()
+            .filter(|member| !can_open(*member))
+            .collect()
     }
 
     /// Returns the IDs of the sealing keys that have a wrap.
@@ -80,7 +112,8 @@ impl Readers {
     /// Returns an upper bound of the size of the announcement of a content key for these readers, in bytes.
     #[must_use]
     pub fn announcement_bytes(&self) -> usize {
-        self.wrap_count() * (crate::content::WRAP_BYTES + SealingPublicKey::LEN + READER_BYTES) + 128
+        self.wrap_count() * (crate::content::WRAP_BYTES + SealingPublicKey::LEN + READER_BYTES)
+            + 128
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -89,22 +122,41 @@ impl Readers {
             .iter()
             .zip(&self.keys)
             .flat_map(|(member, key)| [&member.padded()[..], key].concat())
-            .chain(self.audience.exercise().into_iter().flat_map(|exercise| exercise.name.bytes()))
+            .chain(
+                self.audience
+                    .exercise()
+                    .into_iter()
+                    .flat_map(|exercise| exercise.name.bytes()),
+            )
             .collect()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Readers> {
         let reader = |bytes: &[u8]| {
             let (code, key) = bytes.split_last_chunk::<32>()?;
-            Some((std::str::from_utf8(code).ok()?.trim_end_matches('\0').parse::<MemberCode>().ok()?, *key))
+            Some((
+                std::str::from_utf8(code)
+                    .ok()?
+                    .trim_end_matches('\0')
+                    .parse::<MemberCode>()
+                    .ok()?,
+                *key,
+            ))
         };
         // An exercise name follows the readers, and is shorter than one reader record.
         let readers = bytes.chunks_exact(READER_BYTES);
-        let exercise = std::str::from_utf8(readers.remainder()).ok().and_then(|name| Exercise::from_name(name).ok());
+        let exercise = std::str::from_utf8(readers.remainder())
+            .ok()
+            .and_then(|name| Exercise::from_name(name).ok());
         let (members, keys): (Vec<_>, Vec<_>) = readers.map(reader).collect::<Option<_>>()?;
         // Accept only the canonical encoding: sorted, with no leftover bytes.
         let audience = Audience::try_from(members).ok()?.with_exercise(exercise);
-        Some(Readers { audience, keys, public_keys: BTreeSet::new() }).filter(|readers| readers.encode() == bytes)
+        Some(Readers {
+            audience,
+            keys,
+            public_keys: BTreeSet::new(),
+        })
+        .filter(|readers| readers.encode() == bytes)
     }
 
     /// Encodes the head of an announcement: one slot per wrap for the public keys, the length of the reader list, and
@@ -115,9 +167,16 @@ impl Readers {
         let (wraps, list) = (self.wrap_count(), self.encode());
         let mut head = Vec::from_iter(self.public_keys.iter().flat_map(|key| *key.as_bytes()));
         head.resize(wraps * SealingPublicKey::LEN, 0);
-        head.extend(u16::try_from(list.len()).expect("a reader list is shorter than 3 KiB").to_le_bytes());
+        head.extend(
+            u16::try_from(list.len())
+                .expect("a reader list is shorter than 3 KiB")
+                .to_le_bytes(),
+        );
         head.extend(list);
-        head.resize(wraps * SealingPublicKey::LEN + 2 + (wraps + 1) * READER_BYTES, 0);
+        head.resize(
+            wraps * SealingPublicKey::LEN + 2 + (wraps + 1) * READER_BYTES,
+            0,
+        );
         head
     }
 
@@ -127,7 +186,11 @@ impl Readers {
         let (length, rest) = rest.split_first_chunk()?;
         let mut readers = Readers::decode(rest.get(..usize::from(u16::from_le_bytes(*length)))?)?;
         let ids = BTreeSet::from_iter(readers.keys().copied());
-        let keys = slots.as_chunks().0.iter().map(|slot| SealingPublicKey::new(*slot));
+        let keys = slots
+            .as_chunks()
+            .0
+            .iter()
+            .map(|slot| SealingPublicKey::new(*slot));
         readers.public_keys = keys.filter(|key| ids.contains(&key.id())).collect();
         (readers.public_keys.len() == ids.len()).then_some(readers)
     }

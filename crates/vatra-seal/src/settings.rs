@@ -54,7 +54,10 @@ impl SealingKeys {
     /// Returns each key ID with the [`SettingsKey`] that is derived from its secret.
     pub fn settings_keys(&self) -> impl Iterator<Item = ([u8; 32], SettingsKey)> {
         self.0.iter().map(|(public, private)| {
-            (*public, SettingsKey::derive(&Zeroizing::new(<[u8; 32]>::from(private.to_bytes()))))
+            (
+                *public,
+                SettingsKey::derive(&Zeroizing::new(<[u8; 32]>::from(private.to_bytes()))),
+            )
         })
     }
 }

@@ -9,11 +9,14 @@ use vatra_model::change::KeyAnnouncement;
 use vatra_model::charter::SealingPublicKey;
 use vatra_model::limits::MEMBERS_MAX;
 use vatra_model::pack::Packer;
-use vatra_model::{Audience, Class, Entry, EntryDraft, EntryHash, Hlc, LogId, MemberCode, Realm, Secret, Seq};
+use vatra_model::{
+    Audience, Class, Entry, EntryDraft, EntryHash, Hlc, LogId, MemberCode, Realm, Secret, Seq,
+};
 use zeroize::Zeroizing;
 
 use crate::{
-    ContentKey, PLAIN_BYTES_MAX, Readers, SealedReader, SealedWriter, SealingKeys, UnwrapError, keys, public_key,
+    ContentKey, PLAIN_BYTES_MAX, Readers, SealedReader, SealedWriter, SealingKeys, UnwrapError,
+    keys, public_key,
 };
 
 const LOG: LogId = LogId([7; 16]);
@@ -31,11 +34,18 @@ fn keys_of(member: &str) -> SealingKeys {
 }
 
 fn audience(members: &[&str]) -> Audience {
-    members.iter().map(|member| code(member)).collect::<Vec<_>>().try_into().unwrap()
+    members
+        .iter()
+        .map(|member| code(member))
+        .collect::<Vec<_>>()
+        .try_into()
+        .unwrap()
 }
 
 fn readers(members: &[&str]) -> Readers {
-    Readers::with_keys(&audience(members), |member| Some(public_key(&secret(member))))
+    Readers::with_keys(&audience(members), |member| {
+        Some(public_key(&secret(member)))
+    })
 }
 
 /// Returns a key whose secret depends only on `number`, as a dishonest origin could choose it.
@@ -46,17 +56,41 @@ fn key(number: u8, members: &[&str]) -> ContentKey {
 /// Signs an entry that names `key` and contains `announcement`.
 fn entry(key: &ContentKey, announcement: &KeyAnnouncement) -> Entry {
     let (realm, key, prev) = (key.realm(), Some(key.reference()), EntryHash([1; 32]));
-    let draft =
-        EntryDraft { realm, log: LOG, seq: Seq(1), prev, hlc: Hlc(1), class: Class::Flash, expires_hours: 0, key };
-    Entry::sign(&draft, announcement.to_changes(), &Secret::from_seed(&[1; 32])).unwrap().into_entry()
+    let draft = EntryDraft {
+        realm,
+        log: LOG,
+        seq: Seq(1),
+        prev,
+        hlc: Hlc(1),
+        class: Class::Flash,
+        expires_hours: 0,
+        key,
+    };
+    Entry::sign(
+        &draft,
+        announcement.to_changes(),
+        &Secret::from_seed(&[1; 32]),
+    )
+    .unwrap()
+    .into_entry()
 }
 
-fn unwrap(reader: &str, key: &ContentKey, announcement: &KeyAnnouncement) -> Result<ContentKey, UnwrapError> {
+fn unwrap(
+    reader: &str,
+    key: &ContentKey,
+    announcement: &KeyAnnouncement,
+) -> Result<ContentKey, UnwrapError> {
     ContentKey::unwrap(&keys_of(reader), &entry(key, announcement), code("UA"))
 }
 
 fn sealed_file(bytes: &[u8]) -> Vec<u8> {
-    let mut writer = SealedWriter::new(Vec::new(), &public_key(&secret(code("LT"))), &[2; 32], &[3; 32]).unwrap();
+    let mut writer = SealedWriter::new(
+        Vec::new(),
+        &public_key(&secret(code("LT"))),
+        &[2; 32],
+        &[3; 32],
+    )
+    .unwrap();
     writer.write_all(bytes).unwrap();
     writer.finish().unwrap()
 }
@@ -69,29 +103,52 @@ fn opened_file(reader: &str, file: &[u8]) -> std::io::Result<Vec<u8>> {
 
 #[test]
 fn kem_matches_the_published_x_wing_vectors() {
-    let lines = include_str!("../golden/x-wing-vectors.txt").lines().filter(|line| !line.starts_with('#'));
+    let lines = include_str!("../golden/x-wing-vectors.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'));
     let fields = Vec::from_iter(lines.filter_map(|line| hex::decode(line.split_once(' ')?.1).ok()));
-    let (vectors, []) = fields.as_chunks() else { panic!("a vector has five fields") };
+    let (vectors, []) = fields.as_chunks() else {
+        panic!("a vector has five fields")
+    };
     assert_eq!(vectors.len(), 3);
     for [seed, randomness, public, ciphertext, shared] in vectors {
-        assert_eq!(public_key(seed[..].try_into().unwrap()).as_bytes()[..], public[..]);
+        assert_eq!(
+            public_key(seed[..].try_into().unwrap()).as_bytes()[..],
+            public[..]
+        );
         let recipient = <XWing as Kem>::PublicKey::from_bytes(public).unwrap();
-        let (sent, enc) = XWing::encap_with_rng(&recipient, None, &mut keys::Ikm(randomness)).unwrap();
-        let received = XWing::decap(&Deserializable::from_bytes(seed).unwrap(), None, &enc).unwrap();
-        assert_eq!([&enc.to_bytes()[..], &sent.0[..], &received.0[..]], [&ciphertext[..], shared, shared]);
+        let (sent, enc) =
+            XWing::encap_with_rng(&recipient, None, &mut keys::Ikm(randomness)).unwrap();
+        let received =
+            XWing::decap(&Deserializable::from_bytes(seed).unwrap(), None, &enc).unwrap();
+        assert_eq!(
+            [&enc.to_bytes()[..], &sent.0[..], &received.0[..]],
+            [&ciphertext[..], shared, shared]
+        );
     }
 }
 
 #[test]
 fn announcement_for_the_largest_audience_fits_one_entry() {
-    let names = Vec::from_iter((1..MEMBERS_MAX).map(|number| format!("M{number}")).chain(["UA".to_owned()]));
+    let names = Vec::from_iter(
+        (1..MEMBERS_MAX)
+            .map(|number| format!("M{number}"))
+            .chain(["UA".to_owned()]),
+    );
     let written = key(0, &Vec::from_iter(names.iter().map(String::as_str)));
     let announcement = written.announcement();
     assert_eq!(announcement.to_changes().len(), 3);
     assert!(
-        written.readers().announcement_bytes().checked_sub(announcement.encode().len()).is_some_and(|spare| spare < 64)
+        written
+            .readers()
+            .announcement_bytes()
+            .checked_sub(announcement.encode().len())
+            .is_some_and(|spare| spare < 64)
     );
-    assert_eq!(unwrap("M63", &written, &announcement).unwrap().readers(), written.readers());
+    assert_eq!(
+        unwrap("M63", &written, &announcement).unwrap().readers(),
+        written.readers()
+    );
 }
 
 #[test]
@@ -100,24 +157,53 @@ fn sealed_formats_match_golden_file() {
     let KeyAnnouncement { wraps, head } = key.announcement();
     let file = sealed_file(b"a bundle");
     let ends = [&file[..64], &file[file.len() - 16..]].concat();
-    let actual = [key.reference().id.0.to_vec(), wraps, head, key.seal(&mut Packer::new(), b"a change"), ends];
-    assert_eq!(actual.map(hex::encode)[..], include_str!("../golden/sealed-3.hex").lines().collect::<Vec<_>>());
+    let actual = [
+        key.reference().id.0.to_vec(),
+        wraps,
+        head,
+        key.seal(&mut Packer::new(), b"a change"),
+        ends,
+    ];
+    assert_eq!(
+        actual.map(hex::encode)[..],
+        include_str!("../golden/sealed-3.hex")
+            .lines()
+            .collect::<Vec<_>>()
+    );
 }
 
 #[test]
 fn only_readers_unwrap_key_and_size_hides_reader_count() {
     let (written, mut packer) = (key(0, &["LT", "UA"]), Packer::new());
-    let saved = unwrap("LT", &written, &written.announcement()).unwrap().save(&keys_of("LT")).unwrap();
+    let saved = unwrap("LT", &written, &written.announcement())
+        .unwrap()
+        .save(&keys_of("LT"))
+        .unwrap();
     let sealed = written.seal(&mut packer, b"a change");
     let loaded = ContentKey::load(&keys_of("LT"), &saved).unwrap();
     assert_eq!(
-        (loaded.reference(), loaded.readers(), &loaded.open(&mut packer, &sealed).unwrap()[..]),
+        (
+            loaded.reference(),
+            loaded.readers(),
+            &loaded.open(&mut packer, &sealed).unwrap()[..]
+        ),
         (written.reference(), written.readers(), &b"a change"[..])
     );
     assert!(ContentKey::load(&keys_of("UA"), &saved).is_none());
-    assert_eq!(unwrap("PL", &written, &written.announcement()).err(), Some(UnwrapError::NoMatchingKey));
-    let sizes = |key: ContentKey| (key.announcement().encode().len(), key.save(&keys_of("UA")).unwrap().len());
-    assert_eq!(sizes(key(0, &["UA"])), sizes(key(0, &["EE", "LT", "NATO", "UA"])));
+    assert_eq!(
+        unwrap("PL", &written, &written.announcement()).err(),
+        Some(UnwrapError::NoMatchingKey)
+    );
+    let sizes = |key: ContentKey| {
+        (
+            key.announcement().encode().len(),
+            key.save(&keys_of("UA")).unwrap().len(),
+        )
+    };
+    assert_eq!(
+        sizes(key(0, &["UA"])),
+        sizes(key(0, &["EE", "LT", "NATO", "UA"]))
+    );
 }
 
 #[test]
@@ -131,32 +217,65 @@ fn key_is_bound_to_log_sequence_number_and_realm() {
     for relocate in moves {
         let mut copied = entry(&written, &written.announcement());
         relocate(&mut copied);
-        assert_eq!(ContentKey::unwrap(&keys_of("LT"), &copied, code("UA")).err(), Some(UnwrapError::NoMatchingKey));
+        assert_eq!(
+            ContentKey::unwrap(&keys_of("LT"), &copied, code("UA")).err(),
+            Some(UnwrapError::NoMatchingKey)
+        );
     }
     let sealed = written.seal(&mut Packer::new(), b"a change");
-    let elsewhere = ContentKey::new(Zeroizing::new([0; 32]), LogId([8; 16]), Seq(1), written.readers().clone());
+    let elsewhere = ContentKey::new(
+        Zeroizing::new([0; 32]),
+        LogId([8; 16]),
+        Seq(1),
+        written.readers().clone(),
+    );
     assert!(elsewhere.open(&mut Packer::new(), &sealed).is_err());
     assert_ne!(elsewhere.reference().id, written.reference().id);
 }
 
 #[test]
 fn same_seed_and_location_give_each_audience_its_own_key() {
-    let [first, second] =
-        [["LT", "UA"], ["PL", "UA"]].map(|to| ContentKey::derive(&[1; 32], LOG, Seq(1), readers(&to)));
-    assert!(second.open(&mut Packer::new(), &first.seal(&mut Packer::new(), b"a change")).is_err());
+    let [first, second] = [["LT", "UA"], ["PL", "UA"]]
+        .map(|to| ContentKey::derive(&[1; 32], LOG, Seq(1), readers(&to)));
+    assert!(
+        second
+            .open(
+                &mut Packer::new(),
+                &first.seal(&mut Packer::new(), b"a change")
+            )
+            .is_err()
+    );
 }
 
 #[test]
 fn inconsistent_announcement_is_rejected_by_all_readers() {
     let (honest, other_key) = (key(0, &["EE", "LT", "UA"]), key(1, &["EE", "LT", "UA"]));
-    let with_wraps = |wraps| KeyAnnouncement { wraps, ..honest.announcement() };
+    let with_wraps = |wraps| KeyAnnouncement {
+        wraps,
+        ..honest.announcement()
+    };
     let wrap = |key: &ContentKey, reader| key.wrap(&public_key(&secret(code(reader))), 0).unwrap();
     let cases = [
-        ("two keys for two readers", with_wraps([vec![2], wrap(&honest, "LT"), wrap(&other_key, "EE")].concat())),
-        ("a reader without a wrap", with_wraps(key(0, &["EE", "LT"]).announcement().wraps)),
-        ("a wrap for an undeclared reader", with_wraps(key(0, &["EE", "LT", "PL", "UA"]).announcement().wraps)),
-        ("a second announcement with another key", other_key.announcement()),
-        ("a second announcement with other readers", key(0, &["EE", "LT", "PL", "UA"]).announcement()),
+        (
+            "two keys for two readers",
+            with_wraps([vec![2], wrap(&honest, "LT"), wrap(&other_key, "EE")].concat()),
+        ),
+        (
+            "a reader without a wrap",
+            with_wraps(key(0, &["EE", "LT"]).announcement().wraps),
+        ),
+        (
+            "a wrap for an undeclared reader",
+            with_wraps(key(0, &["EE", "LT", "PL", "UA"]).announcement().wraps),
+        ),
+        (
+            "a second announcement with another key",
+            other_key.announcement(),
+        ),
+        (
+            "a second announcement with other readers",
+            key(0, &["EE", "LT", "PL", "UA"]).announcement(),
+        ),
     ];
     for (case, announcement) in cases {
         for reader in ["EE", "LT"] {
@@ -165,17 +284,32 @@ fn inconsistent_announcement_is_rejected_by_all_readers() {
         }
     }
     let without_writer = key(0, &["EE", "LT"]);
-    assert_eq!(unwrap("LT", &without_writer, &without_writer.announcement()).err(), Some(UnwrapError::Inconsistent));
+    assert_eq!(
+        unwrap("LT", &without_writer, &without_writer.announcement()).err(),
+        Some(UnwrapError::Inconsistent)
+    );
 }
 
 #[test]
 fn invalid_member_key_does_not_block_other_readers() {
     // The coefficients of the second key are not reduced modulo 3329.
     for invalid in [[0; _], [0xff; _]].map(SealingPublicKey::new) {
-        let key = |member| Some(if member == code("PL") { invalid.clone() } else { public_key(&secret(member)) });
+        let key = |member| {
+            Some(if member == code("PL") {
+                invalid.clone()
+            } else {
+                public_key(&secret(member))
+            })
+        };
         let readers = Readers::with_keys(&audience(&["LT", "PL", "UA"]), key);
         let written = ContentKey::derive(&[1; 32], LOG, Seq(1), readers);
-        assert_eq!(unwrap("LT", &written, &written.announcement()).unwrap().readers().key_of(code("PL")), None);
+        assert_eq!(
+            unwrap("LT", &written, &written.announcement())
+                .unwrap()
+                .readers()
+                .key_of(code("PL")),
+            None
+        );
     }
 }
 
@@ -186,8 +320,14 @@ fn file_opens_only_if_complete_and_for_recipient() {
         let file = sealed_file(&bytes);
         assert_eq!(opened_file("LT", &file).unwrap(), bytes);
         assert!(opened_file("PL", &file).is_err());
-        assert!(opened_file("LT", &file[..file.len() - 65_552]).is_err(), "truncated by one chunk");
-        assert!(opened_file("LT", &[&file[..], &[0]].concat()).is_err(), "extended by one byte");
+        assert!(
+            opened_file("LT", &file[..file.len() - 65_552]).is_err(),
+            "truncated by one chunk"
+        );
+        assert!(
+            opened_file("LT", &[&file[..], &[0]].concat()).is_err(),
+            "extended by one byte"
+        );
     }
 }
 

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use tantivy::HasLen;
 use tantivy::directory::error::{DeleteError, LockError, OpenReadError, OpenWriteError};
 use tantivy::directory::{
-    AntiCallToken, Directory, DirectoryLock, FileHandle, Lock, OwnedBytes, RamDirectory, TerminatingWrite,
-    WatchCallback, WatchHandle, WritePtr,
+    AntiCallToken, Directory, DirectoryLock, FileHandle, Lock, OwnedBytes, RamDirectory,
+    TerminatingWrite, WatchCallback, WatchHandle, WritePtr,
 };
 
 /// Size in bytes up to which any file is kept in memory, to save a file descriptor.
@@ -35,7 +35,11 @@ pub(crate) struct FileDirectory {
 
 impl FileDirectory {
     pub(crate) fn new(root: &Path) -> FileDirectory {
-        FileDirectory { root: root.to_owned(), open: Arc::default(), locks: RamDirectory::create() }
+        FileDirectory {
+            root: root.to_owned(),
+            open: Arc::default(),
+            locks: RamDirectory::create(),
+        }
     }
 
     fn load(&self, path: &Path) -> io::Result<Arc<dyn FileHandle>> {
@@ -43,7 +47,11 @@ impl FileDirectory {
         let len = usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?;
         let file = OpenFile { file, len };
         // tantivy reads term dictionaries and fast fields as a whole.
-        if len <= SMALL_FILE_BYTES || path.extension().is_some_and(|kind| kind == "term" || kind == "fast") {
+        if len <= SMALL_FILE_BYTES
+            || path
+                .extension()
+                .is_some_and(|kind| kind == "term" || kind == "fast")
+        {
             return Ok(Arc::new(file.read_bytes(0..len)?));
         }
         Ok(Arc::new(file))
@@ -62,23 +70,37 @@ impl Directory for FileDirectory {
             return Ok(file.clone());
         }
         let file = self.load(path).map_err(|error| read_error(error, path))?;
-        Ok(self.open.lock().entry(path.to_owned()).or_insert(file).clone())
+        Ok(self
+            .open
+            .lock()
+            .entry(path.to_owned())
+            .or_insert(file)
+            .clone())
     }
 
     fn delete(&self, path: &Path) -> Result<(), DeleteError> {
         self.open.lock().remove(path);
         fs::remove_file(self.root.join(path)).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => DeleteError::FileDoesNotExist(path.to_owned()),
-            _ => DeleteError::IoError { io_error: Arc::new(error), filepath: path.to_owned() },
+            _ => DeleteError::IoError {
+                io_error: Arc::new(error),
+                filepath: path.to_owned(),
+            },
         })
     }
 
     fn exists(&self, path: &Path) -> Result<bool, OpenReadError> {
-        self.root.join(path).try_exists().map_err(|error| read_error(error, path))
+        self.root
+            .join(path)
+            .try_exists()
+            .map_err(|error| read_error(error, path))
     }
 
     fn open_write(&self, path: &Path) -> Result<WritePtr, OpenWriteError> {
-        match FileDirectory::options().create_new(true).open(self.root.join(path)) {
+        match FileDirectory::options()
+            .create_new(true)
+            .open(self.root.join(path))
+        {
             Ok(file) => Ok(BufWriter::new(Box::new(NewFile(file)))),
             Err(error) => Err(OpenWriteError::wrap_io_error(error, path.to_owned())),
         }
@@ -91,7 +113,11 @@ impl Directory for FileDirectory {
     fn atomic_write(&self, path: &Path, data: &[u8]) -> io::Result<()> {
         let path = self.root.join(path);
         let new = path.with_extension("new");
-        FileDirectory::options().create(true).truncate(true).open(&new)?.write_all(data)?;
+        FileDirectory::options()
+            .create(true)
+            .truncate(true)
+            .open(&new)?
+            .write_all(data)?;
         fs::rename(new, path)
     }
 

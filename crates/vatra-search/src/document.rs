@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tantivy::TantivyDocument;
-use tantivy::schema::{BytesOptions, Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions};
+use tantivy::schema::{
+    BytesOptions, Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions,
+};
 use vatra_formats::indicators::observables;
 use vatra_model::MemberCode;
 use vatra_model::observable::Observable;
@@ -58,15 +60,31 @@ pub(crate) fn qualified(field: Field, term: &[u8]) -> Vec<u8> {
 pub fn sighted_indicators(alert: &AlertView) -> Vec<(MemberCode, &Sighting, &Indicator)> {
     let mut by_id = BTreeMap::<&str, Vec<_>>::new();
     for (member, response) in &alert.responses {
-        let replaced = BTreeSet::from_iter(response.sightings.iter().filter_map(|later| later.replaces.as_ref()));
-        for sighting in response.sightings.iter().filter(|sighting| !replaced.contains(&sighting.id)) {
-            sighting.of.iter().for_each(|id| by_id.entry(id).or_default().push((*member, sighting)));
+        let replaced = BTreeSet::from_iter(
+            response
+                .sightings
+                .iter()
+                .filter_map(|later| later.replaces.as_ref()),
+        );
+        for sighting in response
+            .sightings
+            .iter()
+            .filter(|sighting| !replaced.contains(&sighting.id))
+        {
+            sighting
+                .of
+                .iter()
+                .for_each(|id| by_id.entry(id).or_default().push((*member, sighting)));
         }
     }
     let mut all = Vec::new();
     for indicator in &alert.indicators {
         let sightings = by_id.remove(indicator.iid.as_str()).unwrap_or_default();
-        all.extend(sightings.into_iter().map(|(member, sighting)| (member, sighting, indicator)));
+        all.extend(
+            sightings
+                .into_iter()
+                .map(|(member, sighting)| (member, sighting, indicator)),
+        );
     }
     all
 }
@@ -78,21 +96,57 @@ pub(crate) fn build(key: u64, version: u32, alert: &AlertView) -> (TantivyDocume
     document.add_u64(VERSION, version.into());
 
     let mut texts = vec![&alert.title, &alert.code];
-    texts.extend([&alert.body, &alert.instruction, &alert.serial, &alert.external_id].into_iter().flatten());
-    texts.extend(alert.translations.values().flat_map(|text| text.body.iter().chain([&text.title])));
-    texts.extend(alert.vulnerabilities.iter().chain(alert.timeline.iter().map(|entry| &entry.text)));
-    texts.extend(alert.comments().into_iter().map(|(_, comment)| &comment.text));
+    texts.extend(
+        [
+            &alert.body,
+            &alert.instruction,
+            &alert.serial,
+            &alert.external_id,
+        ]
+        .into_iter()
+        .flatten(),
+    );
+    texts.extend(
+        alert
+            .translations
+            .values()
+            .flat_map(|text| text.body.iter().chain([&text.title])),
+    );
+    texts.extend(
+        alert
+            .vulnerabilities
+            .iter()
+            .chain(alert.timeline.iter().map(|entry| &entry.text)),
+    );
+    texts.extend(
+        alert
+            .comments()
+            .into_iter()
+            .map(|(_, comment)| &comment.text),
+    );
     texts.extend(alert.attachments.iter().map(|file| &file.name));
-    texts.extend(alert.areas.iter().flat_map(|area| area.codes.iter().chain([&area.description])));
+    texts.extend(
+        alert
+            .areas
+            .iter()
+            .flat_map(|area| area.codes.iter().chain([&area.description])),
+    );
 
-    let sighted = BTreeSet::from_iter(sighted_indicators(alert).into_iter().map(|(.., indicator)| &indicator.iid));
+    let sighted = BTreeSet::from_iter(
+        sighted_indicators(alert)
+            .into_iter()
+            .map(|(.., indicator)| &indicator.iid),
+    );
     // Each term maps to whether any of its indicators is for detection, and whether any has a sighting.
     let mut terms = BTreeMap::<(Field, Vec<u8>), (bool, bool)>::new();
     let mut markers = BTreeSet::new();
     for indicator in &alert.indicators {
         let values = observables(indicator);
         // Values of other types, such as mutexes and registry keys, and file names are found by their words.
-        if values.iter().all(|value| matches!(value, Observable::FileName(_))) {
+        if values
+            .iter()
+            .all(|value| matches!(value, Observable::FileName(_)))
+        {
             texts.extend(&indicator.value);
         }
         texts.extend(&indicator.comment);
@@ -105,11 +159,22 @@ pub(crate) fn build(key: u64, version: u32, alert: &AlertView) -> (TantivyDocume
         };
         for value in &values {
             add(VALUES, value);
-            containers(value).iter().for_each(|container| add(CONTAINERS, container));
+            containers(value)
+                .iter()
+                .for_each(|container| add(CONTAINERS, container));
         }
     }
-    markers.extend(alert.related.iter().chain(&alert.supersedes).copied().map(encode_link));
-    markers.iter().for_each(|marker| document.add_bytes(VALUES, marker));
+    markers.extend(
+        alert
+            .related
+            .iter()
+            .chain(&alert.supersedes)
+            .copied()
+            .map(encode_link),
+    );
+    markers
+        .iter()
+        .for_each(|marker| document.add_bytes(VALUES, marker));
     for ((field, term), (is_for_detection, is_sighted)) in terms {
         bytes += 2 * term.len();
         document.add_bytes(field, &term);

@@ -84,18 +84,39 @@ impl Index {
     /// # Errors
     /// Fails if the directory cannot be removed.
     pub fn delete(path: &Path) -> io::Result<()> {
-        fs::remove_dir_all(path)
-            .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+        fs::remove_dir_all(path).or_else(|error| {
+            if error.kind() == io::ErrorKind::NotFound {
+                Ok(())
+            } else {
+                Err(error)
+            }
+        })
     }
 
     fn open_in(directory: impl Directory, storage: Storage) -> Result<Index, IndexError> {
         // Nothing is stored, so a thread that compresses stored fields would be idle.
-        let settings = IndexSettings { docstore_compress_dedicated_thread: false, ..IndexSettings::default() };
-        let engine =
-            tantivy::Index::builder().schema(document::schema()).settings(settings).open_or_create(directory)?;
-        engine.tokenizers().register(document::ANALYZER, words::analyzer());
-        let reader = engine.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
-        Ok(Index { engine, reader, writer: None, storage, uncommitted: None })
+        let settings = IndexSettings {
+            docstore_compress_dedicated_thread: false,
+            ..IndexSettings::default()
+        };
+        let engine = tantivy::Index::builder()
+            .schema(document::schema())
+            .settings(settings)
+            .open_or_create(directory)?;
+        engine
+            .tokenizers()
+            .register(document::ANALYZER, words::analyzer());
+        let reader = engine
+            .reader_builder()
+            .reload_policy(ReloadPolicy::Manual)
+            .try_into()?;
+        Ok(Index {
+            engine,
+            reader,
+            writer: None,
+            storage,
+            uncommitted: None,
+        })
     }
 
     /// Returns a searcher for the last commit.
@@ -136,7 +157,8 @@ impl Index {
     /// # Errors
     /// Fails if the writer cannot be created.
     pub fn remove(&mut self, key: u64) -> Result<(), IndexError> {
-        self.writer()?.delete_term(Term::from_field_u64(document::KEY, key));
+        self.writer()?
+            .delete_term(Term::from_field_u64(document::KEY, key));
         self.uncommitted.get_or_insert(0);
         Ok(())
     }
@@ -165,7 +187,12 @@ impl Index {
             // A merge in progress may be copying removed documents into a new segment.
             self.close_writer()?;
             let segments = self.engine.searchable_segment_metas()?;
-            let affected = Vec::from_iter(segments.into_iter().filter(|it| it.has_deletes()).map(|it| it.id()));
+            let affected = Vec::from_iter(
+                segments
+                    .into_iter()
+                    .filter(|it| it.has_deletes())
+                    .map(|it| it.id()),
+            );
             for segment in affected {
                 let writer = self.writer()?;
                 writer.set_merge_policy(Box::new(NoMergePolicy));
@@ -192,7 +219,11 @@ impl Index {
         self.commit()?;
         guarded(|| {
             self.close_writer()?;
-            if let Storage::Disk(path) = &self.storage { verify(path) } else { Ok(()) }
+            if let Storage::Disk(path) = &self.storage {
+                verify(path)
+            } else {
+                Ok(())
+            }
         })
     }
 
@@ -200,7 +231,9 @@ impl Index {
         let writer = match self.writer.take() {
             Some(writer) => writer,
             None => {
-                let options = IndexWriterOptions::builder().memory_budget_per_thread(WRITER_BYTES).num_merge_threads(1);
+                let options = IndexWriterOptions::builder()
+                    .memory_budget_per_thread(WRITER_BYTES)
+                    .num_merge_threads(1);
                 let writer = self.engine.writer_with_options(options.build())?;
                 let mut policy = LogMergePolicy::default();
                 policy.set_max_docs_before_merge(SEGMENT_DOCUMENTS_MAX);
@@ -217,17 +250,25 @@ impl Index {
     }
 
     fn close_writer(&mut self) -> Result<(), IndexError> {
-        Ok(self.writer.take().map_or(Ok(()), IndexWriter::wait_merging_threads)?)
+        Ok(self
+            .writer
+            .take()
+            .map_or(Ok(()), IndexWriter::wait_merging_threads)?)
     }
 
     /// Deletes the files that belong to no current segment. tantivy overlooks those that a crash has left unlisted.
     fn delete_unused_files(&self) -> Result<(), IndexError> {
-        let Storage::Disk(path) = &self.storage else { return Ok(()) };
+        let Storage::Disk(path) = &self.storage else {
+            return Ok(());
+        };
         let used = segment_files(&self.engine)?;
         for file in fs::read_dir(path)? {
             let name = PathBuf::from(file?.file_name());
             if name.extension().is_none_or(|kind| kind != "json") && !used.contains(&name) {
-                self.engine.directory().delete(&name).map_err(io::Error::other)?;
+                self.engine
+                    .directory()
+                    .delete(&name)
+                    .map_err(io::Error::other)?;
             }
         }
         Ok(())
@@ -236,11 +277,17 @@ impl Index {
 
 /// Returns the names of the files of the current segments.
 fn segment_files(engine: &tantivy::Index) -> Result<Vec<PathBuf>, IndexError> {
-    use tantivy::index::SegmentComponent::{Delete, FastFields, FieldNorms, Positions, Postings, Store, Terms};
+    use tantivy::index::SegmentComponent::{
+        Delete, FastFields, FieldNorms, Positions, Postings, Store, Terms,
+    };
     let mut files = Vec::new();
     for segment in engine.searchable_segment_metas()? {
         let components = [Postings, Positions, Terms, Store, FastFields, FieldNorms].into_iter();
-        files.extend(components.chain(segment.has_deletes().then_some(Delete)).map(|it| segment.relative_path(it)));
+        files.extend(
+            components
+                .chain(segment.has_deletes().then_some(Delete))
+                .map(|it| segment.relative_path(it)),
+        );
     }
     Ok(files)
 }
@@ -253,7 +300,11 @@ fn verify(path: &Path) -> Result<(), IndexError> {
     }
     for file in segment_files(&open()?)? {
         // A new directory for each file reads it from disk, and releases it afterwards.
-        if !open()?.directory().validate_checksum(&file).map_err(TantivyError::from)? {
+        if !open()?
+            .directory()
+            .validate_checksum(&file)
+            .map_err(TantivyError::from)?
+        {
             return Err(IndexError::Corrupt);
         }
     }

@@ -31,28 +31,52 @@ impl Query {
         let pieces = Vec::from_iter(text.split(['"', '«', '»', '“', '”', '„']));
         for (index, piece) in pieces.iter().enumerate() {
             if index % 2 == 0 {
-                piece.split_whitespace().for_each(|term| self.and_term(term, false));
+                piece
+                    .split_whitespace()
+                    .for_each(|term| self.and_term(term, false));
             } else {
-                self.and_term(piece.trim(), pieces.get(index + 1).is_some_and(|next| next.starts_with('*')));
+                self.and_term(
+                    piece.trim(),
+                    pieces
+                        .get(index + 1)
+                        .is_some_and(|next| next.starts_with('*')),
+                );
             }
         }
     }
 
     /// Requires an indicator that is `value`, covers it or is within it.
     pub fn and_indicator(&mut self, value: Value) {
-        self.0.push(Clause { words: Vec::new(), is_prefix: false, value: Some(value), link: None });
+        self.0.push(Clause {
+            words: Vec::new(),
+            is_prefix: false,
+            value: Some(value),
+            link: None,
+        });
     }
 
     /// Requires that the alert lists `alert` as related or as superseded.
     pub fn and_link_to(&mut self, alert: RecordId) {
-        self.0.push(Clause { words: Vec::new(), is_prefix: false, value: None, link: Some(alert) });
+        self.0.push(Clause {
+            words: Vec::new(),
+            is_prefix: false,
+            value: None,
+            link: Some(alert),
+        });
     }
 
     fn and_term(&mut self, term: &str, is_prefix: bool) {
-        let (term, is_prefix) = term.strip_suffix('*').map_or((term, is_prefix), |term| (term, true));
+        let (term, is_prefix) = term
+            .strip_suffix('*')
+            .map_or((term, is_prefix), |term| (term, true));
         let (words, value) = (words::split(term), Value::detect(term));
         if !words.is_empty() || value.is_some() {
-            self.0.push(Clause { words, is_prefix, value, link: None });
+            self.0.push(Clause {
+                words,
+                is_prefix,
+                value,
+                link: None,
+            });
         }
     }
 }

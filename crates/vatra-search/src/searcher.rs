@@ -9,17 +9,21 @@ use ipnet::IpNet;
 use tantivy::columnar::Column;
 use tantivy::postings::TermInfo;
 use tantivy::query::{
-    BooleanQuery, EnableScoring, InvertedIndexRangeQuery, PhrasePrefixQuery, PhraseQuery, Query as EngineQuery,
-    TermQuery,
+    BooleanQuery, EnableScoring, InvertedIndexRangeQuery, PhrasePrefixQuery, PhraseQuery,
+    Query as EngineQuery, TermQuery,
 };
 use tantivy::schema::{Field, IndexRecordOption};
 use tantivy::{DocId, InvertedIndexReader, SegmentReader, Term};
 use vatra_model::observable::Observable;
 
-use crate::document::{CONTAINERS, CONTEXT, KEY_NAME, SIGHTED, TEXT, VALUES, VERSION_NAME, qualified};
+use crate::document::{
+    CONTAINERS, CONTEXT, KEY_NAME, SIGHTED, TEXT, VALUES, VERSION_NAME, qualified,
+};
 use crate::index::guarded;
 use crate::query::Clause;
-use crate::terms::{LENGTH_MARKER_BYTES, containers, encode, encode_address, encode_link, network_of};
+use crate::terms::{
+    LENGTH_MARKER_BYTES, containers, encode, encode_address, encode_link, network_of,
+};
 use crate::{IndexError, Query, Relation, Value};
 
 /// Maximum number of words in one segment to which the prefix at the end of a phrase is expanded. A prefix that matches
@@ -83,12 +87,22 @@ impl Searcher {
     pub fn find(&self, query: &Query) -> Result<Vec<u64>, IndexError> {
         let mut lookup = self.lookup()?;
         guarded(|| {
-            let clauses = query.0.iter().map(|clause| self.translate(clause, &mut lookup));
+            let clauses = query
+                .0
+                .iter()
+                .map(|clause| self.translate(clause, &mut lookup));
             let query = BooleanQuery::intersection(clauses.collect::<Result<_, _>>()?);
-            let (weight, mut keys) = (query.weight(EnableScoring::disabled_from_searcher(&self.0))?, Vec::new());
+            let (weight, mut keys) = (
+                query.weight(EnableScoring::disabled_from_searcher(&self.0))?,
+                Vec::new(),
+            );
             for segment in &lookup.segments {
                 weight.for_each_no_score(segment.reader, &mut |documents| {
-                    keys.extend(documents.iter().filter_map(|document| segment.key_of(*document)));
+                    keys.extend(
+                        documents
+                            .iter()
+                            .filter_map(|document| segment.key_of(*document)),
+                    );
                 })?;
             }
             Ok(keys)
@@ -112,7 +126,11 @@ impl Searcher {
                     sighted: reader.inverted_index(SIGHTED)?,
                 });
             }
-            Ok(Lookup { segments, lengths: HashMap::new(), absent: HashSet::new() })
+            Ok(Lookup {
+                segments,
+                lengths: HashMap::new(),
+                absent: HashSet::new(),
+            })
         })
     }
 
@@ -123,10 +141,15 @@ impl Searcher {
     pub fn for_each_document(&self, mut visit: impl FnMut(u64, u32)) -> Result<(), IndexError> {
         guarded(|| {
             for reader in self.0.segment_readers() {
-                let (keys, versions) = (reader.fast_fields().u64(KEY_NAME)?, reader.fast_fields().u64(VERSION_NAME)?);
+                let (keys, versions) = (
+                    reader.fast_fields().u64(KEY_NAME)?,
+                    reader.fast_fields().u64(VERSION_NAME)?,
+                );
                 for document in reader.doc_ids_alive() {
-                    let (key, version) =
-                        keys.first(document).zip(versions.first(document)).ok_or(IndexError::Corrupt)?;
+                    let (key, version) = keys
+                        .first(document)
+                        .zip(versions.first(document))
+                        .ok_or(IndexError::Corrupt)?;
                     visit(key, version as u32);
                 }
             }
@@ -141,8 +164,13 @@ impl Searcher {
     /// # Errors
     /// Fails if the index is unreadable or corrupt.
     pub fn has_term(&self, text: &str) -> Result<bool, IndexError> {
-        let words = crate::words::split(text).into_iter().map(|word| Term::from_field_text(TEXT, &word));
-        for term in words.chain([Term::from_field_bytes(VALUES, &encode(&Value::parse(text).0))]) {
+        let words = crate::words::split(text)
+            .into_iter()
+            .map(|word| Term::from_field_text(TEXT, &word));
+        for term in words.chain([Term::from_field_bytes(
+            VALUES,
+            &encode(&Value::parse(text).0),
+        )]) {
             if self.0.doc_freq(&term)? > 0 {
                 return Ok(true);
             }
@@ -150,17 +178,34 @@ impl Searcher {
         Ok(false)
     }
 
-    fn translate(&self, clause: &Clause, lookup: &mut Lookup<'_>) -> Result<Box<dyn EngineQuery>, IndexError> {
-        let link = clause.link.map(|alert| Term::from_field_bytes(VALUES, &encode_link(alert)));
+    fn translate(
+        &self,
+        clause: &Clause,
+        lookup: &mut Lookup<'_>,
+    ) -> Result<Box<dyn EngineQuery>, IndexError> {
+        let link = clause
+            .link
+            .map(|alert| Term::from_field_bytes(VALUES, &encode_link(alert)));
         let mut alternatives = Vec::from_iter(link.map(|term| phrase(vec![term])));
-        for probe in clause.value.as_ref().map(|value| lookup.probes(value)).transpose()?.unwrap_or_default() {
+        for probe in clause
+            .value
+            .as_ref()
+            .map(|value| lookup.probes(value))
+            .transpose()?
+            .unwrap_or_default()
+        {
             let term = |bytes: &[u8]| Term::from_field_bytes(probe.field, bytes);
             alternatives.push(match &probe.last {
                 Some(last) => between(term(&probe.first), term(last)),
                 None => phrase(vec![term(&probe.first)]),
             });
         }
-        let mut words = Vec::from_iter(clause.words.iter().map(|word| Term::from_field_text(TEXT, word)));
+        let mut words = Vec::from_iter(
+            clause
+                .words
+                .iter()
+                .map(|word| Term::from_field_text(TEXT, word)),
+        );
         match clause.words.last() {
             None => {}
             Some(_) if !clause.is_prefix => alternatives.push(phrase(words)),
@@ -183,7 +228,12 @@ impl Searcher {
     fn can_expand(&self, prefix: &str) -> Result<bool, IndexError> {
         for reader in self.0.segment_readers() {
             let text = reader.inverted_index(TEXT)?;
-            let mut words = text.terms().range().ge(prefix).le(last_with_prefix(prefix)).into_stream()?;
+            let mut words = text
+                .terms()
+                .range()
+                .ge(prefix)
+                .le(last_with_prefix(prefix))
+                .into_stream()?;
             if (0..=EXPANSIONS_MAX).all(|_| words.advance()) {
                 return Ok(false);
             }
@@ -198,7 +248,10 @@ fn last_with_prefix(prefix: &str) -> String {
 }
 
 fn between(first: Term, last: Term) -> Box<dyn EngineQuery> {
-    Box::new(InvertedIndexRangeQuery::new(Bound::Included(first), Bound::Included(last)))
+    Box::new(InvertedIndexRangeQuery::new(
+        Bound::Included(first),
+        Bound::Included(last),
+    ))
 }
 
 /// Returns the query for one or more adjacent terms.
@@ -233,9 +286,16 @@ impl Lookup<'_> {
                 for segment in &self.segments {
                     let dictionary = segment.field(probe.field).terms();
                     if let Some(last) = &probe.last {
-                        let mut terms = dictionary.range().ge(&probe.first).le(last).into_stream()?;
+                        let mut terms =
+                            dictionary.range().ge(&probe.first).le(last).into_stream()?;
                         while hits.len() <= hits_max && terms.advance() {
-                            segment.collect(&probe, terms.key(), terms.value(), is_visible, hits)?;
+                            segment.collect(
+                                &probe,
+                                terms.key(),
+                                terms.value(),
+                                is_visible,
+                                hits,
+                            )?;
                         }
                     } else if let Some(postings) = dictionary.get(&probe.first)? {
                         segment.collect(&probe, &probe.first, &postings, is_visible, hits)?;
@@ -255,19 +315,35 @@ impl Lookup<'_> {
     fn probes(&mut self, Value(value): &Value) -> Result<Vec<Probe>, IndexError> {
         let term = |field, value: &Observable, relation| {
             let covered_by = (relation == Relation::Covers).then(|| value.clone());
-            Probe { field, first: encode(value), last: None, relation, covered_by }
+            Probe {
+                field,
+                first: encode(value),
+                last: None,
+                relation,
+                covered_by,
+            }
         };
         let mut probes = vec![term(VALUES, value, Relation::Exact)];
         if matches!(value, Observable::Domain(_) | Observable::Address(_)) {
             probes.push(term(CONTAINERS, value, Relation::Within));
         }
         let containers = containers(value);
-        probes.extend(containers.iter().map(|container| term(VALUES, container, Relation::Covers)));
-        let Some(network) = containers.iter().chain([value]).find_map(network_of) else { return Ok(probes) };
+        probes.extend(
+            containers
+                .iter()
+                .map(|container| term(VALUES, container, Relation::Covers)),
+        );
+        let Some(network) = containers.iter().chain([value]).find_map(network_of) else {
+            return Ok(probes);
+        };
         for &length in self.lengths_of(network.addr())? {
             if length < network.prefix_len() {
                 let covering = IpNet::new_assert(network.addr(), length).trunc();
-                probes.push(term(VALUES, &Observable::Network(covering), Relation::Covers));
+                probes.push(term(
+                    VALUES,
+                    &Observable::Network(covering),
+                    Relation::Covers,
+                ));
             } else if length > network.prefix_len() {
                 probes.extend([VALUES, CONTAINERS].map(|field| Probe {
                     field,
@@ -303,12 +379,18 @@ impl Lookup<'_> {
 
 impl Segment<'_> {
     fn field(&self, field: Field) -> &InvertedIndexReader {
-        if field == VALUES { &self.values } else { &self.containers }
+        if field == VALUES {
+            &self.values
+        } else {
+            &self.containers
+        }
     }
 
     /// Returns the key of `document`, unless it has been removed.
     fn key_of(&self, document: DocId) -> Option<u64> {
-        self.keys.first(document).filter(|_| !self.reader.is_deleted(document))
+        self.keys
+            .first(document)
+            .filter(|_| !self.reader.is_deleted(document))
     }
 
     fn collect(
@@ -319,19 +401,24 @@ impl Segment<'_> {
         is_visible: &dyn Fn(u64) -> bool,
         hits: &mut Vec<Hit>,
     ) -> Result<(), IndexError> {
-        let marked = |field: &InvertedIndexReader| match field.terms().get(qualified(probe.field, term))? {
-            Some(postings) => documents(field, &postings),
-            None => Ok(Vec::new()),
-        };
+        let marked =
+            |field: &InvertedIndexReader| match field.terms().get(qualified(probe.field, term))? {
+                Some(postings) => documents(field, &postings),
+                None => Ok(Vec::new()),
+            };
         let (context, sighted) = (marked(&self.context)?, marked(&self.sighted)?);
         for document in documents(self.field(probe.field), postings)? {
-            hits.extend(self.key_of(document).filter(|key| is_visible(*key)).map(|key| Hit {
-                key,
-                relation: probe.relation,
-                covered_by: probe.covered_by.clone(),
-                is_context: context.binary_search(&document).is_ok(),
-                has_sighting: sighted.binary_search(&document).is_ok(),
-            }));
+            hits.extend(
+                self.key_of(document)
+                    .filter(|key| is_visible(*key))
+                    .map(|key| Hit {
+                        key,
+                        relation: probe.relation,
+                        covered_by: probe.covered_by.clone(),
+                        is_context: context.binary_search(&document).is_ok(),
+                        has_sighting: sighted.binary_search(&document).is_ok(),
+                    }),
+            );
         }
         Ok(())
     }

@@ -34,7 +34,9 @@ impl Value {
     }
 
     pub(crate) fn detect(text: &str) -> Option<Value> {
-        Observable::detect(text).or_else(|| endpoint(text).map(|(host, _port)| host)).map(Value)
+        Observable::detect(text)
+            .or_else(|| endpoint(text).map(|(host, _port)| host))
+            .map(Value)
     }
 
     /// Returns the normalised value, or `None` if its type was not recognised.
@@ -47,8 +49,15 @@ impl Value {
     #[must_use]
     pub fn relation_of(&self, indicator: &Observable) -> Option<Relation> {
         let covers = |outer: &Observable, inner: &Observable| match network_of(outer) {
-            Some(network) => inner.host().iter().chain([inner]).filter_map(network_of).any(|it| network.contains(&it)),
-            None => containers(inner).iter().any(|container| encode(container) == encode(outer)),
+            Some(network) => inner
+                .host()
+                .iter()
+                .chain([inner])
+                .filter_map(network_of)
+                .any(|it| network.contains(&it)),
+            None => containers(inner)
+                .iter()
+                .any(|container| encode(container) == encode(outer)),
         };
         if encode(indicator) == encode(&self.0) {
             Some(Relation::Exact)
@@ -64,7 +73,11 @@ impl Value {
 pub(crate) fn encode(value: &Observable) -> Vec<u8> {
     match network_of(value) {
         Some(network) => encode_address(network.addr(), network.prefix_len()),
-        None => [&[0], &xxh3_64(value.to_string().to_lowercase().as_bytes()).to_le_bytes()[..]].concat(),
+        None => [
+            &[0],
+            &xxh3_64(value.to_string().to_lowercase().as_bytes()).to_le_bytes()[..],
+        ]
+        .concat(),
     }
 }
 
@@ -98,12 +111,17 @@ pub(crate) fn network_of(value: &Observable) -> Option<IpNet> {
 /// Returns the host of a URL or mailbox, and all parent domains that have at least two labels.
 pub(crate) fn containers(value: &Observable) -> Vec<Observable> {
     let host = match value {
-        Observable::Email(address) => address.rsplit_once('@').map(|(_, domain)| Observable::Domain(domain.to_owned())),
+        Observable::Email(address) => address
+            .rsplit_once('@')
+            .map(|(_, domain)| Observable::Domain(domain.to_owned())),
         _ => value.host(),
     };
     let mut all = Vec::new();
     if let Observable::Domain(name) = host.as_ref().unwrap_or(value) {
-        let parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]).filter(|parent| parent.contains('.'));
+        let parents = name
+            .match_indices('.')
+            .map(|(dot, _)| &name[dot + 1..])
+            .filter(|parent| parent.contains('.'));
         all.extend(parents.map(|parent| Observable::Domain(parent.to_owned())));
     }
     all.splice(..0, host);

@@ -16,8 +16,14 @@ fn alert(fields: serde_json::Value) -> AlertView {
         "issued_at": "2026-01-15T06:30:00.000Z", "modified_at": "2026-01-15T06:30:00.000000Z",
         "cancel_disputed": false, "newer_than_node": false, "version": [],
     });
-    view.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-    serde_json::from_value::<View>(view).unwrap().as_alert().unwrap().clone()
+    view.as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
+    serde_json::from_value::<View>(view)
+        .unwrap()
+        .as_alert()
+        .unwrap()
+        .clone()
 }
 
 fn listing(values: &[&str]) -> AlertView {
@@ -27,7 +33,9 @@ fn listing(values: &[&str]) -> AlertView {
 
 /// Adds the alerts with their positions in the slice as keys.
 fn fill(mut index: Index, alerts: &[AlertView]) -> Index {
-    (0..).zip(alerts).for_each(|(key, alert)| index.add(key, 7, alert).unwrap());
+    (0..)
+        .zip(alerts)
+        .for_each(|(key, alert)| index.add(key, 7, alert).unwrap());
     index.commit().unwrap();
     index
 }
@@ -40,7 +48,14 @@ fn find(index: &Index, text: &str) -> Vec<u64> {
 
 fn hits(index: &Index, value: &str) -> Vec<Hit> {
     let mut hits = Vec::new();
-    assert!(index.searcher().lookup().unwrap().find(&Value::parse(value), &|_| true, &mut hits, 1_000).unwrap());
+    assert!(
+        index
+            .searcher()
+            .lookup()
+            .unwrap()
+            .find(&Value::parse(value), &|_| true, &mut hits, 1_000)
+            .unwrap()
+    );
     hits
 }
 
@@ -51,9 +66,15 @@ fn text_is_found_by_words_phrases_and_prefixes() {
         alert(
             json!({"title": "Wiper on grid hosts", "vulnerabilities": ["CVE-2024-21762"], "serial": "UA-2026-000142"}),
         ),
-        alert(json!({"title": "Атака на об’єкт електроенергетичного сектору", "external_id": "kev:77"})),
-        alert(json!({"body": format!("Ransomware {hash} from 203.0.113[.]7."), "instruction": "Isolate the grid"})),
-        alert(json!({"body": "10.203.0.113 7 times", "translations": {"lt": {"title": "Įspėjimas", "body": "Žala"}}})),
+        alert(
+            json!({"title": "Атака на об’єкт електроенергетичного сектору", "external_id": "kev:77"}),
+        ),
+        alert(
+            json!({"body": format!("Ransomware {hash} from 203.0.113[.]7."), "instruction": "Isolate the grid"}),
+        ),
+        alert(
+            json!({"body": "10.203.0.113 7 times", "translations": {"lt": {"title": "Įspėjimas", "body": "Žala"}}}),
+        ),
         listing(&["203.0.113.0/24", "Invoice 7.pdf"]),
     ];
     let index = fill(Index::in_memory().unwrap(), &alerts);
@@ -90,9 +111,19 @@ fn text_is_found_by_words_phrases_and_prefixes() {
 
 #[test]
 fn prefix_in_phrase_loses_no_match() {
-    let ids = |from: u32, count: u32| Vec::from_iter((from..from + count).map(|number| format!("CVE-2025-{number}")));
-    let alerts = [ids(10_000, 200), ids(19_999, 1), ids(20_000, EXPANSIONS_MAX), ids(29_999, 1)];
-    let index = fill(Index::in_memory().unwrap(), &alerts.map(|ids| alert(json!({"vulnerabilities": ids}))));
+    let ids = |from: u32, count: u32| {
+        Vec::from_iter((from..from + count).map(|number| format!("CVE-2025-{number}")))
+    };
+    let alerts = [
+        ids(10_000, 200),
+        ids(19_999, 1),
+        ids(20_000, EXPANSIONS_MAX),
+        ids(29_999, 1),
+    ];
+    let index = fill(
+        Index::in_memory().unwrap(),
+        &alerts.map(|ids| alert(json!({"vulnerabilities": ids}))),
+    );
     assert_eq!(find(&index, "CVE-2025-1*"), [0, 1]);
     assert!(find(&index, "CVE-2025-2*").ends_with(&[2, 3]));
 }
@@ -105,52 +136,122 @@ fn hits_report_context_and_current_sightings() {
         {"iid": "c", "type": "domain", "value": "c2.example"},
     ]);
     let sightings = json!([{"id": "1", "of": "a"}, {"id": "2", "of": "c", "replaces": "1"}]);
-    let response = json!({"sightings": sightings, "modified_at": "2026-01-15T06:30:00Z", "version": []});
-    let alerts = [alert(json!({"indicators": indicators, "responses": {"LT": response}}))];
+    let response =
+        json!({"sightings": sightings, "modified_at": "2026-01-15T06:30:00Z", "version": []});
+    let alerts = [alert(
+        json!({"indicators": indicators, "responses": {"LT": response}}),
+    )];
     let index = fill(Index::in_memory().unwrap(), &alerts);
-    let flags =
-        |value| Vec::from_iter(hits(&index, value).iter().map(|it| (it.relation, it.is_context, it.has_sighting)));
-    assert_eq!(flags("victim[.]example"), [(Relation::Exact, true, false), (Relation::Within, false, false)]);
+    let flags = |value| {
+        Vec::from_iter(
+            hits(&index, value)
+                .iter()
+                .map(|it| (it.relation, it.is_context, it.has_sighting)),
+        )
+    };
+    assert_eq!(
+        flags("victim[.]example"),
+        [
+            (Relation::Exact, true, false),
+            (Relation::Within, false, false)
+        ]
+    );
     assert_eq!(flags("a.C2.example"), [(Relation::Covers, false, true)]);
-    assert_eq!(hits(&index, "a.c2.example")[0].covered_by, Observable::detect("c2.example"));
+    assert_eq!(
+        hits(&index, "a.c2.example")[0].covered_by,
+        Observable::detect("c2.example")
+    );
     let searcher = index.searcher();
     let is_complete = |is_visible: bool| {
-        searcher.lookup().unwrap().find(&Value::parse("victim.example"), &|_| is_visible, &mut Vec::new(), 1).unwrap()
+        searcher
+            .lookup()
+            .unwrap()
+            .find(
+                &Value::parse("victim.example"),
+                &|_| is_visible,
+                &mut Vec::new(),
+                1,
+            )
+            .unwrap()
     };
-    assert_eq!([true, false].map(is_complete), [false, true], "only visible hits count towards the limit");
-    assert_eq!([hits(&index, "c2[.]example:8443").len(), find(&index, "c2.example|443").len()], [1, 1]);
+    assert_eq!(
+        [true, false].map(is_complete),
+        [false, true],
+        "only visible hits count towards the limit"
+    );
+    assert_eq!(
+        [
+            hits(&index, "c2[.]example:8443").len(),
+            find(&index, "c2.example|443").len()
+        ],
+        [1, 1]
+    );
 }
 
 #[test]
 fn purge_removes_terms_from_files() {
     let dir = tempfile::tempdir().unwrap();
     // With this many other alerts, removing two does not start an automatic merge.
-    let mut alerts = vec![alert(json!({"title": "Dispatcher"})), listing(&["secret.example"])];
+    let mut alerts = vec![
+        alert(json!({"title": "Dispatcher"})),
+        listing(&["secret.example"]),
+    ];
     alerts.resize(20, alert(json!({"title": "Stays"})));
     let mut index = fill(Index::open(dir.path()).unwrap(), &alerts);
-    let has_terms = |index: &Index| ["dispatcher", "secret.example"].map(|it| index.searcher().has_term(it).unwrap());
-    let names = || BTreeSet::from_iter(fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path()));
-    [0, 1].into_iter().for_each(|key| index.remove(key).unwrap());
+    let has_terms = |index: &Index| {
+        ["dispatcher", "secret.example"].map(|it| index.searcher().has_term(it).unwrap())
+    };
+    let names = || {
+        BTreeSet::from_iter(
+            fs::read_dir(dir.path())
+                .unwrap()
+                .map(|file| file.unwrap().path()),
+        )
+    };
+    [0, 1]
+        .into_iter()
+        .for_each(|key| index.remove(key).unwrap());
     index.commit().unwrap();
-    assert_eq!((has_terms(&index), find(&index, "dispatcher")), ([true; 2], vec![]));
+    assert_eq!(
+        (has_terms(&index), find(&index, "dispatcher")),
+        ([true; 2], vec![])
+    );
     let before = names();
     index.purge().unwrap();
-    assert_eq!((has_terms(&index), find(&index, "stays").len()), ([false; 2], 18));
-    assert!(before.intersection(&names()).all(|file| file.extension().unwrap() == "json"));
+    assert_eq!(
+        (has_terms(&index), find(&index, "stays").len()),
+        ([false; 2], 18)
+    );
+    assert!(
+        before
+            .intersection(&names())
+            .all(|file| file.extension().unwrap() == "json")
+    );
 }
 
 #[test]
 fn damaged_or_missing_file_is_detected() {
     let dir = tempfile::tempdir().unwrap();
-    drop(fill(Index::open(dir.path()).unwrap(), &[listing(&["bad.example"])]));
-    let files = Vec::from_iter(fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path()));
+    drop(fill(
+        Index::open(dir.path()).unwrap(),
+        &[listing(&["bad.example"])],
+    ));
+    let files = Vec::from_iter(
+        fs::read_dir(dir.path())
+            .unwrap()
+            .map(|file| file.unwrap().path()),
+    );
     assert!(files.len() > 6);
     for file in files {
         let bytes = fs::read(&file).unwrap();
         fs::write(&file, [&[!bytes[0]], &bytes[1..]].concat()).unwrap();
         assert!(Index::open(dir.path()).is_err(), "{}", file.display());
         fs::remove_file(&file).unwrap();
-        assert!(file.extension().unwrap() == "json" || Index::open(dir.path()).is_err(), "{}", file.display());
+        assert!(
+            file.extension().unwrap() == "json" || Index::open(dir.path()).is_err(),
+            "{}",
+            file.display()
+        );
         fs::write(&file, bytes).unwrap();
     }
     fs::write(dir.path().join("left-by-a-crash.term"), "words").unwrap();
@@ -167,7 +268,9 @@ fn value() -> impl Strategy<Value = String> {
         "203\\.0\\.11[23]\\.0/(23|24|31)",
         "2001:db8::[0-3](/(32|127))?",
     ]
-    .prop_filter_map("a valid value", |text| Some(Observable::detect(&text)?.to_string()))
+    .prop_filter_map("a valid value", |text| {
+        Some(Observable::detect(&text)?.to_string())
+    })
 }
 
 proptest! {

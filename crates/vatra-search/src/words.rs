@@ -12,7 +12,9 @@ const WORD_BYTES_MAX: usize = 128;
 
 /// Returns the analyser for the output of [`normalize`]. It removes diacritics from Latin letters.
 pub(crate) fn analyzer() -> TextAnalyzer {
-    TextAnalyzer::builder(WhitespaceTokenizer::default()).filter(AsciiFoldingFilter).build()
+    TextAnalyzer::builder(WhitespaceTokenizer::default())
+        .filter(AsciiFoldingFilter)
+        .build()
 }
 
 /// Returns the words of `text` in lower case, separated by spaces.
@@ -20,13 +22,23 @@ pub(crate) fn analyzer() -> TextAnalyzer {
 /// A dot between digits does not end a word, so that an IPv4 address or a version number is a single word.
 pub(crate) fn normalize(text: &str) -> String {
     let text = refang(text);
-    let text = if text.is_ascii() { text } else { text.nfkc().collect() };
+    let text = if text.is_ascii() {
+        text
+    } else {
+        text.nfkc().collect()
+    };
     let (mut words, mut word_start, mut previous) = (String::with_capacity(text.len()), 0, ' ');
     let mut chars = text.chars().filter(|c| !is_ignored(*c)).peekable();
     while let Some(c) = chars.next() {
-        let is_between = |test: fn(char) -> bool, next: Option<&char>| test(previous) && next.is_some_and(|c| test(*c));
+        let is_between = |test: fn(char) -> bool, next: Option<&char>| {
+            test(previous) && next.is_some_and(|c| test(*c))
+        };
         let is_part_of_word = match c {
-            '\'' | '`' | '\u{2018}' | '\u{2019}' | '\u{2bc}' if is_between(is_cyrillic, chars.peek()) => continue,
+            '\'' | '`' | '\u{2018}' | '\u{2019}' | '\u{2bc}'
+                if is_between(is_cyrillic, chars.peek()) =>
+            {
+                continue;
+            }
             '\u{2bc}' => false,
             '.' => is_between(|c| c.is_ascii_digit(), chars.peek()),
             _ => c.is_alphanumeric(),
@@ -45,7 +57,9 @@ pub(crate) fn normalize(text: &str) -> String {
 /// Returns the indexed terms of `text`, in order.
 pub(crate) fn split(text: &str) -> Vec<String> {
     let mut words = Vec::new();
-    analyzer().token_stream(&normalize(text)).process(&mut |token| words.push(token.text.clone()));
+    analyzer()
+        .token_stream(&normalize(text))
+        .process(&mut |token| words.push(token.text.clone()));
     words
 }
 

@@ -25,9 +25,19 @@ pub struct Destination(Pattern);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Pattern {
-    Name { name: String, is_wildcard: bool, port: Option<u16> },
-    Network { network: IpNet, port: Option<u16> },
-    Recipient { user: String, domain: String },
+    Name {
+        name: String,
+        is_wildcard: bool,
+        port: Option<u16>,
+    },
+    Network {
+        network: IpNet,
+        port: Option<u16>,
+    },
+    Recipient {
+        user: String,
+        domain: String,
+    },
 }
 
 /// The error returned for text that is not a [`Destination`].
@@ -40,8 +50,12 @@ pub struct ParseDestinationError;
 
 /// Returns a host name in lower case and in its ASCII form, without a trailing dot.
 fn domain_name(text: &str) -> Option<String> {
-    let Ok(Host::Domain(name)) = Host::parse(text) else { return None };
-    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let Ok(Host::Domain(name)) = Host::parse(text) else {
+        return None;
+    };
+    let is_plain = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     is_plain.then(|| name.trim_end_matches('.').to_owned())
 }
 
@@ -51,20 +65,37 @@ impl FromStr for Destination {
     fn from_str(text: &str) -> Result<Destination, ParseDestinationError> {
         if let Some((user, domain)) = text.rsplit_once('@') {
             let domain = domain_name(domain).ok_or(ParseDestinationError)?;
-            return Ok(Destination(Pattern::Recipient { user: user.to_owned(), domain }));
+            return Ok(Destination(Pattern::Recipient {
+                user: user.to_owned(),
+                domain,
+            }));
         }
-        if let Ok(network) = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)) {
-            return Ok(Destination(Pattern::Network { network, port: None }));
+        if let Ok(network) = text
+            .parse()
+            .or_else(|_| text.parse::<IpAddr>().map(IpNet::from))
+        {
+            return Ok(Destination(Pattern::Network {
+                network,
+                port: None,
+            }));
         }
         let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
             Some((host, port)) => (host, Some(port.parse().map_err(|_| ParseDestinationError)?)),
             None => (text, None),
         };
         if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
-            return Ok(Destination(Pattern::Network { network: address.into(), port }));
+            return Ok(Destination(Pattern::Network {
+                network: address.into(),
+                port,
+            }));
         }
-        let name = domain_name(host.strip_prefix("*.").unwrap_or(host)).ok_or(ParseDestinationError)?;
-        Ok(Destination(Pattern::Name { name, is_wildcard: host.starts_with("*."), port }))
+        let name =
+            domain_name(host.strip_prefix("*.").unwrap_or(host)).ok_or(ParseDestinationError)?;
+        Ok(Destination(Pattern::Name {
+            name,
+            is_wildcard: host.starts_with("*."),
+            port,
+        }))
     }
 }
 
@@ -73,11 +104,20 @@ impl Destination {
         let permits_port = |port: &Option<u16>| port.is_none_or(|port| port == effective_port(url));
         match &self.0 {
             Pattern::Network { network, port } => {
-                permits_port(port) && host(url).parse::<IpAddr>().is_ok_and(|address| network.contains(&address))
+                permits_port(port)
+                    && host(url)
+                        .parse::<IpAddr>()
+                        .is_ok_and(|address| network.contains(&address))
             }
-            Pattern::Name { name, is_wildcard, port } => {
+            Pattern::Name {
+                name,
+                is_wildcard,
+                port,
+            } => {
                 let is_match = |host: String| match is_wildcard {
-                    true => host.strip_suffix(name).is_some_and(|prefix| prefix.ends_with('.')),
+                    true => host
+                        .strip_suffix(name)
+                        .is_some_and(|prefix| prefix.ends_with('.')),
                     false => host == *name,
                 };
                 permits_port(port) && domain_name(host(url)).is_some_and(is_match)
@@ -87,10 +127,16 @@ impl Destination {
     }
 
     fn permits_recipient(&self, mailbox: &Mailbox) -> bool {
-        let Pattern::Recipient { user, domain } = &self.0 else { return false };
+        let Pattern::Recipient { user, domain } = &self.0 else {
+            return false;
+        };
         let given = mailbox.email.user();
         // Some relays forward a local part that contains these characters to another domain.
-        let is_user = if user.is_empty() { !given.contains(['%', '!', '@']) } else { given == user };
+        let is_user = if user.is_empty() {
+            !given.contains(['%', '!', '@'])
+        } else {
+            given == user
+        };
         is_user && domain_name(mailbox.email.domain()).as_ref() == Some(domain)
     }
 }
@@ -114,7 +160,11 @@ fn effective_port(url: &Url) -> u16 {
 pub fn check_destinations(config: &SinkConfig, allowed: &[Destination]) -> Result<(), DraftError> {
     let forbidden = |field, destination: &str| {
         let problem = format!("names {destination}, which is not in sinks.allow");
-        DraftError::new(field, problem, "add it to sinks.allow in node.toml on every node of the site")
+        DraftError::new(
+            field,
+            problem,
+            "add it to sinks.allow in node.toml on every node of the site",
+        )
     };
     let mut url = checked_url(config)?;
     let default_port = match config.kind {
@@ -124,18 +174,31 @@ pub fn check_destinations(config: &SinkConfig, allowed: &[Destination]) -> Resul
     };
     // Setting the port fails only for a URL without a host, which `checked_url` rejects.
     let _ = url.set_port(url.port().or(default_port));
-    if !allowed.iter().any(|destination| destination.permits_host(&url)) {
+    if !allowed
+        .iter()
+        .any(|destination| destination.permits_host(&url))
+    {
         return Err(forbidden("url", &config.receiver()));
     }
     if let Some(Proxy { server, .. }) = own_proxy(config).map(Proxy::parse).transpose()?
-        && !allowed.iter().any(|destination| destination.permits_host(&server.url))
+        && !allowed
+            .iter()
+            .any(|destination| destination.permits_host(&server.url))
     {
         return Err(forbidden("proxy", server.url.as_str()));
     }
     let is_permitted = |to: &&String| {
-        to.parse().is_ok_and(|mailbox| allowed.iter().any(|destination| destination.permits_recipient(&mailbox)))
+        to.parse().is_ok_and(|mailbox| {
+            allowed
+                .iter()
+                .any(|destination| destination.permits_recipient(&mailbox))
+        })
     };
-    config.to.iter().find(|to| !is_permitted(to)).map_or(Ok(()), |to| Err(forbidden("to", to)))
+    config
+        .to
+        .iter()
+        .find(|to| !is_permitted(to))
+        .map_or(Ok(()), |to| Err(forbidden("to", to)))
 }
 
 #[cfg(test)]
@@ -146,15 +209,22 @@ mod tests {
 
     /// Returns the rejected field, if any.
     fn check(allowed: &str, kind: &str, url: &str, to: &[&str]) -> Option<String> {
-        let allowed: Vec<Destination> = allowed.split_whitespace().map(|text| text.parse().unwrap()).collect();
+        let allowed: Vec<Destination> = allowed
+            .split_whitespace()
+            .map(|text| text.parse().unwrap())
+            .collect();
         let config: SinkConfig =
-            serde_json::from_value(json!({"kind": kind, "url": url, "tlp": "green", "to": to})).unwrap();
-        check_destinations(&config, &allowed).err().map(|error| error.field)
+            serde_json::from_value(json!({"kind": kind, "url": url, "tlp": "green", "to": to}))
+                .unwrap();
+        check_destinations(&config, &allowed)
+            .err()
+            .map(|error| error.field)
     }
 
     #[test]
     fn hosts_are_matched_for_every_kind_of_sink() {
-        let allowed = "soar.example:443 *.cert.example 10.20.0.0/16 [2001:db8::7]:6514 bus.example:4222";
+        let allowed =
+            "soar.example:443 *.cert.example 10.20.0.0/16 [2001:db8::7]:6514 bus.example:4222";
         let cases = [
             ("webhook", "https://SOAR.example./hook", true),
             ("webhook", "https://soar.example:8443/", false),
@@ -172,9 +242,16 @@ mod tests {
             ("nats", "nats://Bus.Example", true),
         ];
         for (kind, url, is_allowed) in cases {
-            assert_eq!(check(allowed, kind, url, &[]).is_none(), is_allowed, "{url}");
+            assert_eq!(
+                check(allowed, kind, url, &[]).is_none(),
+                is_allowed,
+                "{url}"
+            );
         }
-        assert_eq!(check("", "webhook", "https://soar.example/", &[]).as_deref(), Some("url"));
+        assert_eq!(
+            check("", "webhook", "https://soar.example/", &[]).as_deref(),
+            Some("url")
+        );
     }
 
     #[test]
@@ -182,26 +259,73 @@ mod tests {
         let proxy = "http://user:secret@proxy.example:3128";
         let config = json!({"kind": "webhook", "url": "https://soar.example", "tlp": "green", "proxy": proxy});
         let config: SinkConfig = serde_json::from_value(config).unwrap();
-        let allowed = ["soar.example", "proxy.example:3128"].map(|text| text.parse::<Destination>().unwrap());
-        assert!(check_destinations(&config, &allowed).is_ok() && check_destinations(&config, &allowed[1..]).is_err());
+        let allowed =
+            ["soar.example", "proxy.example:3128"].map(|text| text.parse::<Destination>().unwrap());
+        assert!(
+            check_destinations(&config, &allowed).is_ok()
+                && check_destinations(&config, &allowed[1..]).is_err()
+        );
         let error = check_destinations(&config, &allowed[..1]).unwrap_err();
-        assert!(error.field == "proxy" && !error.problem.contains("secret"), "{error:?}");
+        assert!(
+            error.field == "proxy" && !error.problem.contains("secret"),
+            "{error:?}"
+        );
     }
 
     #[test]
     fn email_needs_permitted_relay_and_recipients() {
-        let (allowed, relay) = ("relay.example:587 @cert.example duty@other.example", "starttls://relay.example");
-        assert_eq!(check(allowed, "email", relay, &["a@Cert.example", "Duty <duty@other.example>"]), None);
-        assert_eq!(check(allowed, "email", "smtps://relay.example", &["a@cert.example"]).as_deref(), Some("url"));
-        for to in ["a@other.example", "a@sub.cert.example", "a%other.example@cert.example"] {
-            assert_eq!(check(allowed, "email", relay, &["a@cert.example", to]).as_deref(), Some("to"), "{to}");
+        let (allowed, relay) = (
+            "relay.example:587 @cert.example duty@other.example",
+            "starttls://relay.example",
+        );
+        assert_eq!(
+            check(
+                allowed,
+                "email",
+                relay,
+                &["a@Cert.example", "Duty <duty@other.example>"]
+            ),
+            None
+        );
+        assert_eq!(
+            check(
+                allowed,
+                "email",
+                "smtps://relay.example",
+                &["a@cert.example"]
+            )
+            .as_deref(),
+            Some("url")
+        );
+        for to in [
+            "a@other.example",
+            "a@sub.cert.example",
+            "a%other.example@cert.example",
+        ] {
+            assert_eq!(
+                check(allowed, "email", relay, &["a@cert.example", to]).as_deref(),
+                Some("to"),
+                "{to}"
+            );
         }
     }
 
     #[test]
     fn malformed_destinations_are_rejected() {
-        for text in ["", "*", "https://soar.example", "soar.example/hook", "soar.example:x", "a@", "10.0.0.0/33"] {
-            assert_eq!(text.parse::<Destination>(), Err(ParseDestinationError), "{text}");
+        for text in [
+            "",
+            "*",
+            "https://soar.example",
+            "soar.example/hook",
+            "soar.example:x",
+            "a@",
+            "10.0.0.0/33",
+        ] {
+            assert_eq!(
+                text.parse::<Destination>(),
+                Err(ParseDestinationError),
+                "{text}"
+            );
         }
     }
 }

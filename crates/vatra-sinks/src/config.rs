@@ -11,7 +11,16 @@ pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
     let (schemes, fields): (&[&str], &[&str]) = match config.kind {
         SinkKind::Webhook => (
             &["https", "http"],
-            &["secrets", "pin", "allow_private", "binary", "headers", "proxy", "template", "preset"],
+            &[
+                "secrets",
+                "pin",
+                "allow_private",
+                "binary",
+                "headers",
+                "proxy",
+                "template",
+                "preset",
+            ],
         ),
         SinkKind::Syslog => (&["tls", "tcp"], &["pin"]),
         SinkKind::Nats => (&["tls", "nats"], &["secrets", "pin", "subject"]),
@@ -31,26 +40,57 @@ pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
         ("template", config.template.is_some()),
         ("preset", config.preset.is_some()),
     ];
-    let given = Vec::from_iter(given.into_iter().filter_map(|(field, is_given)| is_given.then_some(field)));
-    if let Some(field) = given.iter().find(|field| **field != "ca" && !fields.contains(field)) {
-        return Err(DraftError::new(*field, "is not supported by this kind of sink", "remove it"));
+    let given = Vec::from_iter(
+        given
+            .into_iter()
+            .filter_map(|(field, is_given)| is_given.then_some(field)),
+    );
+    if let Some(field) = given
+        .iter()
+        .find(|field| **field != "ca" && !fields.contains(field))
+    {
+        return Err(DraftError::new(
+            *field,
+            "is not supported by this kind of sink",
+            "remove it",
+        ));
     }
-    for (field, other) in [("pin", "ca"), ("template", "preset"), ("template", "binary"), ("preset", "binary")] {
+    for (field, other) in [
+        ("pin", "ca"),
+        ("template", "preset"),
+        ("template", "binary"),
+        ("preset", "binary"),
+    ] {
         if given.contains(&field) && given.contains(&other) {
-            return Err(DraftError::new(field, format!("cannot be combined with {other}"), "remove one of them"));
+            return Err(DraftError::new(
+                field,
+                format!("cannot be combined with {other}"),
+                "remove one of them",
+            ));
         }
     }
     if config.audit && config.preset == Some(SinkPreset::Slack) {
-        return Err(DraftError::new("preset", "cannot carry the audit log", "remove it"));
+        return Err(DraftError::new(
+            "preset",
+            "cannot carry the audit log",
+            "remove it",
+        ));
     }
     if config.audit && config.kind == SinkKind::Email {
-        return Err(DraftError::new("audit", "is not supported for e-mail", "use a webhook, syslog or NATS"));
+        return Err(DraftError::new(
+            "audit",
+            "is not supported for e-mail",
+            "use a webhook, syslog or NATS",
+        ));
     }
     if config.audit && config.tlp != Tlp::Red {
-        let problem = "must be red for an audit sink, because the audit log names records of every label";
+        let problem =
+            "must be red for an audit sink, because the audit log names records of every label";
         return Err(DraftError::new("tlp", problem, "set it to red"));
     }
-    let url = Url::parse(&config.url).ok().filter(|url| url.has_host() && schemes.contains(&url.scheme()));
+    let url = Url::parse(&config.url)
+        .ok()
+        .filter(|url| url.has_host() && schemes.contains(&url.scheme()));
     let url = url.ok_or_else(|| {
         DraftError::new(
             "url",
@@ -59,12 +99,18 @@ pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
         )
     })?;
     if !url.username().is_empty() || url.password().is_some() {
-        return Err(DraftError::new("url", "must not contain credentials", "pass them as a secret instead"));
+        return Err(DraftError::new(
+            "url",
+            "must not contain credentials",
+            "pass them as a secret instead",
+        ));
     }
     let is_local = is_loopback(&url) && own_proxy(config).is_none();
-    let has_password = !config.headers.is_empty() || (config.kind != SinkKind::Webhook && !config.secrets.is_empty());
+    let has_password = !config.headers.is_empty()
+        || (config.kind != SinkKind::Webhook && !config.secrets.is_empty());
     let needs_tls = config.tlp > Tlp::Green || config.whole || has_password;
-    let has_certificate = config.ca.is_some() || config.pin.is_some() || config.certificate.is_some();
+    let has_certificate =
+        config.ca.is_some() || config.pin.is_some() || config.certificate.is_some();
     if !is_encrypted(&url) && ((needs_tls && !is_local) || has_certificate) {
         return Err(DraftError::new(
             "url",

@@ -37,8 +37,13 @@ pub(crate) fn defang(text: &str) -> String {
 
 /// Defangs the scheme at the end of `text`, if there is one.
 fn defang_scheme(text: &str) -> String {
-    let Some(head) = text.strip_suffix("://") else { return text.to_owned() };
-    let (before, scheme) = head.split_at(head.trim_end_matches(|c: char| c.is_ascii_alphabetic()).len());
+    let Some(head) = text.strip_suffix("://") else {
+        return text.to_owned();
+    };
+    let (before, scheme) = head.split_at(
+        head.trim_end_matches(|c: char| c.is_ascii_alphabetic())
+            .len(),
+    );
     match &*scheme.to_ascii_lowercase() {
         "http" | "hxxp" => format!("{before}hxxp://"),
         "https" | "hxxps" => format!("{before}hxxps://"),
@@ -67,10 +72,22 @@ mod tests {
     #[test]
     fn links_are_defanged_and_prose_is_kept() {
         for (text, expected) in [
-            ("See HTTPS://login.bad.example/x.", "See hxxps://login[.]bad[.]example/x."),
-            ("(203.0.113.7), smb://пошта.укр", "(203[.]0[.]113[.]7), smb[:]//пошта[.]укр"),
-            ("user@bad.example and hxxp://bad[.]example", "user@bad[.]example and hxxp://bad[.]example"),
-            ("Wait...then update, e.g. to 7.2.1. Done.", "Wait...then update, e.g. to 7.2.1. Done."),
+            (
+                "See HTTPS://login.bad.example/x.",
+                "See hxxps://login[.]bad[.]example/x.",
+            ),
+            (
+                "(203.0.113.7), smb://пошта.укр",
+                "(203[.]0[.]113[.]7), smb[:]//пошта[.]укр",
+            ),
+            (
+                "user@bad.example and hxxp://bad[.]example",
+                "user@bad[.]example and hxxp://bad[.]example",
+            ),
+            (
+                "Wait...then update, e.g. to 7.2.1. Done.",
+                "Wait...then update, e.g. to 7.2.1. Done.",
+            ),
         ] {
             assert_eq!(defang(text), expected);
             assert_eq!(defang(expected), expected);
@@ -79,7 +96,13 @@ mod tests {
 
     #[test]
     fn chat_text_has_no_markup_and_is_bounded() {
-        assert_eq!(chat("<!here> @all\n[x](http://bad.example)"), "＜!here＞ ＠all ［x］(hxxp://bad[.]example)");
-        assert_eq!(chat(&"я".repeat(2 * CHAT_CHARS_MAX)).chars().count(), CHAT_CHARS_MAX + 1);
+        assert_eq!(
+            chat("<!here> @all\n[x](http://bad.example)"),
+            "＜!here＞ ＠all ［x］(hxxp://bad[.]example)"
+        );
+        assert_eq!(
+            chat(&"я".repeat(2 * CHAT_CHARS_MAX)).chars().count(),
+            CHAT_CHARS_MAX + 1
+        );
     }
 }

@@ -39,7 +39,10 @@ const WITHDRAWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of one delivery attempt.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between attempts. The maximum is short so that alerts flow again soon after the receiver recovers.
-const BACKOFF: Backoff = Backoff { min_ms: 250, max_ms: 30_000 };
+const BACKOFF: Backoff = Backoff {
+    min_ms: 250,
+    max_ms: 30_000,
+};
 /// Maximum length of a failure reason, in characters.
 const REASON_CHARS_MAX: usize = 100;
 
@@ -63,8 +66,17 @@ impl Report {
             .filter(|c| matches!(c, ' '..='~') && !matches!(c, '"' | '\\'))
             .take(REASON_CHARS_MAX)
             .collect();
-        let since = self.failing.as_ref().map_or_else(now, |failure| failure.since);
-        self.failing.replace(Failure { since, reason, withdrawal: None }).is_none()
+        let since = self
+            .failing
+            .as_ref()
+            .map_or_else(now, |failure| failure.since);
+        self.failing
+            .replace(Failure {
+                since,
+                reason,
+                withdrawal: None,
+            })
+            .is_none()
     }
 }
 
@@ -122,7 +134,9 @@ impl Sink {
     pub fn new(config: &SinkConfig, node: &str) -> Result<Sink, DraftError> {
         let endpoint = Endpoint::new(config)?;
         let transport = match config.kind {
-            SinkKind::Webhook => Transport::Webhook(Box::new(Webhook::new(config, endpoint, node)?)),
+            SinkKind::Webhook => {
+                Transport::Webhook(Box::new(Webhook::new(config, endpoint, node)?))
+            }
             SinkKind::Syslog => Transport::Syslog(endpoint),
             SinkKind::Nats => Transport::Nats(Box::new(Nats::new(config, endpoint)?)),
             SinkKind::Email => Transport::Email(Box::new(Email::new(config, &endpoint.url)?)),
@@ -130,7 +144,8 @@ impl Sink {
         Ok(Sink {
             transport,
             whole: config.whole,
-            is_for_people: config.kind == SinkKind::Email || config.preset == Some(SinkPreset::Slack),
+            is_for_people: config.kind == SinkKind::Email
+                || config.preset == Some(SinkPreset::Slack),
             node: node.to_owned(),
             on_sent: Box::new(|_, _| ()),
             is_permitted: Box::new(|| true),
@@ -141,14 +156,20 @@ impl Sink {
     /// [`SinkStopReason::Closed`].
     #[must_use]
     pub fn only_while(self, is_permitted: impl Fn() -> bool + Send + Sync + 'static) -> Sink {
-        Sink { is_permitted: Box::new(is_permitted), ..self }
+        Sink {
+            is_permitted: Box::new(is_permitted),
+            ..self
+        }
     }
 
     /// Sets a function to call with each record and its label before the first attempt to send an event about it. A
     /// receiver may have read an event even if it rejects it or does not respond.
     #[must_use]
     pub fn on_sent(self, on_sent: impl Fn(RecordId, Tlp) + Send + Sync + 'static) -> Sink {
-        Sink { on_sent: Box::new(on_sent), ..self }
+        Sink {
+            on_sent: Box::new(on_sent),
+            ..self
+        }
     }
 
     /// Delivers the dead letters in `progress`, then the events of `subscription`, and keeps `progress` up to date.
@@ -171,7 +192,8 @@ impl Sink {
                 let mut dead = progress.borrow().report.dead_letters.clone();
                 dead.retain(|_, failure| is_all_due || failure.withdrawal.is_some());
                 for (record, failure) in dead {
-                    self.redeliver(record, &failure, &subscription, progress).await?;
+                    self.redeliver(record, &failure, &subscription, progress)
+                        .await?;
                 }
                 withdraw_at = Instant::now() + WITHDRAWAL_INTERVAL;
                 if is_all_due {
@@ -186,13 +208,23 @@ impl Sink {
             {
                 items.push(item);
             }
-            let events =
-                items.iter().filter_map(|item| if let Item::Event(event) = item { self.message(event) } else { None });
+            let events = items.iter().filter_map(|item| {
+                if let Item::Event(event) = item {
+                    self.message(event)
+                } else {
+                    None
+                }
+            });
             // Bulk alerts trigger no notifications, because one import can create thousands.
             let is_news = |message: &Message| {
-                message.is_notable && message.encoded.summary().is_none_or(|it| it.class != Some(Class::Bulk))
+                message.is_notable
+                    && message
+                        .encoded
+                        .summary()
+                        .is_none_or(|it| it.class != Some(Class::Bulk))
             };
-            let batch = Vec::from_iter(events.filter(|message| !self.is_for_people || is_news(message)));
+            let batch =
+                Vec::from_iter(events.filter(|message| !self.is_for_people || is_news(message)));
             self.send(batch, &subscription, progress).await?;
             progress.send_modify(|progress| progress.position = subscription.position());
         }
@@ -203,15 +235,26 @@ impl Sink {
     /// # Errors
     /// Returns the reason if the message should be retried. A message that the relay rejects permanently is dropped.
     pub async fn send_attention(&mut self, items: &[AttentionItem]) -> Result<(), String> {
-        let (Transport::Email(email), Some(first)) = (&mut self.transport, items.first()) else { return Ok(()) };
+        let (Transport::Email(email), Some(first)) = (&mut self.transport, items.first()) else {
+            return Ok(());
+        };
         if !(self.is_permitted)() {
             return Err("the sink may no longer deliver".to_owned());
         }
-        items.iter().for_each(|item| (self.on_sent)(item.alert, item.tlp));
+        items
+            .iter()
+            .for_each(|item| (self.on_sent)(item.alert, item.tlp));
         // The same items get the same message id on every node, so that a mailbox can discard a duplicate.
-        let keys = String::from_iter(items.iter().map(|item| format!("{} {}\n", item.alert, item.key)));
+        let keys = String::from_iter(
+            items
+                .iter()
+                .map(|item| format!("{} {}\n", item.alert, item.key)),
+        );
         let id = format!("attention.{}", hex::encode(&Sha256::digest(keys)[..16]));
-        let (thread, content) = (first.alert.to_string(), compose_attention(items, self.whole));
+        let (thread, content) = (
+            first.alert.to_string(),
+            compose_attention(items, self.whole),
+        );
         match timeout(SEND_TIMEOUT, email.send_text(&id, &thread, content)).await {
             Ok(Err(SendError::Unavailable(reason))) => Err(reason),
             Ok(_) => Ok(()),
@@ -231,8 +274,13 @@ impl Sink {
             (Some(event), _) => self.message(&event).map(|mut message| {
                 // The latest event may be a response to the cancelled alert. The receiver must still get the
                 // cancellation, under an ID that it does not discard as a duplicate.
-                if let Some(kind) = failure.withdrawal.as_ref().filter(|_| follows_cancellation(&message, failure)) {
-                    message.envelope.event["id"] = format!("{}.cancelled", message.attribute("id")).into();
+                if let Some(kind) = failure
+                    .withdrawal
+                    .as_ref()
+                    .filter(|_| follows_cancellation(&message, failure))
+                {
+                    message.envelope.event["id"] =
+                        format!("{}.cancelled", message.attribute("id")).into();
                     message.envelope.event["type"] = format!("vatra.{kind}").into();
                 }
                 message
@@ -246,16 +294,19 @@ impl Sink {
             // erased: after a failover, this node may simply not have received it yet.
             (None, Some(kind)) if kind.ends_with(".cancelled") => None,
             (None, Some(kind)) => {
-                let notice = subscription.erasure_notice(record, kind.contains("contact."), failure.since);
+                let notice =
+                    subscription.erasure_notice(record, kind.contains("contact."), failure.since);
                 self.message(&notice).map(|mut message| {
                     if kind.starts_with("exercise.") {
-                        message.envelope.event["type"] = EventType::in_exercise(message.attribute("type")).into();
+                        message.envelope.event["type"] =
+                            EventType::in_exercise(message.attribute("type")).into();
                     }
                     message
                 })
             }
         };
-        self.send(message.into_iter().collect(), subscription, progress).await
+        self.send(message.into_iter().collect(), subscription, progress)
+            .await
     }
 
     fn message(&self, event: &Arc<EncodedEvent>) -> Option<Message> {
@@ -267,7 +318,14 @@ impl Sink {
             Transport::Syslog(_) => (7_000, 7_000),
             Transport::Nats(_) | Transport::Email(_) => (1_000_000, 1_000_000),
         };
-        Message::from_event(event, self.whole, SizeLimits { with_indicators, total })
+        Message::from_event(
+            event,
+            self.whole,
+            SizeLimits {
+                with_indicators,
+                total,
+            },
+        )
     }
 
     /// Sends a batch, retrying until the receiver accepts it or the record becomes a dead letter. Only syslog batches
@@ -340,7 +398,9 @@ impl Sink {
             progress.delivered += batch.len() as u64;
             progress.report.failing = None;
             progress.report.dead_letters.retain(|record, failure| {
-                batch.iter().all(|message| message.record != *record || follows_cancellation(message, failure))
+                batch.iter().all(|message| {
+                    message.record != *record || follows_cancellation(message, failure)
+                })
             });
         });
         Ok(())
@@ -349,13 +409,18 @@ impl Sink {
 
 /// Returns whether `message` is some other event of an alert whose cancellation is the dead letter `failure`.
 fn follows_cancellation(message: &Message, failure: &Failure) -> bool {
-    failure.withdrawal.as_ref().is_some_and(|kind| kind.ends_with(".cancelled"))
+    failure
+        .withdrawal
+        .as_ref()
+        .is_some_and(|kind| kind.ends_with(".cancelled"))
         && message.field("status") == Some("cancelled")
         && !message.is_withdrawal()
 }
 
 pub(crate) fn now() -> WallMs {
-    WallMs(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))
+    WallMs(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| {
+        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    }))
 }
 
 #[cfg(test)]

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use lettre::address::Envelope;
 use lettre::message::{Mailbox, SinglePart};
-use lettre::transport::smtp::client::{Certificate, CertificateStore, Identity, Tls, TlsParameters};
+use lettre::transport::smtp::client::{
+    Certificate, CertificateStore, Identity, Tls, TlsParameters,
+};
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use url::Url;
 use vatra_api_types::AttentionItem;
@@ -30,14 +32,28 @@ pub(crate) struct Email {
 impl Email {
     pub(crate) fn new(config: &SinkConfig, url: &Url) -> Result<Email, DraftError> {
         let invalid = |field| {
-            DraftError::new(field, "requires a valid e-mail address", "use an address such as duty@cert.example")
+            DraftError::new(
+                field,
+                "requires a valid e-mail address",
+                "use an address such as duty@cert.example",
+            )
         };
-        let from = config.from.as_ref().and_then(|from| from.parse().ok()).ok_or_else(|| invalid("from"))?;
+        let from = config
+            .from
+            .as_ref()
+            .and_then(|from| from.parse().ok())
+            .ok_or_else(|| invalid("from"))?;
         let to: Option<Vec<Mailbox>> = config.to.iter().map(|to| to.parse().ok()).collect();
-        let to = to.filter(|to| !to.is_empty()).ok_or_else(|| invalid("to"))?;
+        let to = to
+            .filter(|to| !to.is_empty())
+            .ok_or_else(|| invalid("to"))?;
         let tls = || {
             tls(config, url).map_err(|error| {
-                DraftError::new("ca", format!("is invalid: {error}"), "provide certificates in PEM format")
+                DraftError::new(
+                    "ca",
+                    format!("is invalid: {error}"),
+                    "provide certificates in PEM format",
+                )
             })
         };
         let (port, tls) = match url.scheme() {
@@ -49,18 +65,32 @@ impl Email {
             .port(url.port().unwrap_or(port))
             .tls(tls);
         if let Some(secret) = config.secrets.first() {
-            let pair = secret
-                .split_once(':')
-                .ok_or_else(|| DraftError::new("secrets", "must include a user name", "use the form user:password"))?;
+            let pair = secret.split_once(':').ok_or_else(|| {
+                DraftError::new(
+                    "secrets",
+                    "must include a user name",
+                    "use the form user:password",
+                )
+            })?;
             relay = relay.credentials(pair.into());
         }
-        Ok(Email { relay: relay.build(), from, to, sent: Default::default() })
+        Ok(Email {
+            relay: relay.build(),
+            from,
+            to,
+            sent: Default::default(),
+        })
     }
 
     /// Sends the message in a separate envelope for each recipient, so that one invalid mailbox does not block the
     /// others.
     pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
-        self.send_text(message.attribute("id"), message.attribute("subject"), compose(message)).await
+        self.send_text(
+            message.attribute("id"),
+            message.attribute("subject"),
+            compose(message),
+        )
+        .await
     }
 
     /// Sends a subject and body, both defanged, under the id `name`, in the thread of the record `thread`.
@@ -71,9 +101,18 @@ impl Email {
         (subject, text): (String, String),
     ) -> Result<(), SendError> {
         let id = |name: &str| format!("<{name}@{}>", self.from.email.domain());
-        let mail = self.to.iter().fold(lettre::Message::builder(), |mail, to| mail.to(to.clone()));
-        let mail = mail.from(self.from.clone()).message_id(Some(id(name))).references(id(thread));
-        let mail = mail.subject(defang(&subject)).singlepart(SinglePart::plain(defang(&text)))?.formatted();
+        let mail = self
+            .to
+            .iter()
+            .fold(lettre::Message::builder(), |mail, to| mail.to(to.clone()));
+        let mail = mail
+            .from(self.from.clone())
+            .message_id(Some(id(name)))
+            .references(id(thread));
+        let mail = mail
+            .subject(defang(&subject))
+            .singlepart(SinglePart::plain(defang(&text)))?
+            .formatted();
         if self.sent.0 != name {
             self.sent = (name.to_owned(), BTreeSet::new());
         }
@@ -84,7 +123,10 @@ impl Email {
             }
             match self
                 .relay
-                .send_raw(&Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()])?, &mail)
+                .send_raw(
+                    &Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()])?,
+                    &mail,
+                )
                 .await
             {
                 Ok(_) => drop(self.sent.1.insert(index)),
@@ -96,15 +138,18 @@ impl Email {
             }
         }
         // A temporary failure is always retried. A permanent one counts only if no recipient accepted the message.
-        failed.or(rejected.filter(|_| self.sent.1.is_empty())).map_or(Ok(()), Err)
+        failed
+            .or(rejected.filter(|_| self.sent.1.is_empty()))
+            .map_or(Ok(()), Err)
     }
 }
 
 fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transport::smtp::Error> {
     let mut tls = TlsParameters::builder(host(url).to_owned());
     if let Some(pem) = &config.ca {
-        tls =
-            tls.certificate_store(CertificateStore::None).add_root_certificate(Certificate::from_pem(pem.as_bytes())?);
+        tls = tls
+            .certificate_store(CertificateStore::None)
+            .add_root_certificate(Certificate::from_pem(pem.as_bytes())?);
     }
     if let Some(pem) = &config.certificate {
         tls = tls.identify_with(Identity::from_pem(pem.as_bytes(), pem.as_bytes())?);
@@ -118,8 +163,15 @@ fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transpor
 pub(crate) fn compose_attention(items: &[AttentionItem], whole: bool) -> (String, String) {
     let label = |tlp: Tlp| format!("TLP:{}", tlp.as_str().to_uppercase());
     let is_open = |item: &AttentionItem| !item.sealed && item.tlp <= Tlp::Green;
-    let summary =
-        |item: &AttentionItem| format!("{} {}: {} {}", label(item.tlp), item.headline(), item.owner, item.code);
+    let summary = |item: &AttentionItem| {
+        format!(
+            "{} {}: {} {}",
+            label(item.tlp),
+            item.headline(),
+            item.owner,
+            item.code
+        )
+    };
     let describe = |item: &AttentionItem| {
         let mut lines = vec![summary(item)];
         if is_open(item) || whole {
@@ -129,7 +181,10 @@ pub(crate) fn compose_attention(items: &[AttentionItem], whole: bool) -> (String
         } else {
             lines.extend(item.phone.is_some().then(|| item.detail()));
         }
-        lines.push(format!("For full details, run: vatra alert show {}", item.alert));
+        lines.push(format!(
+            "For full details, run: vatra alert show {}",
+            item.alert
+        ));
         lines.join("\n")
     };
     let mut text = Vec::from_iter(items.iter().take(ATTENTION_ITEMS_MAX).map(describe));
@@ -137,8 +192,15 @@ pub(crate) fn compose_attention(items: &[AttentionItem], whole: bool) -> (String
         [only] if is_open(only) => format!("{}: {}", summary(only), only.title),
         [only] => summary(only),
         _ => {
-            let strictest = items.iter().map(|item| item.tlp).max().unwrap_or(Tlp::Clear);
-            text.insert(0, format!("{} {} items need attention", label(strictest), items.len()));
+            let strictest = items
+                .iter()
+                .map(|item| item.tlp)
+                .max()
+                .unwrap_or(Tlp::Clear);
+            text.insert(
+                0,
+                format!("{} {} items need attention", label(strictest), items.len()),
+            );
             text.push("To list all open items, run: vatra duty".to_owned());
             text[0].clone()
         }
@@ -152,12 +214,18 @@ pub(crate) fn compose_attention(items: &[AttentionItem], whole: bool) -> (String
 fn compose(message: &Message) -> (String, String) {
     let (summary, data) = (message.headline(), &message.event["data"]);
     let field = |name| message.field(name).unwrap_or_default();
-    let title = message.field("title").or(message.field("name")).unwrap_or("see the node for details");
+    let title = message
+        .field("title")
+        .or(message.field("name"))
+        .unwrap_or("see the node for details");
     let mut text = vec![format!("{summary}: {title}")];
     // An outdated translation may contradict the alert.
     let translations = data["translations"].as_object().into_iter().flatten();
-    let translations = Vec::from_iter(translations.filter(|(_, translation)| translation["outdated"] != true));
-    let english = translations.iter().find(|(lang, _)| lang.split('-').next() == Some("en"));
+    let translations =
+        Vec::from_iter(translations.filter(|(_, translation)| translation["outdated"] != true));
+    let english = translations
+        .iter()
+        .find(|(lang, _)| lang.split('-').next() == Some("en"));
     let is_open = matches!(field("tlp"), "clear" | "green") && data.get("audience").is_none();
     let subject = match english.and_then(|(_, translation)| translation["title"].as_str()) {
         _ if !is_open => summary,
@@ -165,12 +233,22 @@ fn compose(message: &Message) -> (String, String) {
         None => text[0].clone(),
     };
     if message.field("end_reason") == Some("member_removed") {
-        text.push(format!("This record ended because {} was removed from the federation.", field("owner")));
+        text.push(format!(
+            "This record ended because {} was removed from the federation.",
+            field("owner")
+        ));
     }
     text.extend(message.field("body").map(str::to_owned));
-    text.extend(message.field("instruction").map(|instruction| format!("Recommended action: {instruction}")));
+    text.extend(
+        message
+            .field("instruction")
+            .map(|instruction| format!("Recommended action: {instruction}")),
+    );
     for (lang, translation) in translations {
-        text.push(format!("Translation ({lang}): {}", translation["title"].as_str().unwrap_or_default()));
+        text.push(format!(
+            "Translation ({lang}): {}",
+            translation["title"].as_str().unwrap_or_default()
+        ));
         text.extend(translation["body"].as_str().map(str::to_owned));
     }
     text.push(format!(

@@ -8,11 +8,28 @@ use vatra_model::RecordId;
 use vatra_stream::EncodedEvent;
 
 /// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.
-const THIN_FIELDS: [&str; 11] =
-    ["record", "exercise", "id", "code", "serial", "owner", "tlp", "severity", "status", "end_reason", "modified_at"];
+const THIN_FIELDS: [&str; 11] = [
+    "record",
+    "exercise",
+    "id",
+    "code",
+    "serial",
+    "owner",
+    "tlp",
+    "severity",
+    "status",
+    "end_reason",
+    "modified_at",
+];
 
 /// Fields that a large record always keeps, in addition to [`THIN_FIELDS`].
-const KEPT_FIELDS: [&str; 5] = ["title", "indicators_total", "indicators_url", "omitted", "thin"];
+const KEPT_FIELDS: [&str; 5] = [
+    "title",
+    "indicators_total",
+    "indicators_url",
+    "omitted",
+    "thin",
+];
 /// Size in bytes below which a text is left out instead of being truncated further.
 const TEXT_BYTES_MIN: usize = 200;
 
@@ -37,7 +54,11 @@ impl Message {
     /// Builds a message from an event, or returns `None` if the event does not describe a record.
     ///
     /// Unless `whole` is set, a sealed record is reduced to its identifying fields, and a large one to `limits`.
-    pub(crate) fn from_event(encoded: &Arc<EncodedEvent>, whole: bool, limits: SizeLimits) -> Option<Message> {
+    pub(crate) fn from_event(
+        encoded: &Arc<EncodedEvent>,
+        whole: bool,
+        limits: SizeLimits,
+    ) -> Option<Message> {
         let mut event: Value = serde_json::from_slice(&encoded.line()).ok()?;
         let record: RecordId = event["subject"].as_str()?.parse().ok()?;
         let data = event["data"].as_object_mut()?;
@@ -49,9 +70,19 @@ impl Message {
             if is_large && data.remove("indicators").is_some() {
                 mark_omitted(data, "indicators");
             }
-            let included = data.get("indicators").and_then(Value::as_array).map_or(0, Vec::len);
-            if data.get("indicators_total").and_then(Value::as_u64).is_some_and(|total| total > included as u64) {
-                data.insert("indicators_url".to_owned(), json!(format!("/api/v1/alerts/{record}/indicators")));
+            let included = data
+                .get("indicators")
+                .and_then(Value::as_array)
+                .map_or(0, Vec::len);
+            if data
+                .get("indicators_total")
+                .and_then(Value::as_u64)
+                .is_some_and(|total| total > included as u64)
+            {
+                data.insert(
+                    "indicators_url".to_owned(),
+                    json!(format!("/api/v1/alerts/{record}/indicators")),
+                );
             }
             if is_large {
                 shrink(data, limits.total);
@@ -63,7 +94,10 @@ impl Message {
             event["dataclassification"] = format!("TLP:{}", tlp.to_uppercase()).into();
         }
         event["partitionkey"] = event["subject"].clone();
-        let is_edit = matches!(event["type"].as_str()?.rsplit('.').next(), Some("updated" | "responded"));
+        let is_edit = matches!(
+            event["type"].as_str()?.rsplit('.').next(),
+            Some("updated" | "responded")
+        );
         Some(Message {
             encoded: encoded.clone(),
             record,
@@ -84,15 +118,29 @@ fn mark_omitted(data: &mut Map<String, Value>, field: &str) {
 
 /// Truncates or removes the largest field of a record until the record has at most `bytes_max` bytes.
 fn shrink(data: &mut Map<String, Value>, bytes_max: usize) {
-    while let excess @ 1.. = serde_json::to_vec(data).map_or(0, |json| json.len().saturating_sub(bytes_max)) {
+    while let excess @ 1.. =
+        serde_json::to_vec(data).map_or(0, |json| json.len().saturating_sub(bytes_max))
+    {
         let is_kept = |field: &str| THIN_FIELDS.contains(&field) || KEPT_FIELDS.contains(&field);
-        let largest = data.iter().filter(|(field, _)| !is_kept(field)).max_by_key(|(_, value)| value.to_string().len());
-        let Some(field) = largest.map(|(field, _)| field.clone()) else { return };
+        let largest = data
+            .iter()
+            .filter(|(field, _)| !is_kept(field))
+            .max_by_key(|(_, value)| value.to_string().len());
+        let Some(field) = largest.map(|(field, _)| field.clone()) else {
+            return;
+        };
         match data.get_mut(&field) {
             Some(Value::String(text)) if text.len() > TEXT_BYTES_MIN => {
                 // Remove at most half, because another field may then be the largest.
-                let length = text.len().saturating_sub(excess + TEXT_BYTES_MIN).max(text.len() / 2);
-                text.truncate((0..=length).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0));
+                let length = text
+                    .len()
+                    .saturating_sub(excess + TEXT_BYTES_MIN)
+                    .max(text.len() / 2);
+                text.truncate(
+                    (0..=length)
+                        .rfind(|at| text.is_char_boundary(*at))
+                        .unwrap_or(0),
+                );
                 text.push('…');
             }
             _ => drop(data.remove(&field)),
@@ -128,7 +176,10 @@ impl Envelope {
     /// Returns whether the event tells the receiver to stop using the record, because the record was cancelled, removed
     /// or erased, or is no longer meant for this sink.
     pub(crate) fn is_withdrawal(&self) -> bool {
-        matches!(self.kind().rsplit('.').next(), Some("cancelled" | "removed" | "retracted" | "left"))
+        matches!(
+            self.kind().rsplit('.').next(),
+            Some("cancelled" | "removed" | "retracted" | "left")
+        )
     }
 
     pub(crate) fn is_exercise(&self) -> bool {
@@ -139,16 +190,30 @@ impl Envelope {
     /// text.
     pub(crate) fn headline(&self) -> String {
         let field = |name| self.field(name).unwrap_or_default();
-        let state = match (self.kind().rsplit('.').next().unwrap_or_default(), self.field("status")) {
+        let state = match (
+            self.kind().rsplit('.').next().unwrap_or_default(),
+            self.field("status"),
+        ) {
             (_, Some(status)) if status != "active" => status.to_owned(),
             ("created", _) => field("severity").to_owned(),
             ("updated" | "responded", _) => format!("now {}", field("severity")),
             ("left", _) => "no longer matches filter".to_owned(),
             (other, _) => other.to_owned(),
         };
-        let state = if self.is_exercise() { format!("exercise {state}") } else { state };
+        let state = if self.is_exercise() {
+            format!("exercise {state}")
+        } else {
+            state
+        };
         let label = self.attribute("dataclassification");
-        format!("{label} {} {} {}", state.to_uppercase(), field("owner"), field("code")).trim().to_owned()
+        format!(
+            "{label} {} {} {}",
+            state.to_uppercase(),
+            field("owner"),
+            field("code")
+        )
+        .trim()
+        .to_owned()
     }
 
     /// Returns a string field of the record.

@@ -24,7 +24,10 @@ impl Nats {
     pub(crate) fn new(config: &SinkConfig, endpoint: Endpoint) -> Result<Nats, DraftError> {
         let prefix = config.subject.clone().unwrap_or_else(|| "vatra".to_owned());
         let is_token = |token: &str| {
-            !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+            !token.is_empty()
+                && token
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
         };
         if !prefix.split('.').all(is_token) {
             return Err(DraftError::new(
@@ -33,16 +36,30 @@ impl Nats {
                 "use a prefix such as cert.alerts",
             ));
         }
-        Ok(Nats { endpoint, secret: config.secrets.first().cloned(), prefix, client: None })
+        Ok(Nats {
+            endpoint,
+            secret: config.secrets.first().cloned(),
+            prefix,
+            client: None,
+        })
     }
 
     fn options(&self) -> ConnectOptions {
-        let mut options = ConnectOptions::new().name("vatra").max_reconnects(1).ignore_discovered_servers();
+        let mut options = ConnectOptions::new()
+            .name("vatra")
+            .max_reconnects(1)
+            .ignore_discovered_servers();
         if let Some(tls) = &self.endpoint.tls {
             options = options.require_tls(true).tls_client_config((**tls).clone());
         }
-        match self.secret.as_deref().map(|secret| (secret, secret.split_once(':'))) {
-            Some((_, Some((user, password)))) => options.user_and_password(user.to_owned(), password.to_owned()),
+        match self
+            .secret
+            .as_deref()
+            .map(|secret| (secret, secret.split_once(':')))
+        {
+            Some((_, Some((user, password)))) => {
+                options.user_and_password(user.to_owned(), password.to_owned())
+            }
             Some((token, None)) => options.token(token.to_owned()),
             None => options,
         }
@@ -55,16 +72,25 @@ impl Nats {
         };
         let body = message.event.to_string();
         if body.len() + HEADER_BYTES > client.server_info().max_payload {
-            return Err(SendError::Rejected("the message exceeds the server's max_payload".to_owned()));
+            return Err(SendError::Rejected(
+                "the message exceeds the server's max_payload".to_owned(),
+            ));
         }
         let mut headers = HeaderMap::new();
         // JetStream deduplicates messages by this ID within its duplicate window.
         headers.insert("Nats-Msg-Id", message.attribute("id"));
         headers.insert("Content-Type", "application/cloudevents+json");
-        let response =
-            client.request_with_headers(format!("{}.{}", self.prefix, message.kind()), headers, body.into()).await;
+        let response = client
+            .request_with_headers(
+                format!("{}.{}", self.prefix, message.kind()),
+                headers,
+                body.into(),
+            )
+            .await;
         let response = response.map_err(|error| {
-            SendError::Unavailable(format!("no JetStream stream acknowledged the message: {error}"))
+            SendError::Unavailable(format!(
+                "no JetStream stream acknowledged the message: {error}"
+            ))
         })?;
         self.client = Some(client);
         let response: Value = serde_json::from_slice(&response.payload).unwrap_or_default();
@@ -74,7 +100,9 @@ impl Nats {
             }
             None if response["seq"].as_u64() > Some(0) => Ok(()),
             description => Err(SendError::Unavailable(
-                description.unwrap_or("the responder on this subject is not a JetStream stream").to_owned(),
+                description
+                    .unwrap_or("the responder on this subject is not a JetStream stream")
+                    .to_owned(),
             )),
         }
     }

@@ -22,7 +22,9 @@ pub(crate) struct Proxy {
 
 /// Returns the value of an environment variable. As for links, the name in lower case takes precedence.
 pub(crate) fn environment(name: &str) -> Option<String> {
-    let values = [name.to_lowercase(), name.to_owned()].into_iter().filter_map(|name| std::env::var(name).ok());
+    let values = [name.to_lowercase(), name.to_owned()]
+        .into_iter()
+        .filter_map(|name| std::env::var(name).ok());
     values.into_iter().find(|value| !value.is_empty())
 }
 
@@ -31,16 +33,30 @@ impl Proxy {
     pub(crate) fn parse(text: &str) -> Result<Proxy, DraftError> {
         let parse = || {
             // Such a character is an unencoded part of the password, whose start would be taken for the host.
-            if text.split_once("://").map_or(text, |(_, rest)| rest).trim_end_matches('/').contains(['/', '?', '#']) {
+            if text
+                .split_once("://")
+                .map_or(text, |(_, rest)| rest)
+                .trim_end_matches('/')
+                .contains(['/', '?', '#'])
+            {
                 return None;
             }
-            let parsed = Matcher::builder().all(text).build().intercept(&Uri::from_static("https://any.invalid"))?;
+            let parsed = Matcher::builder()
+                .all(text)
+                .build()
+                .intercept(&Uri::from_static("https://any.invalid"))?;
             let url = Url::parse(&parsed.uri().to_string()).ok()?;
             if !matches!(url.scheme(), "http" | "https") || !url.username().is_empty() {
                 return None;
             }
-            let tls = is_encrypted(&url).then(|| client_config(None, None, None)).transpose().ok()?;
-            Some(Proxy { server: Endpoint { url, tls }, authorization: parsed.basic_auth().cloned() })
+            let tls = is_encrypted(&url)
+                .then(|| client_config(None, None, None))
+                .transpose()
+                .ok()?;
+            Some(Proxy {
+                server: Endpoint { url, tls },
+                authorization: parsed.basic_auth().cloned(),
+            })
         };
         parse().ok_or_else(|| {
             let remedy = "use http://HOST:PORT or http://USER:PASSWORD@HOST:PORT with a percent-encoded password";
@@ -57,34 +73,61 @@ impl Proxy {
         if config.proxy.is_some() || !is_encrypted(receiver) || is_loopback(receiver) {
             return own_proxy(config).map(Proxy::parse).transpose();
         }
-        let Some(text) = variable("HTTPS_PROXY") else { return Ok(None) };
+        let Some(text) = variable("HTTPS_PROXY") else {
+            return Ok(None);
+        };
         // An unusable proxy must not stop the sink, because it may be meant for other programs.
-        let proxy = Proxy::parse(&text).inspect_err(|_| tracing::warn!("ignoring invalid HTTPS_PROXY")).ok();
-        let matcher = Matcher::builder().all(text).no(variable("NO_PROXY").unwrap_or_default()).build();
+        let proxy = Proxy::parse(&text)
+            .inspect_err(|_| tracing::warn!("ignoring invalid HTTPS_PROXY"))
+            .ok();
+        let matcher = Matcher::builder()
+            .all(text)
+            .no(variable("NO_PROXY").unwrap_or_default())
+            .build();
         let target = receiver.origin().ascii_serialization().parse::<Uri>();
         Ok(proxy.filter(|_| target.is_ok_and(|target| matcher.intercept(&target).is_some())))
     }
 
     /// Connects to `receiver` through a tunnel. TLS is end to end.
-    pub(crate) async fn connect(&self, receiver: &Endpoint, allow_private: bool) -> Result<Box<dyn Stream>, SendError> {
+    pub(crate) async fn connect(
+        &self,
+        receiver: &Endpoint,
+        allow_private: bool,
+    ) -> Result<Box<dyn Stream>, SendError> {
         // The proxy resolves the name again. It needs the name rather than an address to apply its own rules.
         if !allow_private {
-            let reason = "cannot resolve the receiver to check that it is public; use --allow-private";
-            check_public(&receiver.resolve(443).await.map_err(|_| SendError::Unavailable(reason.to_owned()))?)?;
+            let reason =
+                "cannot resolve the receiver to check that it is public; use --allow-private";
+            check_public(
+                &receiver
+                    .resolve(443)
+                    .await
+                    .map_err(|_| SendError::Unavailable(reason.to_owned()))?,
+            )?;
         }
         let url = &receiver.url;
-        let target = format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(443));
+        let target = format!(
+            "{}:{}",
+            url.host_str().unwrap_or_default(),
+            url.port_or_known_default().unwrap_or(443)
+        );
         let mut request = Request::connect(&target).header("host", &target);
         if let Some(authorization) = &self.authorization {
             request = request.header("proxy-authorization", authorization);
         }
         let stream = self.server.connect(80, true).await;
-        let stream = stream.map_err(|error| SendError::Unavailable(format!("cannot reach the proxy: {error}")))?;
+        let stream = stream
+            .map_err(|error| SendError::Unavailable(format!("cannot reach the proxy: {error}")))?;
         let (mut sender, driver) = handshake(TokioIo::new(stream)).await?;
         tokio::spawn(driver.with_upgrades());
-        let response = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
+        let response = sender
+            .send_request(request.body(Empty::<Bytes>::new())?)
+            .await?;
         if !response.status().is_success() {
-            return Err(SendError::Unavailable(format!("the proxy responded with HTTP {}", response.status())));
+            return Err(SendError::Unavailable(format!(
+                "the proxy responded with HTTP {}",
+                response.status()
+            )));
         }
         let tunnel = TokioIo::new(hyper::upgrade::on(response).await?);
         Ok(receiver.secure(Box::new(tunnel)).await?)
@@ -99,18 +142,42 @@ mod tests {
 
     #[test]
     fn setting_overrides_environment() {
-        let variable = |name: &str| Some(if name == "NO_PROXY" { ".lan" } else { "u:p@site.example:3128" }.to_owned());
+        let variable = |name: &str| {
+            Some(
+                if name == "NO_PROXY" {
+                    ".lan"
+                } else {
+                    "u:p@site.example:3128"
+                }
+                .to_owned(),
+            )
+        };
         for (url, setting, expected) in [
             ("https://soar.example/", None, Some("site.example")),
             ("https://soar.lan/", None, None),
             ("https://localhost/", None, None),
             ("http://soar.example/", None, None),
             ("https://soar.example/", Some("none"), None),
-            ("https://soar.lan/", Some("http://own.example"), Some("own.example")),
+            (
+                "https://soar.lan/",
+                Some("http://own.example"),
+                Some("own.example"),
+            ),
         ] {
             let config = json!({"kind": "webhook", "url": url, "tlp": "green", "proxy": setting});
-            let proxy = Proxy::select(&serde_json::from_value(config).unwrap(), &url.parse().unwrap(), variable);
-            assert_eq!(proxy.unwrap().as_ref().and_then(|proxy| proxy.server.url.host_str()), expected, "{url}");
+            let proxy = Proxy::select(
+                &serde_json::from_value(config).unwrap(),
+                &url.parse().unwrap(),
+                variable,
+            );
+            assert_eq!(
+                proxy
+                    .unwrap()
+                    .as_ref()
+                    .and_then(|proxy| proxy.server.url.host_str()),
+                expected,
+                "{url}"
+            );
         }
     }
 }

@@ -28,8 +28,17 @@ pub(crate) async fn send(
     messages: &[impl Deref<Target = Envelope>],
 ) -> Result<(), SendError> {
     // TLS requires octet counting. Many plain TCP receivers understand only line feeds, which JSON escapes.
-    let frame = |line: String| if is_encrypted(&endpoint.url) { format!("{} {line}", line.len()) } else { line + "\n" };
-    let frames: String = messages.iter().map(|message| frame(line(node, message))).collect();
+    let frame = |line: String| {
+        if is_encrypted(&endpoint.url) {
+            format!("{} {line}", line.len())
+        } else {
+            line + "\n"
+        }
+    };
+    let frames: String = messages
+        .iter()
+        .map(|message| frame(line(node, message)))
+        .collect();
     let mut stream = endpoint.connect(default_port(&endpoint.url), true).await?;
     stream.write_all(frames.as_bytes()).await?;
     stream.shutdown().await?;
@@ -39,29 +48,40 @@ pub(crate) async fn send(
         // instead.
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
         Err(error) => Err(error.into()),
-        Ok(_) => Err(SendError::Unavailable("the receiver sent data back, so it is not a syslog server".to_owned())),
+        Ok(_) => Err(SendError::Unavailable(
+            "the receiver sent data back, so it is not a syslog server".to_owned(),
+        )),
     }
 }
 
 fn line(node: &str, message: &Envelope) -> String {
     // Never use severity 0 (emergency), which syslog daemons broadcast to every terminal.
-    let severity =
-        match message.field("severity").filter(|_| message.field("status") == Some("active") && !message.is_exercise())
-        {
-            Some("extreme") => 1,
-            Some("severe") => 2,
-            Some("moderate") => 4,
-            Some(_) => 5,
-            None => 6,
-        };
+    let severity = match message
+        .field("severity")
+        .filter(|_| message.field("status") == Some("active") && !message.is_exercise())
+    {
+        Some("extreme") => 1,
+        Some("severe") => 2,
+        Some("moderate") => 4,
+        Some(_) => 5,
+        None => 6,
+    };
     let (priority, time) = (FACILITY * 8 + severity, message.attribute("recordedtime"));
-    format!("<{priority}>1 {time} {node} vatra - {} - {}", message.kind(), label_first(&message.event))
+    format!(
+        "<{priority}>1 {time} {node} vatra - {} - {}",
+        message.kind(),
+        label_first(&message.event)
+    )
 }
 
 /// Serialises an event with its TLP label as the first member, because receivers truncate long messages.
 fn label_first(event: &Value) -> String {
     let members = event.as_object().into_iter().flatten();
-    let (label, rest): (Vec<_>, Vec<_>) = members.partition(|(name, _)| *name == "dataclassification");
-    let members = label.into_iter().chain(rest).map(|(name, value)| format!("{}:{value}", Value::from(&**name)));
+    let (label, rest): (Vec<_>, Vec<_>) =
+        members.partition(|(name, _)| *name == "dataclassification");
+    let members = label
+        .into_iter()
+        .chain(rest)
+        .map(|(name, value)| format!("{}:{value}", Value::from(&**name)));
     format!("{{{}}}", Vec::from_iter(members).join(","))
 }

@@ -24,8 +24,7 @@ const SLACK: &str = r#"{"text": {{ headline ~ ": " ~ (data.title or data.name or
     ~ ("\n> Recommended action: " ~ data.instruction|chat if data.instruction else "")
     ~ "\nFor full details, run `vatra alert show " ~ event.subject ~ "`" }} }"#;
 
-const SPLUNK_HEC: &str =
-    r#"{"time": {{ time }}, "host": {{ node }}, "source": "vatra", "sourcetype": "_json", "event": {{ event }} }"#;
+const SPLUNK_HEC: &str = r#"{"time": {{ time }}, "host": {{ node }}, "source": "vatra", "sourcetype": "_json", "event": {{ event }} }"#;
 
 pub(crate) struct Template {
     environment: Environment<'static>,
@@ -60,20 +59,28 @@ impl Template {
         let mut environment = Environment::new();
         environment.set_fuel(Some(FUEL_MAX));
         environment.set_undefined_behavior(UndefinedBehavior::Chainable);
-        environment.add_filter("defang", |text: Option<String>| defang(&text.unwrap_or_default()));
-        environment.add_filter("chat", |text: Option<String>| chat(&text.unwrap_or_default()));
+        environment.add_filter("defang", |text: Option<String>| {
+            defang(&text.unwrap_or_default())
+        });
+        environment.add_filter("chat", |text: Option<String>| {
+            chat(&text.unwrap_or_default())
+        });
         environment.set_formatter(|output, _, value| {
             let json = serde_json::to_string(value).map_err(|_| ErrorKind::BadSerialization)?;
             Ok(output.write_str(&json)?)
         });
         let invalid = |problem: String| {
-            let remedy = "write JSON without quotes around {{ }}, and allow for fields that an event lacks";
+            let remedy =
+                "write JSON without quotes around {{ }}, and allow for fields that an event lacks";
             DraftError::new("template", problem, remedy)
         };
         environment
             .add_template_owned(NAME, source.to_owned())
             .map_err(|error| invalid(format!("is invalid: {error}")))?;
-        let template = Template { environment, node: node.to_owned() };
+        let template = Template {
+            environment,
+            node: node.to_owned(),
+        };
         let event = json!({"type": "vatra.alert.created", "data": {"title": "Sample"}});
         template.render(&Envelope { event }).map_err(invalid)?;
         Ok(Some(template))
@@ -81,20 +88,22 @@ impl Template {
 
     /// Returns the body for `message`. The error is a predicate that follows "template", and quotes no data.
     pub(crate) fn render(&self, message: &Envelope) -> Result<String, String> {
-        let time = serde_json::from_value::<WallMs>(message.event["recordedtime"].clone()).unwrap_or_default();
+        let time = serde_json::from_value::<WallMs>(message.event["recordedtime"].clone())
+            .unwrap_or_default();
         let context = json!({
             "event": message.event, "data": message.event["data"], "headline": message.headline(), "node": self.node,
             "time": time.0 / 1000,
         });
         let mut body = Body(Vec::new());
         let template = self.environment.get_template(NAME);
-        template.and_then(|it| it.render_captured_to(&context, &mut body).map(drop)).map_err(|error| {
-            match error.kind() {
+        template
+            .and_then(|it| it.render_captured_to(&context, &mut body).map(drop))
+            .map_err(|error| match error.kind() {
                 ErrorKind::WriteFailure => format!("yields more than {BODY_BYTES_MAX} bytes"),
                 kind => format!("fails in line {}: {kind}", error.line().unwrap_or(1)),
-            }
-        })?;
-        serde_json::from_slice::<IgnoredAny>(&body.0).map_err(|error| format!("yields invalid JSON: {error}"))?;
+            })?;
+        serde_json::from_slice::<IgnoredAny>(&body.0)
+            .map_err(|error| format!("yields invalid JSON: {error}"))?;
         Ok(String::from_utf8_lossy(&body.0).into_owned())
     }
 }
@@ -109,7 +118,8 @@ mod tests {
 
     fn render(setting: &str, value: &str) -> Result<Value, String> {
         let config = json!({"kind": "webhook", "url": "https://soar.example", "tlp": "green", setting: value});
-        let template = Template::new(&serde_json::from_value(config).unwrap(), "ua-1").map_err(|it| it.problem)?;
+        let template = Template::new(&serde_json::from_value(config).unwrap(), "ua-1")
+            .map_err(|it| it.problem)?;
         let event = json!({
             "type": "vatra.alert.created", "subject": "ab", "recordedtime": "1970-01-01T00:01:00.000Z",
             "dataclassification": "TLP:GREEN",
@@ -120,13 +130,19 @@ mod tests {
 
     #[test]
     fn alert_text_cannot_change_the_structure() {
-        let body = render("template", r#"{"a": {{ data.title|safe }}, "b": {{ data.absent.field }} }"#);
+        let body = render(
+            "template",
+            r#"{"a": {{ data.title|safe }}, "b": {{ data.absent.field }} }"#,
+        );
         assert_eq!(body, Ok(json!({"a": TITLE, "b": null})));
         let text = "TLP:GREEN SEVERE UA 108M: \", \"channel\": \"＜!here＞ hxxp://bad[.]example\n> ＠all\n\
                     For full details, run `vatra alert show ab`";
         assert_eq!(render("preset", "mattermost"), Ok(json!({"text": text})));
         let body = render("preset", "splunk-hec").unwrap();
-        assert_eq!(json!([body["time"], body["host"], body["event"]["data"]["title"]]), json!([60, "ua-1", TITLE]));
+        assert_eq!(
+            json!([body["time"], body["host"], body["event"]["data"]["title"]]),
+            json!([60, "ua-1", TITLE])
+        );
     }
 
     #[test]
@@ -134,8 +150,14 @@ mod tests {
         for (source, problem) in [
             ("{{", "is invalid"),
             (r#"{"a": "{{ data.title }}"}"#, "invalid JSON"),
-            ("{% for a in range(999) %}{% for b in range(999) %} {% endfor %}{% endfor %}", "fuel"),
-            ("{% for a in range(99) %}{{ data.title * 9999 }}{% endfor %}", "more than"),
+            (
+                "{% for a in range(999) %}{% for b in range(999) %} {% endfor %}{% endfor %}",
+                "fuel",
+            ),
+            (
+                "{% for a in range(99) %}{{ data.title * 9999 }}{% endfor %}",
+                "more than",
+            ),
         ] {
             let error = render("template", source).unwrap_err();
             assert!(error.contains(problem), "{error}");

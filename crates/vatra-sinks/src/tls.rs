@@ -10,7 +10,9 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
 use sha2::{Digest as _, Sha256};
 use vatra_model::draft::DraftError;
 
@@ -29,7 +31,9 @@ struct Verifier {
 }
 
 fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect()
+    CertificateDer::pem_slice_iter(pem.as_bytes())
+        .flatten()
+        .collect()
 }
 
 /// Builds a TLS client configuration from the sink settings of the same names. Without `ca` and `pin`, it trusts the system's roots.
@@ -51,9 +55,13 @@ pub fn client_config(
         Trust::Pin(fingerprint)
     } else {
         let (mut roots, named) = (RootCertStore::empty(), ca.map(certificates));
-        roots
-            .add_parsable_certificates(named.clone().unwrap_or_else(|| rustls_native_certs::load_native_certs().certs));
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
+        roots.add_parsable_certificates(
+            named
+                .clone()
+                .unwrap_or_else(|| rustls_native_certs::load_native_certs().certs),
+        );
+        let verifier =
+            WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
         let verifier = verifier.map_err(|_| {
             let remedy = "provide the receiver's CA certificate in PEM format";
             DraftError::new("ca", "contains no usable certificate", remedy)
@@ -61,12 +69,16 @@ pub fn client_config(
         Trust::Roots(verifier, named.unwrap_or_default())
     };
     let build = || -> Result<ClientConfig, Box<dyn Error>> {
-        let builder = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { trust, provider }));
+        let builder = ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()?;
+        let builder = builder
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Verifier { trust, provider }));
         Ok(match certificate {
-            Some(pem) => {
-                builder.with_client_auth_cert(certificates(pem), PrivateKeyDer::from_pem_slice(pem.as_bytes())?)?
-            }
+            Some(pem) => builder.with_client_auth_cert(
+                certificates(pem),
+                PrivateKeyDer::from_pem_slice(pem.as_bytes())?,
+            )?,
             None => builder.with_no_client_auth(),
         })
     };
@@ -86,8 +98,12 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         match &self.trust {
-            Trust::Pin(pin) if Sha256::digest(certificate)[..] == pin[..] => Ok(ServerCertVerified::assertion()),
-            Trust::Pin(_) => Err(rustls::Error::General("the certificate does not match the pin".to_owned())),
+            Trust::Pin(pin) if Sha256::digest(certificate)[..] == pin[..] => {
+                Ok(ServerCertVerified::assertion())
+            }
+            Trust::Pin(_) => Err(rustls::Error::General(
+                "the certificate does not match the pin".to_owned(),
+            )),
             Trust::Roots(verifier, named) => {
                 match verifier.verify_server_cert(certificate, intermediates, name, ocsp, now) {
                     // `openssl req -x509` marks its certificate as a CA. webpki rejects that for a server, with this
@@ -110,7 +126,12 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            certificate,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -119,10 +140,17 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.provider.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            certificate,
+            signature,
+            &self.provider.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }

@@ -25,8 +25,16 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of additional headers.
 const HEADERS_MAX: usize = 20;
 /// Headers that control the connection or the framing of a request.
-const RESERVED_HEADERS: [&str; 8] =
-    ["connection", "content-length", "expect", "host", "te", "trailer", "transfer-encoding", "upgrade"];
+const RESERVED_HEADERS: [&str; 8] = [
+    "connection",
+    "content-length",
+    "expect",
+    "host",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
 
 enum Key {
     Shared(Box<Hmac<Sha256>>),
@@ -40,7 +48,9 @@ impl Key {
         match (kind, bytes.len()) {
             ("whsec", 24..=64) => Some(Key::Shared(Box::new(Hmac::new_from_slice(&bytes).ok()?))),
             // The Ed25519 seed, optionally followed by the public key.
-            ("whsk", 32 | 64) => Some(Key::Private(Box::new(SigningKey::from_bytes(bytes.first_chunk()?)))),
+            ("whsk", 32 | 64) => Some(Key::Private(Box::new(SigningKey::from_bytes(
+                bytes.first_chunk()?,
+            )))),
             _ => None,
         }
     }
@@ -48,9 +58,21 @@ impl Key {
     fn sign(&self, content: &[u8]) -> String {
         match self {
             Key::Shared(key) => {
-                format!("v1,{}", BASE64_STANDARD.encode((**key).clone().chain_update(content).finalize().into_bytes()))
+                format!(
+                    "v1,{}",
+                    BASE64_STANDARD.encode(
+                        (**key)
+                            .clone()
+                            .chain_update(content)
+                            .finalize()
+                            .into_bytes()
+                    )
+                )
             }
-            Key::Private(key) => format!("v1a,{}", BASE64_STANDARD.encode(key.sign(content).to_bytes())),
+            Key::Private(key) => format!(
+                "v1a,{}",
+                BASE64_STANDARD.encode(key.sign(content).to_bytes())
+            ),
         }
     }
 }
@@ -58,20 +80,34 @@ impl Key {
 /// Parses `Name: value` lines. An error gives only the position, because a header is usually a credential.
 fn parse_headers(lines: &[String]) -> Result<HeaderMap, DraftError> {
     if lines.len() > HEADERS_MAX {
-        return Err(DraftError::new("headers", format!("has more than {HEADERS_MAX} entries"), "remove some"));
+        return Err(DraftError::new(
+            "headers",
+            format!("has more than {HEADERS_MAX} entries"),
+            "remove some",
+        ));
     }
     let parse = |line: &str| {
         let (name, value) = line.split_once(':')?;
-        let (name, mut value) = (name.trim().parse::<HeaderName>().ok()?, value.trim().parse::<HeaderValue>().ok()?);
+        let (name, mut value) = (
+            name.trim().parse::<HeaderName>().ok()?,
+            value.trim().parse::<HeaderValue>().ok()?,
+        );
         value.set_sensitive(true);
         let is_reserved = RESERVED_HEADERS.contains(&name.as_str())
-            || ["ce-", "proxy-", "webhook-"].iter().any(|prefix| name.as_str().starts_with(prefix));
+            || ["ce-", "proxy-", "webhook-"]
+                .iter()
+                .any(|prefix| name.as_str().starts_with(prefix));
         (!is_reserved).then_some((name, value))
     };
     let header = |(number, line): (usize, &String)| {
         parse(line).ok_or_else(|| {
-            let remedy = "use the form `Name: value`, and no header that the sink sets itself, such as Host";
-            DraftError::new("headers", format!("has an invalid or reserved header at position {number}"), remedy)
+            let remedy =
+                "use the form `Name: value`, and no header that the sink sets itself, such as Host";
+            DraftError::new(
+                "headers",
+                format!("has an invalid or reserved header at position {number}"),
+                remedy,
+            )
         })
     };
     (1..).zip(lines).map(header).collect()
@@ -89,7 +125,11 @@ pub(crate) struct Webhook {
 }
 
 impl Webhook {
-    pub(crate) fn new(config: &SinkConfig, endpoint: Endpoint, node: &str) -> Result<Webhook, DraftError> {
+    pub(crate) fn new(
+        config: &SinkConfig,
+        endpoint: Endpoint,
+        node: &str,
+    ) -> Result<Webhook, DraftError> {
         let keys: Option<Vec<Key>> = config.secrets.iter().map(|text| Key::parse(text)).collect();
         let Some(keys) = keys else {
             return Err(DraftError::new(
@@ -98,8 +138,16 @@ impl Webhook {
                 "use whsec_ followed by 24 to 64 bytes in base64, or whsk_ followed by an Ed25519 key in base64",
             ));
         };
-        if !config.allow_private && host(&endpoint.url).parse().is_ok_and(|address| !is_public(address)) {
-            return Err(DraftError::new("url", "is a private address", "pass --allow-private if this is intended"));
+        if !config.allow_private
+            && host(&endpoint.url)
+                .parse()
+                .is_ok_and(|address| !is_public(address))
+        {
+            return Err(DraftError::new(
+                "url",
+                "is a private address",
+                "pass --allow-private if this is intended",
+            ));
         }
         Ok(Webhook {
             proxy: Proxy::select(config, &endpoint.url, environment)?,
@@ -134,10 +182,14 @@ impl Webhook {
         };
         match status.as_u16() {
             200..300 => Ok(()),
-            300..400 => Err(SendError::Unavailable(format!("HTTP {status}; redirects are not followed"))),
+            300..400 => Err(SendError::Unavailable(format!(
+                "HTTP {status}; redirects are not followed"
+            ))),
             410 => Err(SendError::Gone),
             // A web application firewall may respond with 403 or 406 to an alert that quotes an attack payload.
-            400 | 403 | 406 | 409 | 413 | 422 | 500 => Err(SendError::Rejected(format!("HTTP {status}"))),
+            400 | 403 | 406 | 409 | 413 | 422 | 500 => {
+                Err(SendError::Rejected(format!("HTTP {status}")))
+            }
             _ => Err(SendError::Unavailable(format!("HTTP {status}"))),
         }
     }
@@ -149,7 +201,11 @@ impl Webhook {
     ) -> Result<StatusCode, SendError> {
         connection.ready().await?;
         let (head, body) = connection.send_request(request).await?.into_parts();
-        if Limited::new(body, RESPONSE_BYTES_MAX).collect().await.is_ok() {
+        if Limited::new(body, RESPONSE_BYTES_MAX)
+            .collect()
+            .await
+            .is_ok()
+        {
             self.connection = Some(connection);
         }
         Ok(head.status)
@@ -160,7 +216,10 @@ impl Webhook {
         let (body, media_type) = match &self.template {
             Some(template) => {
                 let body = template.render(message);
-                (body.map_err(|problem| SendError::Rejected(format!("template {problem}")))?, "application/json")
+                (
+                    body.map_err(|problem| SendError::Rejected(format!("template {problem}")))?,
+                    "application/json",
+                )
             }
             None if self.binary => (message.event["data"].to_string(), "application/json"),
             None => (message.event.to_string(), "application/cloudevents+json"),
@@ -175,10 +234,17 @@ impl Webhook {
             .header("webhook-id", id)
             .header("webhook-timestamp", seconds);
         if !self.keys.is_empty() {
-            let signatures = Vec::from_iter(self.keys.iter().map(|key| key.sign(content.as_bytes())));
+            let signatures =
+                Vec::from_iter(self.keys.iter().map(|key| key.sign(content.as_bytes())));
             request = request.header("webhook-signature", signatures.join(" "));
         }
-        for (name, value) in message.event.as_object().filter(|_| self.binary).into_iter().flatten() {
+        for (name, value) in message
+            .event
+            .as_object()
+            .filter(|_| self.binary)
+            .into_iter()
+            .flatten()
+        {
             if let Some(value) = value.as_str().filter(|_| name != "datacontenttype") {
                 request = request.header(format!("ce-{name}"), value);
             }

@@ -95,9 +95,21 @@ impl Election {
     pub(crate) fn set_ranks(&self, ranks: BTreeMap<String, (Version, u8)>) {
         let mut polls = self.polls();
         let offers = ranks.into_iter().map(|(name, (version, rank))| {
-            let known = polls.own.get(&name).filter(|(offer, _)| offer.version == version);
+            let known = polls
+                .own
+                .get(&name)
+                .filter(|(offer, _)| offer.version == version);
             let since = known.map_or_else(Instant::now, |(_, since)| *since);
-            (name, (Offer { version, rank: Some(rank) }, since))
+            (
+                name,
+                (
+                    Offer {
+                        version,
+                        rank: Some(rank),
+                    },
+                    since,
+                ),
+            )
         });
         polls.own = offers.collect();
     }
@@ -108,10 +120,25 @@ impl Election {
         let polls = self.polls();
         let offer = |name: String| {
             let version = shared.ledger.read(|state| state.version(&name));
-            let own = polls.own.get(&name).filter(|(offer, _)| offer.version == version);
-            (name, own.map_or(Offer { version, rank: None }, |(offer, _)| *offer))
+            let own = polls
+                .own
+                .get(&name)
+                .filter(|(offer, _)| offer.version == version);
+            (
+                name,
+                own.map_or(
+                    Offer {
+                        version,
+                        rank: None,
+                    },
+                    |(offer, _)| *offer,
+                ),
+            )
         };
-        Offers { sinks: names.into_iter().map(offer).collect(), last_leader_term: polls.last_leader_term }
+        Offers {
+            sinks: names.into_iter().map(offer).collect(),
+            last_leader_term: polls.last_leader_term,
+        }
     }
 
     pub(crate) fn deliverer(&self, me: NodeKey, name: &str) -> Deliverer {
@@ -119,17 +146,26 @@ impl Election {
         if !polls.is_ready && polls.is_overdue {
             return Deliverer::Unconfirmed;
         }
-        let Some((own, since)) = polls.own.get(name).filter(|_| polls.is_ready) else { return Deliverer::Undecided };
+        let Some((own, since)) = polls.own.get(name).filter(|_| polls.is_ready) else {
+            return Deliverer::Undecided;
+        };
         let own_bid = (own.rank.unwrap_or(0), polls.last_leader_term, Reverse(me));
         let (mut best, mut is_pending) = (own_bid, false);
-        for (key, (offers, _)) in polls.siblings.iter().filter(|(_, (_, at))| at.elapsed() < OFFER_LIFETIME) {
+        for (key, (offers, _)) in polls
+            .siblings
+            .iter()
+            .filter(|(_, (_, at))| at.elapsed() < OFFER_LIFETIME)
+        {
             let offer = offers.sinks.get(name).copied().unwrap_or_default();
             if offer.version > own.version {
                 return Deliverer::Outdated;
             }
             match offer.rank.filter(|_| offer.version == own.version) {
                 Some(rank) => best = best.max((rank, offers.last_leader_term, Reverse(*key))),
-                None => is_pending |= own_bid.0 == 0 || (own_bid.0, offers.last_leader_term, Reverse(*key)) > own_bid,
+                None => {
+                    is_pending |= own_bid.0 == 0
+                        || (own_bid.0, offers.last_leader_term, Reverse(*key)) > own_bid
+                }
             }
         }
         match best {
@@ -148,7 +184,12 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
     let (started, mut changes) = (Instant::now(), shared.ledger.subscriptions.subscribe());
     loop {
         let names: Vec<String> = shared.ledger.read(|state| {
-            state.subscriptions.iter().filter(|(_, known)| known.is_sink()).map(|(name, _)| name.clone()).collect()
+            state
+                .subscriptions
+                .iter()
+                .filter(|(_, known)| known.is_sink())
+                .map(|(name, _)| name.clone())
+                .collect()
         });
         if names.is_empty() {
             // The sender lives as long as `shared`.
@@ -156,7 +197,11 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
             continue;
         }
         let (siblings, mut calls) = (shared.host.siblings(), JoinSet::new());
-        for key in siblings.iter().filter(|sibling| sibling.is_linked).map(|sibling| sibling.key) {
+        for key in siblings
+            .iter()
+            .filter(|sibling| sibling.is_linked)
+            .map(|sibling| sibling.key)
+        {
             let (rpc, request) = (shared.rpc.clone(), Request::Offers(names.clone()));
             calls.spawn(async move { (key, rpc.call(key, request, POLL_INTERVAL).await) });
         }
@@ -165,17 +210,35 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
         while let Some(response) = calls.join_next().await {
             if let Ok((key, Some(Response::Offers(offers)))) = response {
                 responders.push(key);
-                shared.election.polls().siblings.insert(key, (offers, Instant::now()));
+                shared
+                    .election
+                    .polls()
+                    .siblings
+                    .insert(key, (offers, Instant::now()));
             }
         }
         // Every committed removal is known to a majority of the voters.
-        let voters: Vec<NodeKey> =
-            shared.members().into_iter().filter(|(_, votes)| *votes).map(|(key, _)| key).collect();
-        let has_majority = voters.iter().filter(|voter| responders.contains(voter)).count() * 2 > voters.len();
-        let may_proceed_alone = started.elapsed() >= STARTUP_TIMEOUT && !(is_restored && voters.is_empty());
+        let voters: Vec<NodeKey> = shared
+            .members()
+            .into_iter()
+            .filter(|(_, votes)| *votes)
+            .map(|(key, _)| key)
+            .collect();
+        let has_majority = voters
+            .iter()
+            .filter(|voter| responders.contains(voter))
+            .count()
+            * 2
+            > voters.len();
+        let may_proceed_alone =
+            started.elapsed() >= STARTUP_TIMEOUT && !(is_restored && voters.is_empty());
         {
             let mut polls = shared.election.polls();
-            polls.siblings.retain(|key, _| siblings.iter().any(|sibling| sibling.key == *key && sibling.is_linked));
+            polls.siblings.retain(|key, _| {
+                siblings
+                    .iter()
+                    .any(|sibling| sibling.key == *key && sibling.is_linked)
+            });
             polls.is_ready |= (has_majority && responders.len() > asked) || may_proceed_alone;
             polls.is_overdue = started.elapsed() >= STARTUP_TIMEOUT;
         }

@@ -67,8 +67,14 @@ impl Ledger {
 
     pub(crate) fn merge(&self, other: &SiteState) -> Changes {
         let changes = self.state.write().merge(other);
-        self.has_progress.fetch_or(changes.progress, Ordering::Relaxed);
-        if changes.counters || changes.claims || changes.definitions || changes.quarantine || changes.revoked_tokens {
+        self.has_progress
+            .fetch_or(changes.progress, Ordering::Relaxed);
+        if changes.counters
+            || changes.claims
+            || changes.definitions
+            || changes.quarantine
+            || changes.revoked_tokens
+        {
             self.changed.send_modify(|count| *count += 1);
         }
         if changes.definitions {
@@ -89,7 +95,11 @@ impl Ledger {
     /// Waits until the changes so far have been saved, or saving them has failed. Returns whether they were saved.
     pub(crate) async fn flushed(&self) -> bool {
         let wanted = self.change_count();
-        self.saved.subscribe().wait_for(|saved| *saved >= wanted).await.is_ok_and(|saved| *saved != u64::MAX)
+        self.saved
+            .subscribe()
+            .wait_for(|saved| *saved >= wanted)
+            .await
+            .is_ok_and(|saved| *saved != u64::MAX)
     }
 
     /// Saves the ledger whenever it changes. Never returns.
@@ -99,11 +109,15 @@ impl Ledger {
             let count = *changed.borrow_and_update();
             let result = self.save(&host).await;
             // After a failure, release all waiters. Committed changes are durable in the Raft log.
-            self.saved.send_replace(if result.is_ok() { count } else { u64::MAX });
+            self.saved
+                .send_replace(if result.is_ok() { count } else { u64::MAX });
             if let Err(error) = &result
                 && !is_failing
             {
-                tracing::error!(error, "failed to save the site's state outside the store; retrying");
+                tracing::error!(
+                    error,
+                    "failed to save the site's state outside the store; retrying"
+                );
             }
             is_failing = result.is_err();
             if is_failing {
@@ -119,7 +133,9 @@ impl Ledger {
     async fn save(&self, host: &Arc<dyn Host>) -> Result<(), String> {
         self.has_progress.store(false, Ordering::Relaxed);
         let (host, bytes) = (host.clone(), self.read(codec::encode_serde));
-        tokio::task::spawn_blocking(move || host.save_ledger(&bytes)).await.map_err(|error| error.to_string())?
+        tokio::task::spawn_blocking(move || host.save_ledger(&bytes))
+            .await
+            .map_err(|error| error.to_string())?
     }
 
     /// Treats the progress so far like any other change: it is saved promptly and proposed to the group.
@@ -138,7 +154,12 @@ impl Ledger {
 /// Builds the initial ledger from the saved one and from the state in the store.
 ///
 /// `is_store_current` states whether the store has been in continuous use, rather than restored, cloned or replaced.
-pub(crate) fn initial_state(saved: SavedLedger, stored: SiteState, is_store_current: bool, now: WallMs) -> SiteState {
+pub(crate) fn initial_state(
+    saved: SavedLedger,
+    stored: SiteState,
+    is_store_current: bool,
+    now: WallMs,
+) -> SiteState {
     let decode = |bytes: &[u8]| codec::decode_serde::<SiteState>(bytes, "the site's state").ok();
     let known = match saved {
         SavedLedger::NewMember => Some(SiteState::of_new_member()),

@@ -7,7 +7,9 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageError, Vote};
+use openraft::{
+    ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader, StorageError, Vote,
+};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -59,10 +61,20 @@ impl PersistentState {
         let mut stored = PersistentState::default();
         for (key, value) in rows {
             match &key[..] {
-                SELF => stored.identity = Some(codec::decode_serde(&value, "the Raft identity of this node")?),
+                SELF => {
+                    stored.identity = Some(codec::decode_serde(
+                        &value,
+                        "the Raft identity of this node",
+                    )?)
+                }
                 VOTE => stored.vote = Some(codec::decode_serde(&value, "the Raft vote")?),
-                PURGED => stored.purged = Some(codec::decode_serde(&value, "the last purged Raft log ID")?),
-                SNAPSHOT => stored.snapshot = Some(codec::decode_serde(&value, "the Raft snapshot")?),
+                PURGED => {
+                    stored.purged =
+                        Some(codec::decode_serde(&value, "the last purged Raft log ID")?)
+                }
+                SNAPSHOT => {
+                    stored.snapshot = Some(codec::decode_serde(&value, "the Raft snapshot")?)
+                }
                 _ => {
                     let entry: Entry = codec::decode_serde(&value, "a Raft log entry")?;
                     stored.entries.insert(entry.log_id.index, entry);
@@ -79,7 +91,11 @@ impl PersistentState {
             Some(stored) => codec::decode_serde(&stored.state, "the site state")?,
             None => SiteState::default(),
         };
-        let last = self.snapshot.as_ref().and_then(|stored| stored.meta.last_log_id).map_or(0, |last| last.index + 1);
+        let last = self
+            .snapshot
+            .as_ref()
+            .and_then(|stored| stored.meta.last_log_id)
+            .map_or(0, |last| last.index + 1);
         for entry in self.entries.range(last..).map(|(_, entry)| entry) {
             if let openraft::EntryPayload::Normal(command) = &entry.payload {
                 state.apply(command.clone());
@@ -100,7 +116,11 @@ pub(crate) async fn write(host: &dyn Host, rows: Vec<RowChange>) -> io::Result<(
 }
 
 /// Deletes the `old` rows and stores a new identity, which leaves this node outside any group.
-pub(crate) async fn reset(host: &dyn Host, old: &[Row], membership: RaftIdentity) -> io::Result<()> {
+pub(crate) async fn reset(
+    host: &dyn Host,
+    old: &[Row],
+    membership: RaftIdentity,
+) -> io::Result<()> {
     let mut rows: Vec<RowChange> = old.iter().map(|(key, _)| (key.clone(), None)).collect();
     rows.retain(|(key, _)| key != SELF);
     rows.push((SELF.to_vec(), Some(codec::encode_serde(&membership))));
@@ -116,14 +136,21 @@ pub(crate) struct LogStore {
 
 impl LogStore {
     pub(crate) fn new(host: Arc<dyn Host>, stored: PersistentState) -> LogStore {
-        LogStore { host, log: Arc::new(Mutex::new(stored)) }
+        LogStore {
+            host,
+            log: Arc::new(Mutex::new(stored)),
+        }
     }
 
     fn log(&self) -> MutexGuard<'_, PersistentState> {
         self.log.lock()
     }
 
-    async fn write(&self, rows: Vec<RowChange>, subject: ErrorSubject<u64>) -> Result<(), StorageError<u64>> {
+    async fn write(
+        &self,
+        rows: Vec<RowChange>,
+        subject: ErrorSubject<u64>,
+    ) -> Result<(), StorageError<u64>> {
         let written = write(&*self.host, rows).await;
         written.map_err(|error| StorageError::from_io_error(subject, ErrorVerb::Write, error))
     }
@@ -134,7 +161,12 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: R,
     ) -> Result<Vec<Entry>, StorageError<u64>> {
-        Ok(self.log().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(self
+            .log()
+            .entries
+            .range(range)
+            .map(|(_, entry)| entry.clone())
+            .collect())
     }
 }
 
@@ -144,7 +176,10 @@ impl RaftLogStorage<Types> for LogStore {
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
         let log = self.log();
         let last = log.entries.last_key_value().map(|(_, entry)| entry.log_id);
-        Ok(LogState { last_purged_log_id: log.purged, last_log_id: last.or(log.purged) })
+        Ok(LogState {
+            last_purged_log_id: log.purged,
+            last_log_id: last.or(log.purged),
+        })
     }
 
     async fn get_log_reader(&mut self) -> LogStore {
@@ -152,7 +187,11 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        self.write(vec![(VOTE.to_vec(), Some(codec::encode_serde(vote)))], ErrorSubject::Vote).await?;
+        self.write(
+            vec![(VOTE.to_vec(), Some(codec::encode_serde(vote)))],
+            ErrorSubject::Vote,
+        )
+        .await?;
         self.log().vote = Some(*vote);
         Ok(())
     }
@@ -161,15 +200,28 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(self.log().vote)
     }
 
-    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> Result<(), StorageError<u64>>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        flushed: LogFlushed<Types>,
+    ) -> Result<(), StorageError<u64>>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        let rows =
-            entries.iter().map(|entry| (log_key(entry.log_id.index), Some(codec::encode_serde(entry)))).collect();
-        self.log().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
+        let rows = entries
+            .iter()
+            .map(|entry| {
+                (
+                    log_key(entry.log_id.index),
+                    Some(codec::encode_serde(entry)),
+                )
+            })
+            .collect();
+        self.log()
+            .entries
+            .extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
         self.write(rows, ErrorSubject::Logs).await?;
         flushed.log_io_completed(Ok(()));
         Ok(())
@@ -177,7 +229,14 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn truncate(&mut self, from: LogId) -> Result<(), StorageError<u64>> {
         let removed = self.log().entries.split_off(&from.index);
-        self.write(removed.into_keys().map(|index| (log_key(index), None)).collect(), ErrorSubject::Logs).await
+        self.write(
+            removed
+                .into_keys()
+                .map(|index| (log_key(index), None))
+                .collect(),
+            ErrorSubject::Logs,
+        )
+        .await
     }
 
     async fn purge(&mut self, to: LogId) -> Result<(), StorageError<u64>> {
@@ -185,9 +244,14 @@ impl RaftLogStorage<Types> for LogStore {
             let mut log = self.log();
             let kept = log.entries.split_off(&(to.index + 1));
             log.purged = Some(to);
-            std::mem::replace(&mut log.entries, kept).into_keys().collect()
+            std::mem::replace(&mut log.entries, kept)
+                .into_keys()
+                .collect()
         };
-        let mut rows: Vec<RowChange> = removed.into_iter().map(|index| (log_key(index), None)).collect();
+        let mut rows: Vec<RowChange> = removed
+            .into_iter()
+            .map(|index| (log_key(index), None))
+            .collect();
         rows.push((PURGED.to_vec(), Some(codec::encode_serde(&to))));
         self.write(rows, ErrorSubject::Logs).await
     }

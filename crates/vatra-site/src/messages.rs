@@ -6,8 +6,8 @@ use std::io::Cursor;
 
 use openraft::error::InstallSnapshotError;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 use vatra_model::{NodeKey, WallMs};
@@ -52,11 +52,17 @@ pub(crate) enum Request {
     /// Forwards a command to the leader.
     Propose(Command),
     /// Raft `AppendEntries` (log entries or a heartbeat) for the member with ID `to`.
-    Append { to: u64, request: AppendEntriesRequest<Types> },
+    Append {
+        to: u64,
+        request: AppendEntriesRequest<Types>,
+    },
     /// Raft `RequestVote` for the member with ID `to`.
     Vote { to: u64, request: VoteRequest<u64> },
     /// Raft `InstallSnapshot` (one chunk) for the member with ID `to`.
-    Install { to: u64, request: InstallSnapshotRequest<Types> },
+    Install {
+        to: u64,
+        request: InstallSnapshotRequest<Types>,
+    },
     /// Returns the receiver's offers to deliver the sinks with these names.
     Offers(Vec<String>),
 }

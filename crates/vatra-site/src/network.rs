@@ -9,8 +9,8 @@ use std::time::Duration;
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{RaftNetwork, RaftNetworkFactory};
 use parking_lot::{Mutex, MutexGuard};
@@ -44,7 +44,11 @@ impl Drop for PendingRequest<'_> {
 
 impl RpcClient {
     pub(crate) fn new(host: Arc<dyn Host>) -> RpcClient {
-        RpcClient { host, next: AtomicU64::new(0), waiting: Mutex::default() }
+        RpcClient {
+            host,
+            next: AtomicU64::new(0),
+            waiting: Mutex::default(),
+        }
     }
 
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<u64, (NodeKey, oneshot::Sender<Response>)>> {
@@ -52,12 +56,20 @@ impl RpcClient {
     }
 
     /// Sends a request and waits for the response. Returns `None` if there is no link or the request times out.
-    pub(crate) async fn call(&self, node: NodeKey, request: Request, within: Duration) -> Option<Response> {
+    pub(crate) async fn call(
+        &self,
+        node: NodeKey,
+        request: Request,
+        within: Duration,
+    ) -> Option<Response> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (reply, response) = oneshot::channel();
         self.waiting().insert(number, (node, reply));
         let _pending = PendingRequest { rpc: self, number };
-        if !self.host.send(node, codec::encode_serde(&Packet::Request { number, request })) {
+        if !self.host.send(
+            node,
+            codec::encode_serde(&Packet::Request { number, request }),
+        ) {
             return None;
         }
         tokio::time::timeout(within, response).await.ok()?.ok()
@@ -90,7 +102,11 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, id: u64, node: &Node) -> Connection {
-        Connection { rpc: self.0.clone(), id, node: node.addr.parse().ok() }
+        Connection {
+            rpc: self.0.clone(),
+            id,
+            node: node.addr.parse().ok(),
+        }
     }
 }
 
@@ -98,12 +114,18 @@ impl Connection {
     async fn call(&self, request: Request, option: &RPCOption) -> Result<Response, Unreachable> {
         let silent = || Unreachable::new(&io::Error::from(io::ErrorKind::TimedOut));
         let node = self.node.ok_or_else(silent)?;
-        self.rpc.call(node, request, option.hard_ttl()).await.ok_or_else(silent)
+        self.rpc
+            .call(node, request, option.hard_ttl())
+            .await
+            .ok_or_else(silent)
     }
 }
 
 fn unexpected() -> Unreachable {
-    Unreachable::new(&io::Error::new(io::ErrorKind::InvalidData, "the response type does not match the request"))
+    Unreachable::new(&io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the response type does not match the request",
+    ))
 }
 
 type CallError<E = openraft::error::Infallible> = RPCError<u64, Node, RaftError<u64, E>>;
@@ -114,7 +136,16 @@ impl RaftNetwork<Types> for Connection {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        match self.call(Request::Append { to: self.id, request }, &option).await? {
+        match self
+            .call(
+                Request::Append {
+                    to: self.id,
+                    request,
+                },
+                &option,
+            )
+            .await?
+        {
             Response::Append(response) => Ok(response),
             _ => Err(unexpected().into()),
         }
@@ -125,18 +156,41 @@ impl RaftNetwork<Types> for Connection {
         request: InstallSnapshotRequest<Types>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, CallError<InstallSnapshotError>> {
-        match self.call(Request::Install { to: self.id, request }, &option).await? {
+        match self
+            .call(
+                Request::Install {
+                    to: self.id,
+                    request,
+                },
+                &option,
+            )
+            .await?
+        {
             Response::Install(Ok(response)) => Ok(response),
             // Passing the error on makes openraft restart the transfer from the first chunk.
-            Response::Install(Err(error)) => {
-                Err(RPCError::RemoteError(RemoteError::new(self.id, RaftError::APIError(error))))
-            }
+            Response::Install(Err(error)) => Err(RPCError::RemoteError(RemoteError::new(
+                self.id,
+                RaftError::APIError(error),
+            ))),
             _ => Err(unexpected().into()),
         }
     }
 
-    async fn vote(&mut self, request: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, CallError> {
-        match self.call(Request::Vote { to: self.id, request }, &option).await? {
+    async fn vote(
+        &mut self,
+        request: VoteRequest<u64>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<u64>, CallError> {
+        match self
+            .call(
+                Request::Vote {
+                    to: self.id,
+                    request,
+                },
+                &option,
+            )
+            .await?
+        {
             Response::Vote(response) => Ok(response),
             _ => Err(unexpected().into()),
         }

@@ -18,7 +18,8 @@ use crate::log_store::{PersistentState, Row, RowChange};
 use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
 use crate::network::RpcClient;
 use crate::state::{
-    Command, Outcome, QuarantineRule, QuarantinedOrigin, Scope, SiteState, StreamPosition, Subscription, Version,
+    Command, Outcome, QuarantineRule, QuarantinedOrigin, Scope, SiteState, StreamPosition,
+    Subscription, Version,
 };
 use crate::state_machine::AppliedState;
 use crate::supervisor::Supervisor;
@@ -100,7 +101,9 @@ pub struct StoreHistory {
 /// The error returned when a command is not committed in time, because no majority of the site's voters is reachable.
 /// The command may still be committed later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("no quorum: a majority of this site's nodes is not available; the operation may still take effect later")]
+#[error(
+    "no quorum: a majority of this site's nodes is not available; the operation may still take effect later"
+)]
 pub struct NoMajority;
 
 /// The status of the site's Raft group, as seen by this node.
@@ -132,7 +135,10 @@ impl Member {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let leader = metrics.current_leader?;
-        Some((leader, key_of(metrics.membership_config.membership().get_node(&leader)?)?))
+        Some((
+            leader,
+            key_of(metrics.membership_config.membership().get_node(&leader)?)?,
+        ))
     }
 }
 
@@ -161,12 +167,17 @@ impl Shared {
 
     /// Returns the members of the group, each with whether it is a voter.
     pub(crate) fn members(&self) -> Vec<(NodeKey, bool)> {
-        let Some(member) = self.member() else { return Vec::new() };
+        let Some(member) = self.member() else {
+            return Vec::new();
+        };
         let metrics = member.raft.metrics();
         let metrics = metrics.borrow();
         let members = metrics.membership_config.membership();
         let voters: Vec<u64> = members.voter_ids().collect();
-        members.nodes().filter_map(|(id, node)| Some((key_of(node)?, voters.contains(id)))).collect()
+        members
+            .nodes()
+            .filter_map(|(id, node)| Some((key_of(node)?, voters.contains(id))))
+            .collect()
     }
 
     /// Returns this node's Raft ID and group, for a sibling's survey.
@@ -185,18 +196,29 @@ impl Shared {
     ///
     /// Commands are delayed meanwhile, because the group would not survive the loss of this node.
     pub(crate) fn awaits_voters(&self, member: &Member) -> bool {
-        if self.voters_deadline.lock().is_none_or(|deadline| deadline <= Instant::now()) {
+        if self
+            .voters_deadline
+            .lock()
+            .is_none_or(|deadline| deadline <= Instant::now())
+        {
             return false;
         }
         let metrics = member.raft.metrics();
         let metrics = metrics.borrow();
         // During joint consensus, the first configuration is the old one, which still needs its own majority.
-        metrics.membership_config.membership().get_joint_config().first().is_none_or(|voters| voters.len() == 1)
+        metrics
+            .membership_config
+            .membership()
+            .get_joint_config()
+            .first()
+            .is_none_or(|voters| voters.len() == 1)
     }
 
     /// Commits `command` if this node is the leader of a fully bootstrapped group.
     async fn commit_as_leader(&self, member: &Member, command: Command) -> Option<Outcome> {
-        self.applied.read(|state| state.founded).filter(|_| !self.awaits_voters(member))?;
+        self.applied
+            .read(|state| state.founded)
+            .filter(|_| !self.awaits_voters(member))?;
         member.leader().filter(|(leader, _)| *leader == member.id)?;
         let written = member.raft.client_write(command);
         Some(timeout(COMMIT_TIMEOUT, written).await.ok()?.ok()?.data)
@@ -208,7 +230,11 @@ impl Shared {
         if leader == member.id {
             return self.commit_as_leader(&member, command.clone()).await;
         }
-        match self.rpc.call(node, Request::Propose(command.clone()), ATTEMPT_TIMEOUT).await? {
+        match self
+            .rpc
+            .call(node, Request::Propose(command.clone()), ATTEMPT_TIMEOUT)
+            .await?
+        {
             Response::Done(outcome, affected) => {
                 // The caller must be able to read its own write before this node has applied the log entry.
                 self.ledger.merge(&affected);
@@ -231,20 +257,29 @@ impl Shared {
             }
             Request::Propose(command) => {
                 // The proposer of a merge has the merged state already.
-                let scope = Some(command.scope()).filter(|scope| *scope != Scope::All).unwrap_or(Scope::Counters);
+                let scope = Some(command.scope())
+                    .filter(|scope| *scope != Scope::All)
+                    .unwrap_or(Scope::Counters);
                 let outcome = self.commit_as_leader(&member, command).await?;
-                Response::Done(outcome, Box::new(self.applied.read(|state| state.excerpt(&scope))))
+                Response::Done(
+                    outcome,
+                    Box::new(self.applied.read(|state| state.excerpt(&scope))),
+                )
             }
             Request::Offers(names) => Response::Offers(self.election.offers(self, names)),
             // Raft messages for an earlier ID of this node are ignored, because that member's votes and log are gone.
             Request::Append { to, request } if to == member.id => {
                 Response::Append(raft.append_entries(request).await.ok()?)
             }
-            Request::Vote { to, request } if to == member.id => Response::Vote(raft.vote(request).await.ok()?),
-            Request::Install { to, request } if to == member.id => match raft.install_snapshot(request).await {
-                Ok(response) => Response::Install(Ok(response)),
-                Err(error) => Response::Install(Err(error.into_api_error()?)),
-            },
+            Request::Vote { to, request } if to == member.id => {
+                Response::Vote(raft.vote(request).await.ok()?)
+            }
+            Request::Install { to, request } if to == member.id => {
+                match raft.install_snapshot(request).await {
+                    Ok(response) => Response::Install(Ok(response)),
+                    Err(error) => Response::Install(Err(error.into_api_error()?)),
+                }
+            }
             Request::Append { .. } | Request::Vote { .. } | Request::Install { .. } => return None,
         })
     }
@@ -264,12 +299,27 @@ impl Site {
     /// Panics if called outside a tokio runtime.
     #[must_use]
     pub fn start(host: Arc<dyn Host>, me: NodeKey, history: StoreHistory) -> Site {
-        let StoreHistory { incarnation, is_restored, ledger: saved } = history;
+        let StoreHistory {
+            incarnation,
+            is_restored,
+            ledger: saved,
+        } = history;
         // The supervisor reads the rows again and reports any failure.
-        let stored = host.rows().ok().and_then(|rows| PersistentState::read(rows).ok()).unwrap_or_default();
-        let is_current = stored.identity.is_some_and(|identity| identity.incarnation == incarnation);
+        let stored = host
+            .rows()
+            .ok()
+            .and_then(|rows| PersistentState::read(rows).ok())
+            .unwrap_or_default();
+        let is_current = stored
+            .identity
+            .is_some_and(|identity| identity.incarnation == incarnation);
         let ledger = Arc::<Ledger>::default();
-        ledger.merge(&ledger::initial_state(saved, stored.state().unwrap_or_default(), is_current, host.now()));
+        ledger.merge(&ledger::initial_state(
+            saved,
+            stored.state().unwrap_or_default(),
+            is_current,
+            host.now(),
+        ));
         let shared = Arc::new(Shared {
             rpc: Arc::new(RpcClient::new(host.clone())),
             host: host.clone(),
@@ -285,7 +335,10 @@ impl Site {
         tasks.spawn(ledger.keep_saved(host));
         tasks.spawn(Supervisor::new(shared.clone(), incarnation).run());
         tasks.spawn(election::poll_siblings(shared.clone(), is_restored));
-        Site { shared, tasks: Mutex::new(tasks) }
+        Site {
+            shared,
+            tasks: Mutex::new(tasks),
+        }
     }
 
     /// Handles a message from a sibling. Must be called within a tokio runtime.
@@ -295,14 +348,21 @@ impl Site {
     /// Returns an error if `bytes` is not a valid message of this version.
     pub fn receive(&self, from: NodeKey, bytes: &[u8]) -> Result<(), codec::DecodeError> {
         match codec::decode_serde(bytes, "a site message")? {
-            Packet::Response { number, response } => self.shared.rpc.handle_response(from, number, response),
+            Packet::Response { number, response } => {
+                self.shared.rpc.handle_response(from, number, response)
+            }
             Packet::Request { number, request } => {
-                let Ok(permit) = self.shared.request_slots.clone().try_acquire_owned() else { return Ok(()) };
+                let Ok(permit) = self.shared.request_slots.clone().try_acquire_owned() else {
+                    return Ok(());
+                };
                 let shared = self.shared.clone();
                 tokio::spawn(async move {
                     if let Some(response) = shared.handle_request(from, request).await {
                         // If the link is gone, the requester times out and retries.
-                        let _ = shared.host.send(from, codec::encode_serde(&Packet::Response { number, response }));
+                        let _ = shared.host.send(
+                            from,
+                            codec::encode_serde(&Packet::Response { number, response }),
+                        );
                     }
                     drop(permit);
                 });
@@ -318,7 +378,10 @@ impl Site {
     /// Returns [`NoMajority`] if the command is not committed within two seconds.
     pub async fn write(&self, command: Command) -> Result<Outcome, NoMajority> {
         let outcome = Site::commit(&self.shared, &command).await?;
-        if matches!(command, Command::Put { .. } | Command::Remove { .. } | Command::Release { .. }) {
+        if matches!(
+            command,
+            Command::Put { .. } | Command::Remove { .. } | Command::Release { .. }
+        ) {
             // A restore must not undo a change that has been acknowledged. After a timeout, the save continues.
             let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
         }
@@ -334,7 +397,9 @@ impl Site {
                 sleep(RETRY).await;
             }
         };
-        timeout(COMMIT_TIMEOUT, committed).await.map_err(|_| NoMajority)
+        timeout(COMMIT_TIMEOUT, committed)
+            .await
+            .map_err(|_| NoMajority)
     }
 
     /// Reads the newest state that this node has seen, which may lag behind the leader's. Needs no quorum.
@@ -361,9 +426,20 @@ impl Site {
     ///
     /// Unlike [`Command::Acknowledge`], this needs no quorum: the progress takes effect on this node at once, and is
     /// proposed to the group in the background. It costs a file write on this node, so it suits infrequent updates.
-    pub async fn advance(&self, name: &str, generation: u64, place: StreamPosition, report: String) {
+    pub async fn advance(
+        &self,
+        name: &str,
+        generation: u64,
+        place: StreamPosition,
+        report: String,
+    ) {
         let mut fragment = self.read(|state| state.excerpt(&Scope::Subscription(name.to_owned())));
-        fragment.apply(Command::Acknowledge { name: name.to_owned(), generation, place, report });
+        fragment.apply(Command::Acknowledge {
+            name: name.to_owned(),
+            generation,
+            place,
+            report,
+        });
         if self.shared.ledger.merge(&fragment).progress {
             self.shared.ledger.mark_changed();
             let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
@@ -381,23 +457,41 @@ impl Site {
     /// Replaces the quarantine rule of `origin`, assigning its generation. Returns whether the rule is durable.
     ///
     /// Needs no quorum: the rule takes effect on this node at once, and is proposed to the group in the background.
-    pub async fn set_quarantine_rule(&self, origin: QuarantinedOrigin, rule: QuarantineRule) -> bool {
-        let known = self.read(|state| state.quarantine.get(&origin).map_or(0, |rule| rule.generation));
+    pub async fn set_quarantine_rule(
+        &self,
+        origin: QuarantinedOrigin,
+        rule: QuarantineRule,
+    ) -> bool {
+        let known = self.read(|state| {
+            state
+                .quarantine
+                .get(&origin)
+                .map_or(0, |rule| rule.generation)
+        });
         let generation = Version::after(known, self.shared.host.now()).generation;
         let mut fragment = SiteState::default();
-        fragment.quarantine.insert(origin, QuarantineRule { generation, ..rule });
+        fragment
+            .quarantine
+            .insert(origin, QuarantineRule { generation, ..rule });
         self.shared.ledger.merge(&fragment);
-        timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await.unwrap_or(false)
+        timeout(SAVE_TIMEOUT, self.shared.ledger.flushed())
+            .await
+            .unwrap_or(false)
     }
 
     /// Revokes the tokens of each name that were created up to its time. Returns whether the revocations are durable.
     ///
     /// Needs no quorum, like [`Site::set_quarantine_rule`].
-    pub async fn revoke_tokens(&self, revoked: impl IntoIterator<Item = (String, vatra_model::WallMs)>) -> bool {
+    pub async fn revoke_tokens(
+        &self,
+        revoked: impl IntoIterator<Item = (String, vatra_model::WallMs)>,
+    ) -> bool {
         let mut fragment = SiteState::default();
         fragment.revoked_tokens.extend(revoked);
         self.shared.ledger.merge(&fragment);
-        timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await.unwrap_or(false)
+        timeout(SAVE_TIMEOUT, self.shared.ledger.flushed())
+            .await
+            .unwrap_or(false)
     }
 
     /// Returns a receiver that is notified when a token is revoked.
@@ -421,13 +515,26 @@ impl Site {
     /// Returns the members, leader and quorum status of the group.
     #[must_use]
     pub fn status(&self) -> GroupStatus {
-        let Some(member) = self.shared.member() else { return GroupStatus::default() };
+        let Some(member) = self.shared.member() else {
+            return GroupStatus::default();
+        };
         let members = self.shared.members();
         let siblings = self.shared.host.siblings();
-        let is_linked = |key: NodeKey| key == self.shared.me || siblings.contains(&Sibling { key, is_linked: true });
+        let is_linked = |key: NodeKey| {
+            key == self.shared.me
+                || siblings.contains(&Sibling {
+                    key,
+                    is_linked: true,
+                })
+        };
         let voters = members.iter().filter(|(_, votes)| *votes);
-        let has_quorum = voters.clone().filter(|(key, _)| is_linked(*key)).count() * 2 > voters.count();
-        GroupStatus { members, leader: member.leader().map(|(_, key)| key).filter(|_| has_quorum), has_quorum }
+        let has_quorum =
+            voters.clone().filter(|(key, _)| is_linked(*key)).count() * 2 > voters.count();
+        GroupStatus {
+            members,
+            leader: member.leader().map(|(_, key)| key).filter(|_| has_quorum),
+            has_quorum,
+        }
     }
 
     /// Returns a receiver that is notified when a subscription is added, removed or given a new version.

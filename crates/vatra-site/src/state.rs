@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 use vatra_model::{RecordId, WallMs};
 
 pub(crate) use self::merge::{Changes, Scope};
-pub use self::quarantine::{QUARANTINE_LOGS_MAX, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin};
+pub use self::quarantine::{
+    QUARANTINE_LOGS_MAX, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin,
+};
 
 /// Maximum number of token names that a node revokes for its site. Concurrent revocations may double it.
 pub const REVOKED_TOKENS_MAX: usize = 1024;
@@ -87,13 +89,19 @@ impl Version {
     /// Returns the version for a client's change at `now`, given the last known `generation` of the name.
     #[must_use]
     pub fn after(generation: u64, now: WallMs) -> Version {
-        Version { generation: generation.saturating_add(1).max(now.0), revision: 0 }
+        Version {
+            generation: generation.saturating_add(1).max(now.0),
+            revision: 0,
+        }
     }
 
     /// Returns the version for an automatic change to this one.
     #[must_use]
     pub fn revised(self) -> Version {
-        Version { revision: self.revision.saturating_add(1), ..self }
+        Version {
+            revision: self.revision.saturating_add(1),
+            ..self
+        }
     }
 }
 
@@ -168,11 +176,24 @@ pub enum Command {
     /// Releases the claim on an alert, if its token still matches.
     Release { alert: RecordId, token: u64 },
     /// Adds or replaces a subscription, unless its name has a generation after `based_on` (compare-and-swap).
-    Put { name: String, based_on: u64, new: Box<Subscription> },
+    Put {
+        name: String,
+        based_on: u64,
+        new: Box<Subscription>,
+    },
     /// Removes a subscription as of `generation`, unless its name has a generation after `based_on`.
-    Remove { name: String, based_on: u64, generation: u64 },
+    Remove {
+        name: String,
+        based_on: u64,
+        generation: u64,
+    },
     /// Records that a subscriber has processed all events up to a position. Ignored if `generation` is stale.
-    Acknowledge { name: String, generation: u64, place: StreamPosition, report: String },
+    Acknowledge {
+        name: String,
+        generation: u64,
+        place: StreamPosition,
+        report: String,
+    },
     /// Changes nothing. Once it is committed, the proposing node has the current version of the subscription `name`.
     Read { name: String },
     /// Merges state from an earlier group or from a node's own copy. The newer version of each item wins.
@@ -236,8 +257,13 @@ impl SiteState {
     /// Returns the version of the subscription `name` or of its tombstone, or the lowest version if it is unknown.
     #[must_use]
     pub fn version(&self, name: &str) -> Version {
-        let removed = Version { generation: self.removed.get(name).copied().unwrap_or(0), revision: 0 };
-        self.subscriptions.get(name).map_or(removed, |known| known.version)
+        let removed = Version {
+            generation: self.removed.get(name).copied().unwrap_or(0),
+            revision: 0,
+        };
+        self.subscriptions
+            .get(name)
+            .map_or(removed, |known| known.version)
     }
 
     /// Returns the generation that a change to the subscription `name` must exceed.
@@ -258,7 +284,13 @@ impl SiteState {
                 *next = first.saturating_add(u64::from(count));
                 return Outcome::Serials { first };
             }
-            Command::Claim { alert, by, node, at, takes_over } => {
+            Command::Claim {
+                alert,
+                by,
+                node,
+                at,
+                takes_over,
+            } => {
                 return self.apply_claim(alert, by, node, at, takes_over);
             }
             Command::EraseClaim { alert } => match self.claims.get_mut(&alert) {
@@ -266,24 +298,54 @@ impl SiteState {
                 None => return Outcome::Stale,
             },
             Command::Release { alert, token } => {
-                match self.claims.get_mut(&alert).filter(|claim| claim.token == token && !claim.is_released) {
+                match self
+                    .claims
+                    .get_mut(&alert)
+                    .filter(|claim| claim.token == token && !claim.is_released)
+                {
                     Some(claim) => claim.is_released = true,
                     None => return Outcome::Stale,
                 }
             }
-            Command::Put { name, based_on, new } => return self.put(name, based_on, *new),
-            Command::Remove { name, based_on, generation } => {
-                if self.version(&name).generation > based_on && self.removed.get(&name) != Some(&generation) {
+            Command::Put {
+                name,
+                based_on,
+                new,
+            } => return self.put(name, based_on, *new),
+            Command::Remove {
+                name,
+                based_on,
+                generation,
+            } => {
+                if self.version(&name).generation > based_on
+                    && self.removed.get(&name) != Some(&generation)
+                {
                     return Outcome::Stale;
                 }
                 self.merge_tombstone(&name, generation);
             }
-            Command::Acknowledge { name, generation, place: position, report } => {
-                let known = self.subscriptions.get_mut(&name).filter(|known| known.version.generation == generation);
-                let Some(known) = known else { return Outcome::Stale };
+            Command::Acknowledge {
+                name,
+                generation,
+                place: position,
+                report,
+            } => {
+                let known = self
+                    .subscriptions
+                    .get_mut(&name)
+                    .filter(|known| known.version.generation == generation);
+                let Some(known) = known else {
+                    return Outcome::Stale;
+                };
                 // Keep the previous portable cursor if there is no new one: an earlier position is better than none.
                 let portable = position.portable.or_else(|| known.place.portable.take());
-                (known.place, known.report) = (StreamPosition { portable, ..position }, report);
+                (known.place, known.report) = (
+                    StreamPosition {
+                        portable,
+                        ..position
+                    },
+                    report,
+                );
                 known.acknowledgements = known.acknowledgements.saturating_add(1);
             }
             Command::Read { .. } => {}
@@ -302,13 +364,23 @@ impl SiteState {
         if self.version(&name).generation > based_on {
             return Outcome::Stale;
         }
-        let clients = || self.subscriptions.values().filter_map(|known| known.client.as_ref());
+        let clients = || {
+            self.subscriptions
+                .values()
+                .filter_map(|known| known.client.as_ref())
+        };
         let mut quotas = vec![(self.subscriptions.len(), SUBSCRIPTIONS_MAX)];
         if let Some(client) = &new.client {
-            quotas.push((clients().filter(|other| *other == client).count(), SUBSCRIPTIONS_PER_CLIENT_MAX));
+            quotas.push((
+                clients().filter(|other| *other == client).count(),
+                SUBSCRIPTIONS_PER_CLIENT_MAX,
+            ));
             quotas.push((clients().count(), CLIENT_SUBSCRIPTIONS_MAX));
         }
-        if let Some((_, limit)) = quotas.into_iter().find(|(used, limit)| known.is_none() && used >= limit) {
+        if let Some((_, limit)) = quotas
+            .into_iter()
+            .find(|(used, limit)| known.is_none() && used >= limit)
+        {
             return Outcome::Full { limit };
         }
         self.removed.remove(&name);
@@ -325,7 +397,11 @@ impl SiteState {
         takes_over: Option<u64>,
     ) -> Outcome {
         let until = WallMs(at.latest.0.saturating_add(CLAIM_MS));
-        if let Some(current) = self.claims.get_mut(&alert).filter(|current| current.is_active(at.earliest)) {
+        if let Some(current) = self
+            .claims
+            .get_mut(&alert)
+            .filter(|current| current.is_active(at.earliest))
+        {
             if current.by == by {
                 current.until = until.max(current.until);
                 return Outcome::Claimed(current.clone());
@@ -335,13 +411,22 @@ impl SiteState {
             }
         } else if self.claims.len() >= CLAIMS_MAX {
             self.claims.retain(|_, claim| claim.until > at.earliest);
-            if self.claims.len() >= CLAIMS_MAX && self.claims.values().all(|claim| !claim.is_released) {
+            if self.claims.len() >= CLAIMS_MAX
+                && self.claims.values().all(|claim| !claim.is_released)
+            {
                 return Outcome::Full { limit: CLAIMS_MAX };
             }
         }
         // Use the time as a lower bound, so that fencing tokens keep increasing even if the site loses all its state.
         let token = self.last_token.saturating_add(1).max(at.earliest.0);
-        let claim = Claim { by, node, since: at.latest, until, token, is_released: false };
+        let claim = Claim {
+            by,
+            node,
+            since: at.latest,
+            until,
+            token,
+            is_released: false,
+        };
         self.merge_claim(alert, &claim);
         Outcome::Claimed(claim)
     }

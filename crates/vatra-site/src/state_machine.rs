@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::storage::RaftStateMachine;
 use openraft::{
-    EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageError, StoredMembership,
+    EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageError,
+    StoredMembership,
 };
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,10 @@ pub(crate) struct StoredSnapshot {
 
 impl StoredSnapshot {
     fn snapshot(&self) -> Snapshot {
-        Snapshot { meta: self.meta.clone(), snapshot: Box::new(Cursor::new(self.state.clone())) }
+        Snapshot {
+            meta: self.meta.clone(),
+            snapshot: Box::new(Cursor::new(self.state.clone())),
+        }
     }
 }
 
@@ -42,7 +46,11 @@ pub(crate) struct AppliedState {
 
 impl AppliedState {
     pub(crate) fn new(ledger: Arc<Ledger>) -> AppliedState {
-        AppliedState { state: RwLock::default(), ledger, has_obsolete_secret: AtomicBool::new(false) }
+        AppliedState {
+            state: RwLock::default(),
+            ledger,
+            has_obsolete_secret: AtomicBool::new(false),
+        }
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
@@ -92,9 +100,15 @@ impl StateMachine {
         applied_state: Arc<AppliedState>,
         stored: Option<StoredSnapshot>,
     ) -> Result<StateMachine, codec::DecodeError> {
-        let state = stored.as_ref().map(|stored| codec::decode_serde(&stored.state, "the site state")).transpose()?;
+        let state = stored
+            .as_ref()
+            .map(|stored| codec::decode_serde(&stored.state, "the site state"))
+            .transpose()?;
         applied_state.replace(state.unwrap_or_default());
-        let meta = stored.as_ref().map(|stored| stored.meta.clone()).unwrap_or_default();
+        let meta = stored
+            .as_ref()
+            .map(|stored| stored.meta.clone())
+            .unwrap_or_default();
         Ok(StateMachine {
             host,
             state: applied_state,
@@ -112,7 +126,9 @@ async fn save(
 ) -> Result<(), StorageError<u64>> {
     let row = (SNAPSHOT.to_vec(), Some(codec::encode_serde(&stored)));
     let written = write(host, vec![row]).await;
-    written.map_err(|error| StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Write, error))?;
+    written.map_err(|error| {
+        StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Write, error)
+    })?;
     *slot.lock() = Some(stored);
     Ok(())
 }
@@ -127,7 +143,9 @@ impl RaftSnapshotBuilder<Types> for PendingSnapshot {
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = PendingSnapshot;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership<u64, Node>), StorageError<u64>> {
+    async fn applied_state(
+        &mut self,
+    ) -> Result<(Option<LogId>, StoredMembership<u64, Node>), StorageError<u64>> {
         Ok((self.applied, self.members.clone()))
     }
 
@@ -159,10 +177,16 @@ impl RaftStateMachine<Types> for StateMachine {
             snapshot_id: last.to_string(),
         };
         let state = self.state.read(codec::encode_serde);
-        PendingSnapshot { host: self.host.clone(), next: StoredSnapshot { meta, state }, saved: self.saved.clone() }
+        PendingSnapshot {
+            host: self.host.clone(),
+            next: StoredSnapshot { meta, state },
+            saved: self.saved.clone(),
+        }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
+    async fn begin_receiving_snapshot(
+        &mut self,
+    ) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
         Ok(Box::default())
     }
 
@@ -171,7 +195,10 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<u64>> {
-        let stored = StoredSnapshot { meta: meta.clone(), state: snapshot.into_inner() };
+        let stored = StoredSnapshot {
+            meta: meta.clone(),
+            state: snapshot.into_inner(),
+        };
         let state = codec::decode_serde(&stored.state, "the site state").map_err(|error| {
             let error = std::io::Error::new(std::io::ErrorKind::InvalidData, error);
             StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Read, error)

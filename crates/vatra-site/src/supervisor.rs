@@ -98,7 +98,10 @@ fn config() -> Config {
 
 impl Supervisor {
     pub(crate) fn new(shared: Arc<Shared>, incarnation: Incarnation) -> Supervisor {
-        Supervisor { shared, incarnation }
+        Supervisor {
+            shared,
+            incarnation,
+        }
     }
 
     pub(crate) async fn run(mut self) {
@@ -111,15 +114,25 @@ impl Supervisor {
                     // A task that panicked has already logged the panic.
                     let _ = member.raft.shutdown().await;
                     if let StopReason::Dissolved(reason) = stop_reason {
-                        tracing::warn!(reason, "leaving the site's Raft group to join or found another");
+                        tracing::warn!(
+                            reason,
+                            "leaving the site's Raft group to join or found another"
+                        );
                         if let Err(error) = self.leave().await {
-                            tracing::error!(error, "failed to leave the site's Raft group; retrying");
+                            tracing::error!(
+                                error,
+                                "failed to leave the site's Raft group; retrying"
+                            );
                         }
                         continue;
                     }
-                    tracing::error!("the site's Raft group failed to write to the store; reopening it");
+                    tracing::error!(
+                        "the site's Raft group failed to write to the store; reopening it"
+                    );
                 }
-                Err(error) => tracing::error!(error, "failed to open the site's Raft group; retrying"),
+                Err(error) => {
+                    tracing::error!(error, "failed to open the site's Raft group; retrying")
+                }
             }
             sleep(REOPEN_DELAY).await;
         }
@@ -128,12 +141,16 @@ impl Supervisor {
     /// Starts Raft from the stored state, or under a new ID if the store has none for its current incarnation.
     async fn open(&mut self) -> Result<Member, String> {
         let host = &self.shared.host;
-        let stored = PersistentState::read(host.rows()?).and_then(|stored| stored.state().map(|_| stored));
+        let stored =
+            PersistentState::read(host.rows()?).and_then(|stored| stored.state().map(|_| stored));
         let stored = stored.unwrap_or_else(|error| {
             tracing::error!(%error, "failed to decode the stored Raft state of the site");
             PersistentState::default()
         });
-        let membership = match stored.identity.filter(|known| known.incarnation == self.incarnation) {
+        let membership = match stored
+            .identity
+            .filter(|known| known.incarnation == self.incarnation)
+        {
             Some(membership) => membership,
             None => {
                 self.leave().await?;
@@ -141,12 +158,15 @@ impl Supervisor {
             }
         };
         let applied = self.shared.applied.clone();
-        let machine =
-            StateMachine::new(host.clone(), applied, stored.snapshot.clone()).map_err(|error| error.to_string())?;
+        let machine = StateMachine::new(host.clone(), applied, stored.snapshot.clone())
+            .map_err(|error| error.to_string())?;
         let log = LogStore::new(host.clone(), stored);
         let network = Network(self.shared.rpc.clone());
         let raft = Raft::new(membership.id, Arc::new(config()), network, log, machine).await;
-        Ok(Member { id: membership.id, raft: raft.map_err(|error| error.to_string())? })
+        Ok(Member {
+            id: membership.id,
+            raft: raft.map_err(|error| error.to_string())?,
+        })
     }
 
     /// Resets the Raft state under a new random ID, so that the node can join another group. The ledger keeps the
@@ -154,14 +174,21 @@ impl Supervisor {
     async fn leave(&mut self) -> Result<(), String> {
         let host = &*self.shared.host;
         // An empty write acts as a barrier: all earlier writes are complete before the rows are read.
-        log_store::write(host, Vec::new()).await.map_err(|error| error.to_string())?;
+        log_store::write(host, Vec::new())
+            .await
+            .map_err(|error| error.to_string())?;
         let rows = host.rows()?;
         // The rows may be the only durable copy of the state until the ledger has been saved.
         self.shared.ledger.flushed().await;
         let mut id = [0; 8];
         getrandom::fill(&mut id).map_err(|error| error.to_string())?;
-        let membership = RaftIdentity { id: u64::from_le_bytes(id), incarnation: self.incarnation };
-        log_store::reset(host, &rows, membership).await.map_err(|error| error.to_string())?;
+        let membership = RaftIdentity {
+            id: u64::from_le_bytes(id),
+            incarnation: self.incarnation,
+        };
+        log_store::reset(host, &rows, membership)
+            .await
+            .map_err(|error| error.to_string())?;
         self.shared.applied.replace(SiteState::default());
         self.shared.election.set_last_leader_term(0);
         Ok(())
@@ -213,7 +240,11 @@ impl Supervisor {
             }
             let is_member = metrics.membership_config.nodes().next().is_some();
             let statuses = match monitor.surveyed {
-                Some(at) if is_member && at.elapsed() < SURVEY_INTERVAL && monitor.is_survey_current(&metrics) => {
+                Some(at)
+                    if is_member
+                        && at.elapsed() < SURVEY_INTERVAL
+                        && monitor.is_survey_current(&metrics) =>
+                {
                     Vec::new()
                 }
                 _ => self.survey(&mut monitor, &siblings).await,
@@ -227,7 +258,9 @@ impl Supervisor {
             }
             monitor.allow_elections(&metrics).await;
             if metrics.current_leader == Some(monitor.member.id) {
-                self.shared.election.set_last_leader_term(metrics.current_term);
+                self.shared
+                    .election
+                    .set_last_leader_term(metrics.current_term);
                 self.maintain_group(&monitor, &metrics).await;
             }
             let is_founded = self.shared.applied.read(|state| state.founded.is_some());
@@ -248,14 +281,18 @@ impl Supervisor {
             .filter(|sibling| sibling.is_linked)
             .map(|sibling| {
                 let (rpc, key) = (self.shared.rpc.clone(), sibling.key);
-                tokio::spawn(async move { (key, rpc.call(key, Request::Status, STATUS_TIMEOUT).await) })
+                tokio::spawn(
+                    async move { (key, rpc.call(key, Request::Status, STATUS_TIMEOUT).await) },
+                )
             })
             .collect();
         let mut statuses = Vec::new();
         for response in pending {
             if let Ok((key, Some(Response::Status(status)))) = response.await {
                 monitor.ids.insert(key, status.id);
-                self.shared.ledger.merge(&status.counters.excerpt(&Scope::Counters));
+                self.shared
+                    .ledger
+                    .merge(&status.counters.excerpt(&Scope::Counters));
                 statuses.push(status);
             }
         }
@@ -263,12 +300,19 @@ impl Supervisor {
     }
 
     /// Joins the oldest group that a sibling reports, or bootstraps one if there is none and this node is eligible.
-    async fn find_group(&self, monitor: &GroupMonitor, siblings: &[Sibling], statuses: &[MemberStatus]) {
+    async fn find_group(
+        &self,
+        monitor: &GroupMonitor,
+        siblings: &[Sibling],
+        statuses: &[MemberStatus],
+    ) {
         let groups = statuses.iter().filter_map(|status| status.group.as_ref());
         if let Some(oldest) = groups.min_by_key(|group| group.founded) {
             if let Some(leader) = oldest.leader {
                 // The request is repeated on each check until the leader's log arrives, so the response can be ignored.
-                let join = Request::Join { id: monitor.member.id };
+                let join = Request::Join {
+                    id: monitor.member.id,
+                };
                 self.shared.rpc.call(leader, join, CHANGE_TIMEOUT).await;
             }
             return;
@@ -282,7 +326,8 @@ impl Supervisor {
         };
         if may_found {
             // A single sibling would remain a learner.
-            *self.shared.voters_deadline.lock() = (siblings.len() >= 2).then(|| Instant::now() + PROMOTION_TIMEOUT);
+            *self.shared.voters_deadline.lock() =
+                (siblings.len() >= 2).then(|| Instant::now() + PROMOTION_TIMEOUT);
             let first = BTreeMap::from([(monitor.member.id, Node::new(self.shared.me))]);
             match monitor.member.raft.initialize(first).await {
                 // The metrics lag, so this node may have bootstrapped or joined a group already.
@@ -301,19 +346,26 @@ impl Supervisor {
     ) -> Option<&'static str> {
         let members = metrics.membership_config.membership();
         let voters: Vec<u64> = members.voter_ids().collect();
-        let left = voters.iter().filter(|id| !self.is_gone(monitor, **id, members.get_node(id))).count();
+        let left = voters
+            .iter()
+            .filter(|id| !self.is_gone(monitor, **id, members.get_node(id)))
+            .count();
         if left * 2 <= voters.len() {
             return Some("the group has permanently lost its quorum");
         }
         let ours = self.shared.applied.read(|state| state.founded)?;
         let mut others = statuses.iter().filter_map(|status| status.group.as_ref());
-        others.any(|group| group.founded < ours).then_some("an older group exists at this site")
+        others
+            .any(|group| group.founded < ours)
+            .then_some("an older group exists at this site")
     }
 
     /// Returns whether a member is permanently gone, because its key is revoked or its node now uses a different Raft
     /// ID.
     fn is_gone(&self, monitor: &GroupMonitor, id: u64, node: Option<&Node>) -> bool {
-        let Some(key) = node.and_then(key_of) else { return true };
+        let Some(key) = node.and_then(key_of) else {
+            return true;
+        };
         if key == self.shared.me {
             return id != monitor.member.id;
         }
@@ -326,9 +378,15 @@ impl Supervisor {
         let raft = &monitor.member.raft;
         if self.shared.applied.read(|state| state.founded.is_none()) {
             // `Found` goes last, so that no client is served before this node's ledger is committed.
-            let found = Command::Found { at: self.shared.host.now(), by: monitor.member.id };
+            let found = Command::Found {
+                at: self.shared.host.now(),
+                by: monitor.member.id,
+            };
             for command in self.differences().into_iter().chain([found]) {
-                if !matches!(timeout(CHANGE_TIMEOUT, raft.client_write(command)).await, Ok(Ok(_))) {
+                if !matches!(
+                    timeout(CHANGE_TIMEOUT, raft.client_write(command)).await,
+                    Ok(Ok(_))
+                ) {
                     break;
                 }
             }
@@ -339,13 +397,17 @@ impl Supervisor {
             // The previous leader failed during joint consensus, and openraft does not complete the change by itself.
             return change_members(raft, ChangeMembers::ReplaceAllVoters(wanted.clone())).await;
         }
-        let (gone, left): (Vec<_>, Vec<_>) =
-            members.nodes().partition(|(id, node)| self.is_gone(monitor, **id, Some(node)));
+        let (gone, left): (Vec<_>, Vec<_>) = members
+            .nodes()
+            .partition(|(id, node)| self.is_gone(monitor, **id, Some(node)));
         let voters: BTreeSet<u64> = members.voter_ids().collect();
         let last = metrics.last_log_index.unwrap_or(0);
         let candidate = |(id, node): (&u64, &Node)| {
             let (is_leader, is_voter) = (*id == monitor.member.id, voters.contains(id));
-            let matched = metrics.replication.as_ref().and_then(|all| all.get(id).copied().flatten());
+            let matched = metrics
+                .replication
+                .as_ref()
+                .and_then(|all| all.get(id).copied().flatten());
             let keeps_up = matched.is_some_and(|matched| matched.index + BEHIND_MAX >= last);
             let link = key_of(node).and_then(|key| monitor.links.get(&key));
             let is_healthy = is_leader
@@ -353,7 +415,12 @@ impl Supervisor {
                     true => *is_linked || since.elapsed() < VOTER_TIMEOUT,
                     false => *is_linked && keeps_up,
                 });
-            Candidate { id: *id, is_leader, is_voter, is_healthy }
+            Candidate {
+                id: *id,
+                is_leader,
+                is_voter,
+                is_healthy,
+            }
         };
         let wanted = select_voters(&left.into_iter().map(candidate).collect::<Vec<_>>());
         let changes = if wanted != voters {
@@ -368,16 +435,26 @@ impl Supervisor {
 
     /// Returns the commands that bring the group's state up to date with this node's ledger.
     fn differences(&self) -> Vec<Command> {
-        let (applied, now) = (self.shared.applied.read(SiteState::clone), self.shared.host.now());
-        let missing = self.shared.ledger.read(|ledger| ledger.missing_from(&applied, now));
-        missing.into_iter().map(|fragment| Command::Merge(Box::new(fragment))).collect()
+        let (applied, now) = (
+            self.shared.applied.read(SiteState::clone),
+            self.shared.host.now(),
+        );
+        let missing = self
+            .shared
+            .ledger
+            .read(|ledger| ledger.missing_from(&applied, now));
+        missing
+            .into_iter()
+            .map(|fragment| Command::Merge(Box::new(fragment)))
+            .collect()
     }
 
     /// Proposes the items in which the ledger is ahead of the group. After a failure, the next check continues.
     async fn reconcile(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
         let count = Some(self.shared.ledger.change_count());
         // Entries that are about to be applied would only look like differences.
-        let is_applying = metrics.last_applied.map(|applied| applied.index) < metrics.last_log_index;
+        let is_applying =
+            metrics.last_applied.map(|applied| applied.index) < metrics.last_log_index;
         if monitor.reconciled == count || (is_applying && monitor.reconciled.is_none()) {
             return;
         }
@@ -391,18 +468,31 @@ impl Supervisor {
 
     /// Replaces the Raft log with a snapshot after a sink was removed or replaced, so that its secret is deleted.
     async fn compact_log(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
-        if self.shared.applied.has_obsolete_secret.swap(false, Ordering::Relaxed) {
+        if self
+            .shared
+            .applied
+            .has_obsolete_secret
+            .swap(false, Ordering::Relaxed)
+        {
             // `metrics` may predate the entry that set the flag.
             monitor.compact_to = monitor.member.raft.metrics().borrow().last_log_index;
         }
-        let Some(index) = monitor.compact_to else { return };
+        let Some(index) = monitor.compact_to else {
+            return;
+        };
         let trigger = monitor.member.raft.trigger();
         // A trigger fails only if Raft has stopped, which the next check notices.
         if metrics.purged.is_some_and(|purged| purged.index >= index) {
             monitor.compact_to = None;
-        } else if metrics.snapshot.is_some_and(|snapshot| snapshot.index >= index) {
+        } else if metrics
+            .snapshot
+            .is_some_and(|snapshot| snapshot.index >= index)
+        {
             let _ = trigger.purge_log(index).await;
-        } else if metrics.last_applied.is_some_and(|applied| applied.index >= index) {
+        } else if metrics
+            .last_applied
+            .is_some_and(|applied| applied.index >= index)
+        {
             let _ = trigger.snapshot().await;
         }
     }
@@ -420,12 +510,16 @@ impl GroupMonitor {
     /// appear to be gone.
     fn is_survey_current(&self, metrics: &RaftMetrics<u64, Node>) -> bool {
         let surveyed = |node| key_of(node).and_then(|key| self.ids.get(&key));
-        metrics.membership_config.nodes().all(|(id, node)| surveyed(node).is_none_or(|known| known == id))
+        metrics
+            .membership_config
+            .nodes()
+            .all(|(id, node)| surveyed(node).is_none_or(|known| known == id))
     }
 
     fn update_links(&mut self, siblings: &[Sibling]) {
         let now = Instant::now();
-        self.links.retain(|key, _| siblings.iter().any(|sibling| sibling.key == *key));
+        self.links
+            .retain(|key, _| siblings.iter().any(|sibling| sibling.key == *key));
         for sibling in siblings {
             let known = self.links.entry(sibling.key).or_insert_with(|| {
                 self.last_new_sibling = now;
@@ -442,11 +536,17 @@ impl GroupMonitor {
         let members = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = members.voter_ids().collect();
         let is_reached = |id: &&u64| {
-            let link = members.get_node(id).and_then(key_of).and_then(|key| self.links.get(&key));
+            let link = members
+                .get_node(id)
+                .and_then(key_of)
+                .and_then(|key| self.links.get(&key));
             **id == self.member.id
-                || link.is_some_and(|(is_linked, since)| *is_linked && since.elapsed() >= ELECTION_DELAY)
+                || link.is_some_and(|(is_linked, since)| {
+                    *is_linked && since.elapsed() >= ELECTION_DELAY
+                })
         };
-        let may_elect = voters.contains(&self.member.id) && voters.iter().filter(is_reached).count() * 2 > voters.len();
+        let may_elect = voters.contains(&self.member.id)
+            && voters.iter().filter(is_reached).count() * 2 > voters.len();
         self.member.raft.runtime_config().elect(may_elect);
         if may_elect && voters.len() == 1 && metrics.current_leader.is_none() {
             // The only voter need not wait for an election timeout. If Raft has just stopped, the next check notices.

@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep};
 use vatra_model::{Incarnation, NodeKey, RecordId, WallMs};
 
 use crate::{
-    Command, Deliverer, Host, NoMajority, Outcome, Row, RowChange, SavedLedger, Sibling, Site, StoreHistory,
-    Subscription, TimeBounds, Version,
+    Command, Deliverer, Host, NoMajority, Outcome, Row, RowChange, SavedLedger, Sibling, Site,
+    StoreHistory, Subscription, TimeBounds, Version,
 };
 
 const NOW: WallMs = WallMs(1_800_000_000_000);
@@ -41,7 +41,12 @@ fn key(number: u8) -> NodeKey {
 impl World {
     fn is_linked(&self, one: &NodeKey, other: &NodeKey) -> bool {
         let cut_off = self.partitioned.lock();
-        let runs = |node| self.sites.lock().get(node).is_some_and(|site| site.strong_count() > 0);
+        let runs = |node| {
+            self.sites
+                .lock()
+                .get(node)
+                .is_some_and(|site| site.strong_count() > 0)
+        };
         !cut_off.contains(one) && !cut_off.contains(other) && runs(one) && runs(other)
     }
 
@@ -49,14 +54,20 @@ impl World {
     fn start(self: &Arc<World>, number: u8, incarnation: u64) -> Arc<Site> {
         let me = key(number);
         self.known.lock().insert(me);
-        let host = Arc::new(TestHost { world: self.clone(), me });
+        let host = Arc::new(TestHost {
+            world: self.clone(),
+            me,
+        });
         let saved = match self.ledgers.lock().get(&me) {
             Some(bytes) => SavedLedger::Current(bytes.clone()),
             None if incarnation == 1 => SavedLedger::NewMember,
             None => SavedLedger::Lost,
         };
-        let history =
-            StoreHistory { incarnation: Incarnation(incarnation), is_restored: incarnation > 1, ledger: saved };
+        let history = StoreHistory {
+            incarnation: Incarnation(incarnation),
+            is_restored: incarnation > 1,
+            ledger: saved,
+        };
         let site = Arc::new(Site::start(host, me, history));
         self.sites.lock().insert(me, Arc::downgrade(&site));
         site
@@ -72,7 +83,13 @@ impl World {
     }
 
     /// Stops a node, replaces its store with `backup` and starts it again. Its ledger is lost if `is_new_disk`.
-    async fn restore(self: &Arc<World>, number: u8, site: Arc<Site>, backup: Rows, is_new_disk: bool) -> Arc<Site> {
+    async fn restore(
+        self: &Arc<World>,
+        number: u8,
+        site: Arc<Site>,
+        backup: Rows,
+        is_new_disk: bool,
+    ) -> Arc<Site> {
         site.stop().await;
         drop(site);
         if is_new_disk {
@@ -87,8 +104,15 @@ impl Host for TestHost {
     fn siblings(&self) -> Vec<Sibling> {
         let known = self.world.known.lock().clone();
         let revoked = self.world.revoked.lock().clone();
-        let others = known.into_iter().filter(|key| *key != self.me && !revoked.contains(key));
-        others.map(|key| Sibling { key, is_linked: self.world.is_linked(&self.me, &key) }).collect()
+        let others = known
+            .into_iter()
+            .filter(|key| *key != self.me && !revoked.contains(key));
+        others
+            .map(|key| Sibling {
+                key,
+                is_linked: self.world.is_linked(&self.me, &key),
+            })
+            .collect()
     }
 
     fn may_have_more_siblings(&self) -> bool {
@@ -115,7 +139,15 @@ impl Host for TestHost {
     }
 
     fn rows(&self) -> Result<Vec<Row>, String> {
-        Ok(self.world.disks.lock().get(&self.me).cloned().unwrap_or_default().into_iter().collect())
+        Ok(self
+            .world
+            .disks
+            .lock()
+            .get(&self.me)
+            .cloned()
+            .unwrap_or_default()
+            .into_iter()
+            .collect())
     }
 
     fn write(&self, rows: Vec<RowChange>, done: oneshot::Sender<Result<(), String>>) {
@@ -141,8 +173,21 @@ impl Host for TestHost {
 }
 
 fn claim(alert: u8, by: &str) -> Command {
-    let (by, node, at) = (by.to_owned(), "node".to_owned(), TimeBounds { earliest: NOW, latest: NOW });
-    Command::Claim { alert: RecordId([alert; 16]), by, node, at, takes_over: None }
+    let (by, node, at) = (
+        by.to_owned(),
+        "node".to_owned(),
+        TimeBounds {
+            earliest: NOW,
+            latest: NOW,
+        },
+    );
+    Command::Claim {
+        alert: RecordId([alert; 16]),
+        by,
+        node,
+        at,
+        takes_over: None,
+    }
 }
 
 /// Adds or replaces the sink `name`, or removes it if `secret` is `None`.
@@ -152,10 +197,22 @@ async fn set_sink(site: &Site, name: &str, secret: Option<&str>) -> Version {
     let (name, version) = (name.to_owned(), Version::after(based_on, NOW));
     let command = match secret {
         Some(secret) => {
-            let new = Box::new(Subscription { version, secret: secret.into(), ..Subscription::default() });
-            Command::Put { name, based_on, new }
+            let new = Box::new(Subscription {
+                version,
+                secret: secret.into(),
+                ..Subscription::default()
+            });
+            Command::Put {
+                name,
+                based_on,
+                new,
+            }
         }
-        None => Command::Remove { name, based_on, generation: version.generation },
+        None => Command::Remove {
+            name,
+            based_on,
+            generation: version.generation,
+        },
     };
     assert_eq!(commit(site, &command).await.0, Outcome::Done);
     version
@@ -163,12 +220,21 @@ async fn set_sink(site: &Site, name: &str, secret: Option<&str>) -> Version {
 
 /// Returns the secrets of the confirmed sinks.
 fn sinks(site: &Site) -> Vec<String> {
-    let confirmed = site.read(|state| state.subscriptions.clone()).into_values().filter(|sink| !sink.is_unconfirmed);
-    confirmed.map(|sink| String::from_utf8_lossy(&sink.secret).into_owned()).collect()
+    let confirmed = site
+        .read(|state| state.subscriptions.clone())
+        .into_values()
+        .filter(|sink| !sink.is_unconfirmed);
+    confirmed
+        .map(|sink| String::from_utf8_lossy(&sink.secret).into_owned())
+        .collect()
 }
 
 fn lease(count: u32) -> Command {
-    Command::LeaseSerials { year: 2026, count, from: 0 }
+    Command::LeaseSerials {
+        year: 2026,
+        count,
+        from: 0,
+    }
 }
 
 /// Retries `command` until it is committed, and returns the outcome and the elapsed time.
@@ -178,18 +244,28 @@ async fn commit(site: &Site, command: &Command) -> (Outcome, Duration) {
         if let Ok(outcome) = site.write(command.clone()).await {
             return (outcome, started.elapsed());
         }
-        assert!(started.elapsed() < Duration::from_secs(60), "timed out committing {command:?}");
+        assert!(
+            started.elapsed() < Duration::from_secs(60),
+            "timed out committing {command:?}"
+        );
     }
 }
 
 fn voters(site: &Site) -> usize {
-    site.status().members.iter().filter(|(_, votes)| *votes).count()
+    site.status()
+        .members
+        .iter()
+        .filter(|(_, votes)| *votes)
+        .count()
 }
 
 async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting until {description}");
+        assert!(
+            started.elapsed() < Duration::from_secs(60),
+            "timed out waiting until {description}"
+        );
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -198,7 +274,10 @@ async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 async fn start_three(world: &Arc<World>) -> [Arc<Site>; 3] {
     world.known.lock().extend((1..=3).map(key));
     let sites = [1, 2, 3].map(|number| world.start(number, 1));
-    wait_until("there are three voters", || sites.iter().all(|site| voters(site) == 3)).await;
+    wait_until("there are three voters", || {
+        sites.iter().all(|site| voters(site) == 3)
+    })
+    .await;
     sites
 }
 
@@ -212,7 +291,10 @@ async fn single_node_commits_quickly_and_keeps_state_across_restart() {
     site.stop().await;
     drop(site);
     let site = world.start(1, 1);
-    assert_eq!(commit(&site, &lease(16)).await.0, Outcome::Serials { first: 17 });
+    assert_eq!(
+        commit(&site, &lease(16)).await.0,
+        Outcome::Serials { first: 17 }
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -220,13 +302,24 @@ async fn three_nodes_tolerate_one_failure_but_not_two() {
     let world = Arc::<World>::default();
     let [one, two, three] = start_three(&world).await;
     let mut sites = BTreeMap::from([(key(1), one), (key(2), two), (key(3), three)]);
-    let any = sites.values().next().expect("three nodes are running").clone();
-    assert!(matches!(commit(&any, &claim(1, "olena")).await.0, Outcome::Claimed(_)));
+    let any = sites
+        .values()
+        .next()
+        .expect("three nodes are running")
+        .clone();
+    assert!(matches!(
+        commit(&any, &claim(1, "olena")).await.0,
+        Outcome::Claimed(_)
+    ));
     let leader = any.status().leader.expect("group has a leader");
     drop(any);
 
     // Stop the leader, which is the hardest case.
-    sites.remove(&leader).expect("leader is one of the nodes").stop().await;
+    sites
+        .remove(&leader)
+        .expect("leader is one of the nodes")
+        .stop()
+        .await;
     let left: Vec<Arc<Site>> = sites.into_values().collect();
     let (outcome, took) = commit(&left[0], &claim(1, "taras")).await;
     assert!(matches!(outcome, Outcome::Held(current) if current.by == "olena"));
@@ -243,9 +336,14 @@ async fn new_group_survives_leader_failure_after_first_commit() {
     let world = Arc::<World>::default();
     world.known.lock().extend((1..=3).map(key));
     let [one, two, _three] = [1, 2, 3].map(|number| world.start(number, 1));
-    assert!(matches!(one.write(claim(1, "olena")).await, Ok(Outcome::Claimed(_))));
+    assert!(matches!(
+        one.write(claim(1, "olena")).await,
+        Ok(Outcome::Claimed(_))
+    ));
     world.partitioned.lock().insert(key(1));
-    assert!(matches!(commit(&two, &claim(1, "taras")).await.0, Outcome::Held(current) if current.by == "olena"));
+    assert!(
+        matches!(commit(&two, &claim(1, "taras")).await.0, Outcome::Held(current) if current.by == "olena")
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -264,13 +362,21 @@ async fn reconnected_follower_does_not_depose_leader() {
     let world = Arc::<World>::default();
     let sites = start_three(&world).await;
     let leader = sites[0].status().leader.expect("group has a leader");
-    let away = (1..=3).map(key).find(|key| *key != leader).expect("group has two followers");
+    let away = (1..=3)
+        .map(key)
+        .find(|key| *key != leader)
+        .expect("group has two followers");
     world.partitioned.lock().insert(away);
     sleep(Duration::from_secs(30)).await;
     world.partitioned.lock().clear();
     for _ in 0..100 {
         sleep(Duration::from_millis(50)).await;
-        assert!(sites.iter().all(|site| site.status().leader == Some(leader)), "the leader was deposed");
+        assert!(
+            sites
+                .iter()
+                .all(|site| site.status().leader == Some(leader)),
+            "the leader was deposed"
+        );
     }
 }
 
@@ -284,9 +390,19 @@ async fn node_with_lost_disk_rejoins_as_new_member() {
     drop(one);
     world.lose_disk(1);
     let one = world.start(1, 2);
-    wait_until("the node is a voter again", || voters(&one) == 3 && one.status().members.len() == 3).await;
-    assert_eq!(one.status().members.len(), before.len(), "the old member was removed");
-    assert!(one.read(|state| state.claims.len() == 1), "the new member received the committed state");
+    wait_until("the node is a voter again", || {
+        voters(&one) == 3 && one.status().members.len() == 3
+    })
+    .await;
+    assert_eq!(
+        one.status().members.len(),
+        before.len(),
+        "the old member was removed"
+    );
+    assert!(
+        one.read(|state| state.claims.len() == 1),
+        "the new member received the committed state"
+    );
     drop((two, three));
 }
 
@@ -294,22 +410,37 @@ async fn node_with_lost_disk_rejoins_as_new_member() {
 async fn two_node_state_survives_revocation_of_only_voter() {
     let world = Arc::<World>::default();
     let one = world.start(1, 1);
-    assert_eq!(commit(&one, &lease(142)).await.0, Outcome::Serials { first: 1 });
+    assert_eq!(
+        commit(&one, &lease(142)).await.0,
+        Outcome::Serials { first: 1 }
+    );
     let two = world.start(2, 1);
-    wait_until("the second node has joined", || two.status().members.len() == 2).await;
-    assert_eq!(voters(&one), 1, "a second voter would only reduce availability");
+    wait_until("the second node has joined", || {
+        two.status().members.len() == 2
+    })
+    .await;
+    assert_eq!(
+        voters(&one),
+        1,
+        "a second voter would only reduce availability"
+    );
     commit(&two, &claim(1, "olena")).await;
     set_sink(&two, "siem", Some("secret")).await;
 
-    wait_until("the second node has applied the subscription", || two.read(|state| state.subscriptions.len() == 1))
-        .await;
+    wait_until("the second node has applied the subscription", || {
+        two.read(|state| state.subscriptions.len() == 1)
+    })
+    .await;
 
     // The only voter fails permanently, and its key is then revoked.
     one.stop().await;
     drop(one);
     assert_eq!(two.write(lease(1)).await, Err(NoMajority));
     world.revoked.lock().insert(key(1));
-    assert_eq!(commit(&two, &lease(1)).await.0, Outcome::Serials { first: 143 });
+    assert_eq!(
+        commit(&two, &lease(1)).await.0,
+        Outcome::Serials { first: 143 }
+    );
     assert!(two.read(|state| state.claims.len() == 1 && state.subscriptions.len() == 1));
 }
 
@@ -325,9 +456,14 @@ async fn separately_founded_groups_merge() {
     };
     commit(&two, &claim(2, "taras")).await;
     world.known.lock().insert(key(1));
-    wait_until("the groups have merged", || one.status().members.len() == 2 && two.status().members.len() == 2).await;
+    wait_until("the groups have merged", || {
+        one.status().members.len() == 2 && two.status().members.len() == 2
+    })
+    .await;
     wait_until("both nodes have both claims", || {
-        [&one, &two].iter().all(|site| site.read(|state| state.claims.len() == 2))
+        [&one, &two]
+            .iter()
+            .all(|site| site.read(|state| state.claims.len() == 2))
     })
     .await;
 }
@@ -339,46 +475,84 @@ async fn loss_of_only_disk_is_recorded_and_serials_are_unknown() {
     commit(&site, &lease(142)).await;
     set_sink(&site, "siem", Some("secret")).await;
     let site = world.restore(1, site, world.back_up(1), true).await;
-    assert_eq!(site.read(|state| (state.knows_serials, state.complete_since)), (false, Some(NOW)));
+    assert_eq!(
+        site.read(|state| (state.knows_serials, state.complete_since)),
+        (false, Some(NOW))
+    );
     assert!(site.read(|state| state.subscriptions["siem"].is_unconfirmed));
 }
 
 #[tokio::test(start_paused = true)]
 async fn restoring_any_node_undoes_nothing() {
-    for (nodes, restored, is_new_disk) in
-        [(1, 1, false), (2, 1, false), (2, 1, true), (2, 2, true), (3, 1, true), (3, 3, true)]
-    {
+    for (nodes, restored, is_new_disk) in [
+        (1, 1, false),
+        (2, 1, false),
+        (2, 1, true),
+        (2, 2, true),
+        (3, 1, true),
+        (3, 3, true),
+    ] {
         let world = Arc::<World>::default();
         world.known.lock().extend((1..=nodes).map(key));
-        let mut sites: BTreeMap<u8, Arc<Site>> = (1..=nodes).map(|number| (number, world.start(number, 1))).collect();
+        let mut sites: BTreeMap<u8, Arc<Site>> = (1..=nodes)
+            .map(|number| (number, world.start(number, 1)))
+            .collect();
         for name in ["changed", "kept", "removed"] {
             set_sink(&sites[&1], name, Some(name)).await;
         }
-        let Outcome::Claimed(claimed) = commit(&sites[&1], &claim(1, "olena")).await.0 else { panic!("not claimed") };
+        let Outcome::Claimed(claimed) = commit(&sites[&1], &claim(1, "olena")).await.0 else {
+            panic!("not claimed")
+        };
         wait_until("all nodes have the claim", || {
-            sites.values().all(|site| site.read(|state| state.claims.len() == 1))
+            sites
+                .values()
+                .all(|site| site.read(|state| state.claims.len() == 1))
         })
         .await;
         let backup = world.back_up(restored);
         set_sink(&sites[&1], "changed", Some("new")).await;
         set_sink(&sites[&1], "removed", None).await;
-        commit(&sites[&1], &Command::Release { alert: RecordId([1; 16]), token: claimed.token }).await;
+        commit(
+            &sites[&1],
+            &Command::Release {
+                alert: RecordId([1; 16]),
+                token: claimed.token,
+            },
+        )
+        .await;
         commit(&sites[&1], &lease(142)).await;
         wait_until("all nodes have the lease", || {
-            sites.values().all(|site| site.read(|state| !state.next_serials.is_empty()))
+            sites
+                .values()
+                .all(|site| site.read(|state| !state.next_serials.is_empty()))
         })
         .await;
 
-        let site =
-            world.restore(restored, sites.remove(&restored).expect("node is running"), backup, is_new_disk).await;
-        assert_eq!(commit(&site, &lease(1)).await.0, Outcome::Serials { first: 143 }, "{nodes} {restored}");
-        sites.insert(restored, site);
-        wait_until("all nodes have the newest sinks", || sites.values().all(|site| sinks(site) == ["new", "kept"]))
+        let site = world
+            .restore(
+                restored,
+                sites.remove(&restored).expect("node is running"),
+                backup,
+                is_new_disk,
+            )
             .await;
+        assert_eq!(
+            commit(&site, &lease(1)).await.0,
+            Outcome::Serials { first: 143 },
+            "{nodes} {restored}"
+        );
+        sites.insert(restored, site);
+        wait_until("all nodes have the newest sinks", || {
+            sites.values().all(|site| sinks(site) == ["new", "kept"])
+        })
+        .await;
         sleep(Duration::from_secs(20)).await;
         for site in sites.values() {
             assert_eq!(
-                site.read(|state| (state.subscriptions.len(), state.claim(RecordId([1; 16]), NOW).cloned())),
+                site.read(|state| (
+                    state.subscriptions.len(),
+                    state.claim(RecordId([1; 16]), NOW).cloned()
+                )),
                 (2, None)
             );
         }
@@ -390,9 +564,18 @@ async fn removed_secret_is_deleted_from_every_disk() {
     let world = Arc::<World>::default();
     let sites = start_three(&world).await;
     let copies = || {
-        let rows: Vec<Vec<u8>> = world.disks.lock().values().flat_map(|rows| rows.values().cloned()).collect();
-        let files = rows.into_iter().chain(world.ledgers.lock().clone().into_values());
-        files.filter(|bytes| bytes.windows(6).any(|window| window == b"MARKER")).count()
+        let rows: Vec<Vec<u8>> = world
+            .disks
+            .lock()
+            .values()
+            .flat_map(|rows| rows.values().cloned())
+            .collect();
+        let files = rows
+            .into_iter()
+            .chain(world.ledgers.lock().clone().into_values());
+        files
+            .filter(|bytes| bytes.windows(6).any(|window| window == b"MARKER"))
+            .count()
     };
     for replacement in [Some("other"), None] {
         set_sink(&sites[0], "siem", Some("MARKER")).await;
@@ -413,11 +596,20 @@ async fn best_offer_delivers_whichever_node_leads() {
     }
     let deliverers = || sites.each_ref().map(|site| site.deliverer("siem"));
     let (second, third) = (Deliverer::Sibling(key(2)), Deliverer::Sibling(key(3)));
-    wait_until("the best node delivers", || deliverers() == [third, third, Deliverer::Me]).await;
+    wait_until("the best node delivers", || {
+        deliverers() == [third, third, Deliverer::Me]
+    })
+    .await;
     world.partitioned.lock().insert(key(3));
-    wait_until("each partition delivers", || deliverers() == [second, Deliverer::Me, Deliverer::Me]).await;
+    wait_until("each partition delivers", || {
+        deliverers() == [second, Deliverer::Me, Deliverer::Me]
+    })
+    .await;
     world.partitioned.lock().insert(key(2));
-    wait_until("the first node finds no candidate", || deliverers()[0] == Deliverer::NoCandidate).await;
+    wait_until("the first node finds no candidate", || {
+        deliverers()[0] == Deliverer::NoCandidate
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -430,7 +622,11 @@ async fn node_that_missed_a_removal_never_delivers_after_restart() {
     set_sink(&one, "siem", None).await;
     let three = world.start(3, 1);
     three.offer(BTreeMap::from([("siem".to_owned(), (version, 2))]));
-    assert_eq!(sinks(&three), ["secret"], "the node must start with the outdated sink");
+    assert_eq!(
+        sinks(&three),
+        ["secret"],
+        "the node must start with the outdated sink"
+    );
     while !sinks(&three).is_empty() {
         assert_ne!(three.deliverer("siem"), Deliverer::Me);
         sleep(Duration::from_millis(1)).await;
@@ -463,9 +659,17 @@ async fn fencing_tokens_increase_after_store_loss() {
     drop(site);
     world.lose_disk(1);
     let at = WallMs(before.since.0 + 1_000);
-    let at = TimeBounds { earliest: at, latest: at };
-    let later =
-        Command::Claim { alert: RecordId([1; 16]), by: "taras".into(), node: "node".into(), at, takes_over: None };
+    let at = TimeBounds {
+        earliest: at,
+        latest: at,
+    };
+    let later = Command::Claim {
+        alert: RecordId([1; 16]),
+        by: "taras".into(),
+        node: "node".into(),
+        at,
+        takes_over: None,
+    };
     assert!(
         matches!(commit(&world.start(1, 2), &later).await.0, Outcome::Claimed(claim) if claim.token > before.token)
     );

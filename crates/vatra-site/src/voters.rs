@@ -19,12 +19,25 @@ pub(crate) struct Candidate {
 ///
 /// An unhealthy voter keeps its vote unless a healthy member can replace it.
 pub(crate) fn select_voters(members: &[Candidate]) -> BTreeSet<u64> {
-    let mut candidates: Vec<&Candidate> =
-        members.iter().filter(|member| member.is_voter || member.is_healthy).collect();
+    let mut candidates: Vec<&Candidate> = members
+        .iter()
+        .filter(|member| member.is_voter || member.is_healthy)
+        .collect();
     let even = candidates.len().min(VOTERS_MAX + 1).is_multiple_of(2);
     let count = candidates.len().min(VOTERS_MAX + 1) - usize::from(even);
-    candidates.sort_by_key(|member| (!member.is_leader, !member.is_healthy, !member.is_voter, member.id));
-    candidates.iter().take(count).map(|member| member.id).collect()
+    candidates.sort_by_key(|member| {
+        (
+            !member.is_leader,
+            !member.is_healthy,
+            !member.is_voter,
+            member.id,
+        )
+    });
+    candidates
+        .iter()
+        .take(count)
+        .map(|member| member.id)
+        .collect()
 }
 
 #[cfg(test)]

@@ -23,7 +23,9 @@ pub(crate) struct Key(pub(crate) u64, pub(crate) u64);
 
 /// Returns a 40-bit hash of `text`.
 pub(crate) fn fingerprint(text: &str) -> u64 {
-    Sha256::digest(text)[..5].iter().fold(0, |hash, byte| (hash << 8) | u64::from(*byte))
+    Sha256::digest(text)[..5]
+        .iter()
+        .fold(0, |hash, byte| (hash << 8) | u64::from(*byte))
 }
 
 /// The condition of a conditional request (RFC 9110, section 8.8).
@@ -64,17 +66,24 @@ impl Cursor {
         if text.len() <= bytes_max {
             return text;
         }
-        serde_json::json!(Cursor { validators: BTreeMap::new(), ..self.clone() }).to_string()
+        serde_json::json!(Cursor {
+            validators: BTreeMap::new(),
+            ..self.clone()
+        })
+        .to_string()
     }
 
     /// Returns the time before which no entry is needed.
     pub(crate) fn earliest(&self) -> Option<WallMs> {
-        self.floor.map(|floor| WallMs(self.retries().fold(floor, Key::min).0))
+        self.floor
+            .map(|floor| WallMs(self.retries().fold(floor, Key::min).0))
     }
 
     /// Returns whether an entry has never been tried.
     pub(crate) fn is_new(&self, key: Key) -> bool {
-        Some(key) > self.floor && !self.seen.contains(&key.1) && self.retries().all(|retry| retry != key)
+        Some(key) > self.floor
+            && !self.seen.contains(&key.1)
+            && self.retries().all(|retry| retry != key)
     }
 
     pub(crate) fn retries(&self) -> impl Iterator<Item = Key> {
@@ -91,7 +100,9 @@ impl Cursor {
     /// entries are waiting. The entry then remains new.
     pub(crate) fn defer(&mut self, key: Key, is_permanent: bool) -> Option<u8> {
         let earlier = self.retries.iter().position(|(retry, _)| *retry == key);
-        let errors = earlier.map_or(0, |index| self.retries.remove(index).1).saturating_add(is_permanent.into());
+        let errors = earlier
+            .map_or(0, |index| self.retries.remove(index).1)
+            .saturating_add(is_permanent.into());
         (self.retries.len() < RETRIES_MAX).then(|| {
             self.retries.push((key, errors));
             errors
@@ -103,12 +114,21 @@ impl Cursor {
     /// The low-water mark passes neither a new entry nor the time `now`. Imported entries that it cannot cover and that
     /// do not fit into the list are forgotten, and so are imported again.
     pub(crate) fn compact(&mut self, keys: &[Key], now: WallMs) {
-        self.retries.retain(|(key, _)| keys.binary_search(key).is_ok());
+        self.retries
+            .retain(|(key, _)| keys.binary_search(key).is_ok());
         let above = &keys[keys.partition_point(|key| Some(*key) <= self.floor)..];
         let first_new = above.iter().copied().find(|key| self.is_new(*key));
-        let done = Vec::from_iter(above.iter().copied().filter(|key| self.seen.contains(&key.1)));
+        let done = Vec::from_iter(
+            above
+                .iter()
+                .copied()
+                .filter(|key| self.seen.contains(&key.1)),
+        );
         let (older, newest) = done.split_at(done.len().saturating_sub(SEEN_MAX));
-        let passed = older.iter().copied().rfind(|key| key.0 <= now.0 && first_new.is_none_or(|new| *key < new));
+        let passed = older
+            .iter()
+            .copied()
+            .rfind(|key| key.0 <= now.0 && first_new.is_none_or(|new| *key < new));
         self.floor = passed.or(self.floor);
         self.seen = newest.iter().map(|key| key.1).collect();
     }
@@ -122,7 +142,9 @@ mod tests {
 
     fn keys(times: impl Iterator<Item = u64>) -> Vec<Key> {
         let key = |(number, time): (usize, u64)| Key(time, fingerprint(&number.to_string()));
-        BTreeSet::from_iter(times.enumerate().map(key)).into_iter().collect()
+        BTreeSet::from_iter(times.enumerate().map(key))
+            .into_iter()
+            .collect()
     }
 
     fn imported(keys: &[Key]) -> Cursor {
@@ -153,20 +175,32 @@ mod tests {
         let index = keys(0..1_000);
         let mut cursor = Cursor::default();
         assert_eq!(cursor.defer(index[3], true), Some(1));
-        index.iter().filter(|key| ![3, 500].contains(&key.0)).for_each(|key| cursor.complete(*key));
+        index
+            .iter()
+            .filter(|key| ![3, 500].contains(&key.0))
+            .for_each(|key| cursor.complete(*key));
         cursor.compact(&index, NOW);
         assert!(cursor.is_new(index[500]) && !cursor.is_new(index[499]));
-        assert_eq!((Vec::from_iter(cursor.retries()), cursor.earliest()), (vec![index[3]], Some(WallMs(3))));
-        assert_eq!([false, true].map(|is_permanent| cursor.defer(index[3], is_permanent)), [Some(1), Some(2)]);
+        assert_eq!(
+            (Vec::from_iter(cursor.retries()), cursor.earliest()),
+            (vec![index[3]], Some(WallMs(3)))
+        );
+        assert_eq!(
+            [false, true].map(|is_permanent| cursor.defer(index[3], is_permanent)),
+            [Some(1), Some(2)]
+        );
     }
 
     #[test]
     fn size_is_bounded() {
         let index = keys(NOW.0 - 5_000..NOW.0);
         let mut cursor = imported(&index);
-        let deferred = (0..100).filter_map(|number| cursor.defer(Key(UNDATED, (1 << 40) - number), true));
+        let deferred =
+            (0..100).filter_map(|number| cursor.defer(Key(UNDATED, (1 << 40) - number), true));
         assert_eq!(deferred.count(), RETRIES_MAX);
-        cursor.validators.insert(1, Validator::Etag("x".repeat(5_000)));
+        cursor
+            .validators
+            .insert(1, Validator::Etag("x".repeat(5_000)));
         assert!(cursor.encode(4_000).len() <= 4_000);
     }
 }

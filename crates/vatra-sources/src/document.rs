@@ -5,7 +5,9 @@ use std::sync::Arc;
 use serde::de::IgnoredAny;
 use tokio::sync::Semaphore;
 use vatra_formats::import::OWN_ALERT;
-use vatra_formats::{Catalogue, Format, ImportDefaults, Imported, ItemLocation, ProblemCause, import};
+use vatra_formats::{
+    Catalogue, Format, ImportDefaults, Imported, ItemLocation, ProblemCause, import,
+};
 use vatra_model::WallMs;
 
 use crate::error::PollError;
@@ -44,15 +46,31 @@ impl Document {
             let mut importer = import(&bytes, format, &defaults);
             let items = Vec::from_iter(&mut importer);
             // A TAXII response or a CAP feed can be in order even if its only item is invalid.
-            if let [Imported { result: Err(problem), external_id, location, .. }] = &items[..]
+            if let [
+                Imported {
+                    result: Err(problem),
+                    external_id,
+                    location,
+                    ..
+                },
+            ] = &items[..]
                 && problem.cause == ProblemCause::Invalid
                 && external_id.is_empty()
-                && (!matches!(format, Format::Stix | Format::Cap) || *location == ItemLocation::File)
+                && (!matches!(format, Format::Stix | Format::Cap)
+                    || *location == ItemLocation::File)
             {
-                return Err(PollError::permanent(format!("not a valid {format} document: {problem}")));
+                return Err(PollError::permanent(format!(
+                    "not a valid {format} document: {problem}"
+                )));
             }
             let returned = importer.skipped().get(OWN_ALERT).copied().unwrap_or(0);
-            Ok(Document { name, items, returned, catalogue: importer.catalogue(), new_since: None })
+            Ok(Document {
+                name,
+                items,
+                returned,
+                catalogue: importer.catalogue(),
+                new_since: None,
+            })
         })
         .await
     }
@@ -67,5 +85,7 @@ pub(crate) async fn parse_blocking<T: Send + 'static>(
         let _permit = permit;
         parse()
     };
-    tokio::task::spawn_blocking(parse).await.map_err(|_| PollError::permanent("the parser failed"))?
+    tokio::task::spawn_blocking(parse)
+        .await
+        .map_err(|_| PollError::permanent("the parser failed"))?
 }

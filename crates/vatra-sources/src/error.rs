@@ -23,23 +23,43 @@ impl PollError {
     /// Creates an error that a later attempt may not encounter.
     pub fn temporary(reason: impl Display) -> PollError {
         let reason = reason.to_string();
-        PollError { reason, retry_after: None, is_partial: false, is_permanent: false, status: None }
+        PollError {
+            reason,
+            retry_after: None,
+            is_partial: false,
+            is_permanent: false,
+            status: None,
+        }
     }
 
     pub(crate) fn permanent(reason: impl Display) -> PollError {
-        PollError { is_permanent: true, ..PollError::temporary(reason) }
+        PollError {
+            is_permanent: true,
+            ..PollError::temporary(reason)
+        }
     }
 
     /// Names the document that the error concerns.
     pub(crate) fn about(self, name: &str) -> PollError {
-        PollError { reason: format!("{name}: {}", self.reason), ..self }
+        PollError {
+            reason: format!("{name}: {}", self.reason),
+            ..self
+        }
     }
 }
 
 /// The message of `serde_json` can quote the document, which may be restricted, so only the location is kept.
 impl From<serde_json::Error> for PollError {
     fn from(error: serde_json::Error) -> PollError {
-        let problem = if error.is_data() { "unexpected JSON structure" } else { "invalid JSON" };
-        PollError::permanent(format!("{problem} at line {}, column {}", error.line(), error.column()))
+        let problem = if error.is_data() {
+            "unexpected JSON structure"
+        } else {
+            "invalid JSON"
+        };
+        PollError::permanent(format!(
+            "{problem} at line {}, column {}",
+            error.line(),
+            error.column()
+        ))
     }
 }

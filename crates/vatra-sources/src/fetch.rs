@@ -56,8 +56,12 @@ impl Response {
 
     pub(crate) fn validator(&self) -> Option<Validator> {
         // A file that was modified in the second of the response can change again without getting a later date.
-        let modified = self.header("last-modified").filter(|modified| Some(*modified) != self.header("date"));
-        let etag = self.header("etag").map(|etag| Validator::Etag(etag.to_owned()));
+        let modified = self
+            .header("last-modified")
+            .filter(|modified| Some(*modified) != self.header("date"));
+        let etag = self
+            .header("etag")
+            .map(|etag| Validator::Etag(etag.to_owned()));
         etag.or_else(|| modified.map(|date| Validator::Modified(date.to_owned())))
     }
 }
@@ -78,62 +82,114 @@ impl Fetcher {
     pub(crate) fn new(config: &SourceConfig) -> Result<Fetcher, DraftError> {
         let url = http_url("url", &config.url)?;
         if has_credentials(&url) {
-            return Err(DraftError::new("url", "must not contain credentials", "pass them as the secret instead"));
+            return Err(DraftError::new(
+                "url",
+                "must not contain credentials",
+                "pass them as the secret instead",
+            ));
         }
-        let is_local = config.proxy.is_none() && matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
-        if url.scheme() == "http" && ((config.secret.is_some() && !is_local) || config.certificate.is_some()) {
+        let is_local = config.proxy.is_none()
+            && matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
+        if url.scheme() == "http"
+            && ((config.secret.is_some() && !is_local) || config.certificate.is_some())
+        {
             let problem = "does not use TLS, which is required for credentials";
             return Err(DraftError::new("url", problem, "start it with https://"));
         }
         let proxy = config.proxy.as_deref().map(|proxy| {
-            Proxy::all(http_url("proxy", proxy)?)
-                .map_err(|_| DraftError::new("proxy", "is not a valid proxy", "use the form http://HOST:PORT"))
+            Proxy::all(http_url("proxy", proxy)?).map_err(|_| {
+                DraftError::new(
+                    "proxy",
+                    "is not a valid proxy",
+                    "use the form http://HOST:PORT",
+                )
+            })
         });
         let proxy = proxy.transpose()?;
-        let authorization = config.secret.as_deref().map(|secret| authorization(config.kind, secret)).transpose()?;
+        let authorization = config
+            .secret
+            .as_deref()
+            .map(|secret| authorization(config.kind, secret))
+            .transpose()?;
         let (own_tls, foreign_tls) = tls(config)?;
         let own = client_builder(own_tls, proxy.as_ref());
         let own = if is_local { own.no_proxy() } else { own }.build();
-        let own = own.map_err(|error| DraftError::new("url", describe(error), "check the TLS and proxy settings"))?;
-        Ok(Fetcher { url, authorization, proxy, own, foreign_tls, foreign: None })
+        let own = own.map_err(|error| {
+            DraftError::new("url", describe(error), "check the TLS and proxy settings")
+        })?;
+        Ok(Fetcher {
+            url,
+            authorization,
+            proxy,
+            own,
+            foreign_tls,
+            foreign: None,
+        })
     }
 
     /// Returns the configured URL as a directory, followed by `path`. `path` is not repeated if the URL ends with it.
     pub(crate) fn url_of(&self, path: &str) -> Url {
         let (mut url, own) = (self.url.clone(), self.url.path().trim_end_matches('/'));
-        let directory = own.strip_suffix(&format!("/{}", path.trim_end_matches('/'))).unwrap_or(own);
+        let directory = own
+            .strip_suffix(&format!("/{}", path.trim_end_matches('/')))
+            .unwrap_or(own);
         url.set_path(&format!("{directory}/{path}"));
         url
     }
 
     /// Sends a request, follows its redirects and reads the response. Fails unless the status is 2xx or 304.
-    pub(crate) async fn fetch(&mut self, mut url: Url, options: Options<'_>) -> Result<Response, PollError> {
+    pub(crate) async fn fetch(
+        &mut self,
+        mut url: Url,
+        options: Options<'_>,
+    ) -> Result<Response, PollError> {
         for _ in 0..=REDIRECTS_MAX {
             let response = self.send(&url, options).await?;
-            let location = response.headers().get(header::LOCATION).and_then(|location| location.to_str().ok());
+            let location = response
+                .headers()
+                .get(header::LOCATION)
+                .and_then(|location| location.to_str().ok());
             match location.filter(|_| matches!(response.status().as_u16(), 301..=303 | 307 | 308)) {
                 Some(location) => url = join(&url, location)?,
                 None => {
                     // A server that the source merely links to must not postpone its polls.
                     let is_own = url.origin() == self.url.origin();
-                    let limit = |it: PollError| PollError { retry_after: it.retry_after.filter(|_| is_own), ..it };
-                    return read(url, response, options.validator.is_some()).await.map_err(limit);
+                    let limit = |it: PollError| PollError {
+                        retry_after: it.retry_after.filter(|_| is_own),
+                        ..it
+                    };
+                    return read(url, response, options.validator.is_some())
+                        .await
+                        .map_err(limit);
                 }
             }
         }
-        Err(PollError::permanent(format!("more than {REDIRECTS_MAX} redirects")))
+        Err(PollError::permanent(format!(
+            "more than {REDIRECTS_MAX} redirects"
+        )))
     }
 
-    async fn send(&mut self, url: &Url, options: Options<'_>) -> Result<reqwest::Response, PollError> {
+    async fn send(
+        &mut self,
+        url: &Url,
+        options: Options<'_>,
+    ) -> Result<reqwest::Response, PollError> {
         if has_credentials(url) || !["https", self.url.scheme()].contains(&url.scheme()) {
-            return Err(PollError::permanent("refused a link that does not use HTTPS or that contains credentials"));
+            return Err(PollError::permanent(
+                "refused a link that does not use HTTPS or that contains credentials",
+            ));
         }
         let is_own = url.origin() == self.url.origin();
-        let client = if is_own { self.own.clone() } else { self.foreign_client(url).await? };
+        let client = if is_own {
+            self.own.clone()
+        } else {
+            self.foreign_client(url).await?
+        };
         let mut request = match options.body {
-            Some(body) => {
-                client.post(url.clone()).header(header::CONTENT_TYPE, "application/json").body(body.to_owned())
-            }
+            Some(body) => client
+                .post(url.clone())
+                .header(header::CONTENT_TYPE, "application/json")
+                .body(body.to_owned()),
             None => client.get(url.clone()),
         };
         if let Some(authorization) = self.authorization.as_ref().filter(|_| is_own) {
@@ -144,51 +200,88 @@ impl Fetcher {
             Some(Validator::Modified(date)) => request.header(header::IF_MODIFIED_SINCE, date),
             None => request,
         };
-        request.header(header::ACCEPT, options.accept.unwrap_or("*/*")).send().await.map_err(network_error)
+        request
+            .header(header::ACCEPT, options.accept.unwrap_or("*/*"))
+            .send()
+            .await
+            .map_err(network_error)
     }
 
     /// Returns a client that connects only to the checked addresses of the host, which defeats DNS rebinding.
     async fn foreign_client(&mut self, url: &Url) -> Result<Client, PollError> {
-        if let Some((_, client)) = self.foreign.as_ref().filter(|(origin, _)| *origin == url.origin()) {
+        if let Some((_, client)) = self
+            .foreign
+            .as_ref()
+            .filter(|(origin, _)| *origin == url.origin())
+        {
             return Ok(client.clone());
         }
         let addresses: Vec<SocketAddr> = match url.host() {
             Some(Host::Ipv4(address)) => vec![(IpAddr::from(address), 0).into()],
             Some(Host::Ipv6(address)) => vec![(IpAddr::from(address), 0).into()],
             // Behind a proxy, public names may not resolve here. Without addresses, only a proxy can be used.
-            Some(Host::Domain(name)) => {
-                tokio::net::lookup_host((name, 0)).await.map(Vec::from_iter).unwrap_or_default()
-            }
+            Some(Host::Domain(name)) => tokio::net::lookup_host((name, 0))
+                .await
+                .map(Vec::from_iter)
+                .unwrap_or_default(),
             None => Vec::new(),
         };
-        if let Some(private) = addresses.iter().find(|address| !vatra_sinks::is_public(address.ip())) {
-            return Err(PollError::permanent(format!("refused a link to the private address {}", private.ip())));
+        if let Some(private) = addresses
+            .iter()
+            .find(|address| !vatra_sinks::is_public(address.ip()))
+        {
+            return Err(PollError::permanent(format!(
+                "refused a link to the private address {}",
+                private.ip()
+            )));
         }
         let builder = client_builder(self.foreign_tls.clone(), self.proxy.as_ref());
-        let client = builder.resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses).build();
-        Ok(self.foreign.insert((url.origin(), client.map_err(network_error)?)).1.clone())
+        let client = builder
+            .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses)
+            .build();
+        Ok(self
+            .foreign
+            .insert((url.origin(), client.map_err(network_error)?))
+            .1
+            .clone())
     }
 }
 
 /// Resolves a link in the document at `base`.
 pub(crate) fn join(base: &Url, link: &str) -> Result<Url, PollError> {
-    base.join(link).map_err(|error| PollError::permanent(format!("invalid link: {error}")))
+    base.join(link)
+        .map_err(|error| PollError::permanent(format!("invalid link: {error}")))
 }
 
-async fn read(url: Url, mut response: reqwest::Response, is_conditional: bool) -> Result<Response, PollError> {
+async fn read(
+    url: Url,
+    mut response: reqwest::Response,
+    is_conditional: bool,
+) -> Result<Response, PollError> {
     let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
     let is_unchanged = is_conditional && status == StatusCode::NOT_MODIFIED;
     if !status.is_success() && !is_unchanged {
-        let seconds = headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let seconds = headers
+            .get(header::RETRY_AFTER)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
         return Err(PollError {
             retry_after: seconds.map(Duration::from_secs),
-            is_permanent: status.is_client_error() && !matches!(status.as_u16(), 401 | 407 | 408 | 429),
+            is_permanent: status.is_client_error()
+                && !matches!(status.as_u16(), 401 | 407 | 408 | 429),
             status: Some(status.as_u16()),
             ..PollError::temporary(format!("HTTP {status}"))
         });
     }
-    let too_large = || PollError::permanent(format!("the response exceeds {} MiB", RESPONSE_BYTES_MAX >> 20));
-    if response.content_length().is_some_and(|length| length > RESPONSE_BYTES_MAX as u64) {
+    let too_large = || {
+        PollError::permanent(format!(
+            "the response exceeds {} MiB",
+            RESPONSE_BYTES_MAX >> 20
+        ))
+    };
+    if response
+        .content_length()
+        .is_some_and(|length| length > RESPONSE_BYTES_MAX as u64)
+    {
         return Err(too_large());
     }
     let mut body = Vec::new();
@@ -201,7 +294,12 @@ async fn read(url: Url, mut response: reqwest::Response, is_conditional: bool) -
     if body.starts_with(b"\xef\xbb\xbf") {
         body.drain(..3);
     }
-    Ok(Response { url, headers, body, is_unchanged })
+    Ok(Response {
+        url,
+        headers,
+        body,
+        is_unchanged,
+    })
 }
 
 /// Returns the causes of `error` without the URL, which may be secret.
@@ -220,8 +318,16 @@ fn has_credentials(url: &Url) -> bool {
 }
 
 fn http_url(field: &str, text: &str) -> Result<Url, DraftError> {
-    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "https" | "http"));
-    url.ok_or_else(|| DraftError::new(field, "is not a valid URL", "start it with https:// or http://"))
+    let url = Url::parse(text)
+        .ok()
+        .filter(|url| matches!(url.scheme(), "https" | "http"));
+    url.ok_or_else(|| {
+        DraftError::new(
+            field,
+            "is not a valid URL",
+            "start it with https:// or http://",
+        )
+    })
 }
 
 fn authorization(kind: SourceKind, secret: &str) -> Result<HeaderValue, DraftError> {
@@ -231,9 +337,15 @@ fn authorization(kind: SourceKind, secret: &str) -> Result<HeaderValue, DraftErr
         _ if secret.contains(':') => format!("Basic {}", BASE64_STANDARD.encode(secret)),
         _ => format!("Bearer {secret}"),
     };
-    let value = HeaderValue::try_from(value).ok().filter(|_| !secret.is_empty() && !secret.contains(char::is_control));
+    let value = HeaderValue::try_from(value)
+        .ok()
+        .filter(|_| !secret.is_empty() && !secret.contains(char::is_control));
     let mut value = value.ok_or_else(|| {
-        DraftError::new("secret", "must be one line of text", "provide an API key, a token or user:password")
+        DraftError::new(
+            "secret",
+            "must be one line of text",
+            "provide an API key, a token or user:password",
+        )
     })?;
     value.set_sensitive(true);
     Ok(value)
@@ -248,30 +360,49 @@ fn client_builder(tls: ClientConfig, proxy: Option<&Proxy>) -> ClientBuilder {
         .timeout(REQUEST_TIMEOUT)
         .user_agent(concat!("vatra/", env!("CARGO_PKG_VERSION")))
         .tls_backend_preconfigured(tls);
-    proxy.cloned().into_iter().fold(builder, ClientBuilder::proxy)
+    proxy
+        .cloned()
+        .into_iter()
+        .fold(builder, ClientBuilder::proxy)
 }
 
 /// Returns the TLS settings for the configured origin, and those for other origins.
 fn tls(config: &SourceConfig) -> Result<(ClientConfig, ClientConfig), DraftError> {
-    let certificates = |pem: &str| Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+    let certificates =
+        |pem: &str| Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
     let mut private = RootCertStore::empty();
     private.add_parsable_certificates(config.ca.as_deref().map(certificates).unwrap_or_default());
     if config.ca.is_some() && private.is_empty() {
-        return Err(DraftError::new("ca", "contains no usable certificate", "provide a CA certificate in PEM format"));
+        return Err(DraftError::new(
+            "ca",
+            "contains no usable certificate",
+            "provide a CA certificate in PEM format",
+        ));
     }
     let mut all = private.clone();
     all.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     let build = || -> Result<(ClientConfig, ClientConfig), Box<dyn Error>> {
-        let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let builder =
+            ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
         let builder = builder.with_safe_default_protocol_versions()?;
-        let own = builder.clone().with_root_certificates(if private.is_empty() { all.clone() } else { private });
+        let own = builder
+            .clone()
+            .with_root_certificates(if private.is_empty() {
+                all.clone()
+            } else {
+                private
+            });
         let own = match &config.certificate {
-            Some(pem) => {
-                own.with_client_auth_cert(certificates(pem), PrivateKeyDer::from_pem_slice(pem.as_bytes())?)?
-            }
+            Some(pem) => own.with_client_auth_cert(
+                certificates(pem),
+                PrivateKeyDer::from_pem_slice(pem.as_bytes())?,
+            )?,
             None => own.with_no_client_auth(),
         };
-        Ok((own, builder.with_root_certificates(all).with_no_client_auth()))
+        Ok((
+            own,
+            builder.with_root_certificates(all).with_no_client_auth(),
+        ))
     };
     build().map_err(|error| {
         let remedy = "provide a certificate and its private key in PEM format";
@@ -295,24 +426,64 @@ mod tests {
     fn invalid_settings_name_their_field() {
         let cases = [
             ("file:///etc/passwd", "secret", json!(null), "url"),
-            ("https://user:password@a.example/", "secret", json!(null), "url"),
+            (
+                "https://user:password@a.example/",
+                "secret",
+                json!(null),
+                "url",
+            ),
             ("http://a.example/", "secret", json!("token"), "url"),
-            ("http://127.0.0.1/", "proxy", json!("http://proxy.example"), "url"),
-            ("https://a.example/", "secret", json!("two\nlines"), "secret"),
-            ("https://a.example/", "proxy", json!("proxy.example:3128"), "proxy"),
+            (
+                "http://127.0.0.1/",
+                "proxy",
+                json!("http://proxy.example"),
+                "url",
+            ),
+            (
+                "https://a.example/",
+                "secret",
+                json!("two\nlines"),
+                "secret",
+            ),
+            (
+                "https://a.example/",
+                "proxy",
+                json!("proxy.example:3128"),
+                "proxy",
+            ),
             ("https://a.example/", "ca", json!("text"), "ca"),
-            ("https://a.example/", "certificate", json!("text"), "certificate"),
+            (
+                "https://a.example/",
+                "certificate",
+                json!("text"),
+                "certificate",
+            ),
         ];
         for (url, field, value, expected) in cases {
-            assert_eq!(fetcher(url, field, value).err().map(|error| error.field).as_deref(), Some(expected), "{url}");
+            assert_eq!(
+                fetcher(url, field, value)
+                    .err()
+                    .map(|error| error.field)
+                    .as_deref(),
+                Some(expected),
+                "{url}"
+            );
         }
     }
 
     #[test]
     fn path_is_appended_once() {
         for path in ["c", "c/", "c/objects", "c/objects/"] {
-            let fetcher = fetcher(&format!("https://a.example/{path}?x=1"), "secret", json!(null)).unwrap();
-            assert_eq!(fetcher.url_of("objects/").as_str(), "https://a.example/c/objects/?x=1");
+            let fetcher = fetcher(
+                &format!("https://a.example/{path}?x=1"),
+                "secret",
+                json!(null),
+            )
+            .unwrap();
+            assert_eq!(
+                fetcher.url_of("objects/").as_str(),
+                "https://a.example/c/objects/?x=1"
+            );
         }
     }
 
@@ -322,8 +493,15 @@ mod tests {
         let links = "http://a.example/ file:///etc/passwd https://user@a.example/ https://127.0.0.1/ https://[::1]/ \
             https://localhost/ https://169.254.169.254/ https://0x0a000001/";
         for link in links.split(' ') {
-            let error = fetcher.fetch(link.parse().unwrap(), Options::default()).await.err().unwrap();
-            assert!(error.is_permanent && error.reason.starts_with("refused a link"), "{link}: {error}");
+            let error = fetcher
+                .fetch(link.parse().unwrap(), Options::default())
+                .await
+                .err()
+                .unwrap();
+            assert!(
+                error.is_permanent && error.reason.starts_with("refused a link"),
+                "{link}: {error}"
+            );
         }
     }
 }

@@ -66,19 +66,41 @@ impl Source {
     /// # Errors
     /// The error names the invalid field.
     pub fn new(config: SourceConfig, federation: Option<String>) -> Result<Source, DraftError> {
-        if config.interval_seconds.is_some_and(|seconds| !(1..=INTERVAL_SECONDS_MAX).contains(&seconds)) {
-            return Err(DraftError::new("interval_seconds", "must be between 1 second and 7 days", "correct it"));
+        if config
+            .interval_seconds
+            .is_some_and(|seconds| !(1..=INTERVAL_SECONDS_MAX).contains(&seconds))
+        {
+            return Err(DraftError::new(
+                "interval_seconds",
+                "must be between 1 second and 7 days",
+                "correct it",
+            ));
         }
         if config.tlp > Tlp::Green && config.audience.is_none() {
-            return Err(DraftError::new("audience", "is required when tlp is stricter than green", "add it"));
+            return Err(DraftError::new(
+                "audience",
+                "is required when tlp is stricter than green",
+                "add it",
+            ));
         }
-        for (field, label) in [("unlabelled_tlp", config.unlabelled_tlp), ("relabel_tlp", config.relabel_tlp)] {
+        for (field, label) in [
+            ("unlabelled_tlp", config.unlabelled_tlp),
+            ("relabel_tlp", config.relabel_tlp),
+        ] {
             if label > Some(config.tlp) {
-                return Err(DraftError::new(field, "is stricter than the source's tlp", "raise tlp"));
+                return Err(DraftError::new(
+                    field,
+                    "is stricter than the source's tlp",
+                    "raise tlp",
+                ));
             }
         }
         if config.kind == SourceKind::Misp && config.secret.is_none() {
-            return Err(DraftError::new("secret", "is required for a MISP server", "provide an API key"));
+            return Err(DraftError::new(
+                "secret",
+                "is required for a MISP server",
+                "provide an API key",
+            ));
         }
         let defaults = ImportDefaults {
             unlabelled_tlp: config.unlabelled_tlp,
@@ -91,7 +113,11 @@ impl Source {
             federation,
             ..ImportDefaults::default()
         };
-        Ok(Source { fetcher: Fetcher::new(&config)?, config: Arc::new(config), defaults: Arc::new(defaults) })
+        Ok(Source {
+            fetcher: Fetcher::new(&config)?,
+            config: Arc::new(config),
+            defaults: Arc::new(defaults),
+        })
     }
 
     /// Passes everything that has changed since `cursor` to `consumer`, and updates `cursor`. `now` is the current time.
@@ -108,32 +134,54 @@ impl Source {
         let listing = match self.config.kind {
             SourceKind::Kev => return self.poll_catalogue(cursor, consumer).await,
             SourceKind::Taxii => {
-                return taxii::poll(&mut self.fetcher, &self.defaults, self.config.since, cursor, consumer).await;
+                return taxii::poll(
+                    &mut self.fetcher,
+                    &self.defaults,
+                    self.config.since,
+                    cursor,
+                    consumer,
+                )
+                .await;
             }
             SourceKind::Misp => Some(self.search_misp(cursor).await?),
-            SourceKind::MispFeed | SourceKind::Csaf | SourceKind::Cap => self.read_indexes(cursor, consumer).await?,
+            SourceKind::MispFeed | SourceKind::Csaf | SourceKind::Cap => {
+                self.read_indexes(cursor, consumer).await?
+            }
         };
-        let Some(listing) = listing else { return Ok(()) };
+        let Some(listing) = listing else {
+            return Ok(());
+        };
         cursor.validators.clear();
         let result = self.import_entries(&listing, cursor, consumer, now).await;
         cursor.compact(&listing.keys, now);
         result.map(|()| cursor.validators = listing.validators)
     }
 
-    async fn poll_catalogue(&mut self, cursor: &mut Cursor, consumer: &mut impl Consumer) -> Result<(), PollError> {
-        let response = self.fetch_if_changed(self.fetcher.url.clone(), cursor).await?;
+    async fn poll_catalogue(
+        &mut self,
+        cursor: &mut Cursor,
+        consumer: &mut impl Consumer,
+    ) -> Result<(), PollError> {
+        let response = self
+            .fetch_if_changed(self.fetcher.url.clone(), cursor)
+            .await?;
         if response.is_unchanged {
             return Ok(());
         }
-        let validator = response.validator().map(|validator| (fingerprint(self.fetcher.url.as_str()), validator));
-        let mut document = Document::parse("catalogue", response.body, Format::Kev, &self.defaults).await?;
+        let validator = response
+            .validator()
+            .map(|validator| (fingerprint(self.fetcher.url.as_str()), validator));
+        let mut document =
+            Document::parse("catalogue", response.body, Format::Kev, &self.defaults).await?;
         let added = |item: &Imported| match &item.result {
             Ok(ImportedItem::Alert(draft)) => draft.effective,
             _ => None,
         };
         let newest = document.items.iter().filter_map(added).max();
         if let Some(since) = self.config.since {
-            document.items.retain(|item| added(item).is_none_or(|added| added >= since));
+            document
+                .items
+                .retain(|item| added(item).is_none_or(|added| added >= since));
             document.catalogue = None;
         }
         document.new_since = cursor.added_after.as_deref().and_then(WallMs::parse);
@@ -145,21 +193,38 @@ impl Source {
 
     async fn fetch_if_changed(&mut self, url: Url, cursor: &Cursor) -> Result<Response, PollError> {
         let validator = cursor.validators.get(&fingerprint(url.as_str()));
-        self.fetcher.fetch(url, Options { validator, ..Options::default() }).await
+        self.fetcher
+            .fetch(
+                url,
+                Options {
+                    validator,
+                    ..Options::default()
+                },
+            )
+            .await
     }
 
     async fn index_urls(&mut self) -> Result<Vec<Url>, PollError> {
         let url = self.fetcher.url.clone();
         let metadata = match self.config.kind {
             SourceKind::MispFeed => return Ok(vec![self.fetcher.url_of("manifest.json")]),
-            SourceKind::Csaf if url.path() == "/" => self.fetcher.url_of(".well-known/csaf/provider-metadata.json"),
+            SourceKind::Csaf if url.path() == "/" => self
+                .fetcher
+                .url_of(".well-known/csaf/provider-metadata.json"),
             SourceKind::Csaf if url.path().ends_with("/provider-metadata.json") => url,
-            SourceKind::Csaf if url.path().ends_with('/') => return Ok(vec![self.fetcher.url_of("changes.csv")]),
+            SourceKind::Csaf if url.path().ends_with('/') => {
+                return Ok(vec![self.fetcher.url_of("changes.csv")]);
+            }
             _ => return Ok(vec![url]),
         };
         let about = |error: PollError| error.about("provider-metadata.json");
-        let (metadata, config) = (self.fetcher.fetch(metadata, Options::default()).await, self.config.clone());
-        parse_blocking(move || index::csaf_indexes(&config, &metadata?)).await.map_err(about)
+        let (metadata, config) = (
+            self.fetcher.fetch(metadata, Options::default()).await,
+            self.config.clone(),
+        );
+        parse_blocking(move || index::csaf_indexes(&config, &metadata?))
+            .await
+            .map_err(about)
     }
 
     /// Returns `None` if no index has changed.
@@ -171,7 +236,10 @@ impl Source {
         let about = |error: PollError| error.about("index");
         let (urls, mut changed) = (self.index_urls().await?, None);
         for url in &urls {
-            let response = self.fetch_if_changed(url.clone(), cursor).await.map_err(about)?;
+            let response = self
+                .fetch_if_changed(url.clone(), cursor)
+                .await
+                .map_err(about)?;
             if !response.is_unchanged {
                 changed = Some((url.clone(), response));
                 break;
@@ -186,14 +254,22 @@ impl Source {
             let id = fingerprint(url.as_str());
             let response = match changed.take_if(|(known, _)| *known == url) {
                 Some((_, response)) => response,
-                None => self.fetcher.fetch(url, Options::default()).await.map_err(about)?,
+                None => self
+                    .fetcher
+                    .fetch(url, Options::default())
+                    .await
+                    .map_err(about)?,
             };
             validators.extend(response.validator().map(|validator| (id, validator)));
             // The entries of a CAP feed can contain their messages instead of linking to them.
             let feed = (self.config.kind == SourceKind::Cap).then(|| response.body.clone());
-            self.add_entries(response, &mut entries).await.map_err(about)?;
+            self.add_entries(response, &mut entries)
+                .await
+                .map_err(about)?;
             if let Some(feed) = feed {
-                consumer.apply(Document::parse("feed", feed, Format::Cap, &self.defaults).await?).await?;
+                consumer
+                    .apply(Document::parse("feed", feed, Format::Cap, &self.defaults).await?)
+                    .await?;
             }
         }
         self.listing(entries, validators).await.map(Some)
@@ -203,7 +279,10 @@ impl Source {
     async fn search_misp(&mut self, cursor: &Cursor) -> Result<Listing, PollError> {
         let mut filters = BTreeMap::<String, Vec<String>>::new();
         for (name, value) in self.fetcher.url.query_pairs() {
-            filters.entry(name.into_owned()).or_default().push(value.into_owned());
+            filters
+                .entry(name.into_owned())
+                .or_default()
+                .push(value.into_owned());
         }
         let filter = |(name, values): (String, Vec<String>)| match &values[..] {
             [value] => (name, json!(value)),
@@ -215,15 +294,24 @@ impl Source {
             search["published"] = json!(true);
         }
         if let Some(since) = cursor.earliest().max(self.config.since) {
-            let field = if self.config.include_unpublished { "timestamp" } else { "publish_timestamp" };
+            let field = if self.config.include_unpublished {
+                "timestamp"
+            } else {
+                "publish_timestamp"
+            };
             search[field] = json!(since.0 / 1000);
         }
         let mut entries = Vec::new();
         // `add_entries` bounds the number of pages.
         for page in 1..=usize::MAX {
             search["page"] = json!(page);
-            let response = self.rest_search(search.clone()).await.map_err(|error| error.about("search"))?;
-            self.add_entries(response, &mut entries).await.map_err(|error| error.about("search"))?;
+            let response = self
+                .rest_search(search.clone())
+                .await
+                .map_err(|error| error.about("search"))?;
+            self.add_entries(response, &mut entries)
+                .await
+                .map_err(|error| error.about("search"))?;
             if entries.len() != page * MISP_PAGE_EVENTS {
                 break;
             }
@@ -235,17 +323,35 @@ impl Source {
         search["returnFormat"] = json!("json");
         let (mut url, body) = (self.fetcher.url_of("events/restSearch"), search.to_string());
         url.set_query(None);
-        self.fetcher.fetch(url, Options { accept: Some("application/json"), body: Some(&body), validator: None }).await
+        self.fetcher
+            .fetch(
+                url,
+                Options {
+                    accept: Some("application/json"),
+                    body: Some(&body),
+                    validator: None,
+                },
+            )
+            .await
     }
 
-    async fn add_entries(&self, index: Response, entries: &mut Vec<Entry>) -> Result<(), PollError> {
+    async fn add_entries(
+        &self,
+        index: Response,
+        entries: &mut Vec<Entry>,
+    ) -> Result<(), PollError> {
         let config = self.config.clone();
         entries.extend(parse_blocking(move || index::entries(&config, &index)).await?);
         if entries.len() > ENTRIES_MAX {
-            return Err(PollError::permanent(format!("lists more than {ENTRIES_MAX} documents")));
+            return Err(PollError::permanent(format!(
+                "lists more than {ENTRIES_MAX} documents"
+            )));
         }
         if entries.iter().map(|entry| entry.link.len()).sum::<usize>() > LINK_BYTES_MAX {
-            return Err(PollError::permanent(format!("its links exceed {} MiB", LINK_BYTES_MAX >> 20)));
+            return Err(PollError::permanent(format!(
+                "its links exceed {} MiB",
+                LINK_BYTES_MAX >> 20
+            )));
         }
         Ok(())
     }
@@ -260,11 +366,21 @@ impl Source {
             entries.retain(|entry| entry.key.0 >= since);
             // Feeds list their newest entry first, which is the only order that undated entries have.
             entries.reverse();
-            entries.sort_by_key(|entry| if entry.key.0 == UNDATED { Key(UNDATED, 0) } else { entry.key });
+            entries.sort_by_key(|entry| {
+                if entry.key.0 == UNDATED {
+                    Key(UNDATED, 0)
+                } else {
+                    entry.key
+                }
+            });
             entries.dedup_by_key(|entry| entry.key);
             let mut keys = Vec::from_iter(entries.iter().map(|entry| entry.key));
             keys.sort_unstable();
-            Ok(Listing { entries, keys, validators })
+            Ok(Listing {
+                entries,
+                keys,
+                validators,
+            })
         })
         .await
     }
@@ -277,9 +393,17 @@ impl Source {
         consumer: &mut impl Consumer,
         now: WallMs,
     ) -> Result<(), PollError> {
-        let new = Vec::from_iter(listing.entries.iter().filter(|entry| cursor.is_new(entry.key)));
-        let retries =
-            Vec::from_iter(cursor.retries().filter_map(|key| listing.entries.iter().find(|it| it.key == key)));
+        let new = Vec::from_iter(
+            listing
+                .entries
+                .iter()
+                .filter(|entry| cursor.is_new(entry.key)),
+        );
+        let retries = Vec::from_iter(
+            cursor
+                .retries()
+                .filter_map(|key| listing.entries.iter().find(|it| it.key == key)),
+        );
         let (mut failure, mut saved_at) = (None, Instant::now());
         for entries in [new, retries] {
             let mut consecutive_errors = 0;
@@ -310,7 +434,11 @@ impl Source {
                     continue;
                 }
                 consecutive_errors += usize::from(!error.is_permanent);
-                failure = Some(PollError { is_partial: true, retry_after: None, ..error.about(entry.name()) });
+                failure = Some(PollError {
+                    is_partial: true,
+                    retry_after: None,
+                    ..error.about(entry.name())
+                });
                 if attempts.is_none() || consecutive_errors == CONSECUTIVE_ERRORS_MAX {
                     break;
                 }
@@ -322,9 +450,15 @@ impl Source {
     async fn read_entry(&mut self, entry: &Entry) -> Result<Document, PollError> {
         let response = match self.config.kind {
             // Without a UUID, the search would return every event.
-            SourceKind::Misp if entry.link.is_empty() => return Err(PollError::permanent("the event has no UUID")),
+            SourceKind::Misp if entry.link.is_empty() => {
+                return Err(PollError::permanent("the event has no UUID"));
+            }
             SourceKind::Misp => self.rest_search(json!({"uuid": entry.link})).await?,
-            _ => self.fetcher.fetch(join(&entry.base, &entry.link)?, Options::default()).await?,
+            _ => {
+                self.fetcher
+                    .fetch(join(&entry.base, &entry.link)?, Options::default())
+                    .await?
+            }
         };
         let format = match self.config.kind {
             SourceKind::Csaf => Format::Csaf,

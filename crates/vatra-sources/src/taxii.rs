@@ -76,11 +76,23 @@ impl Batch {
         }
         self.json.push_str(object.get());
         self.known.insert(links.id);
-        let is_id =
-            |id: &String| id.len() <= 100 && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        let author = links.created_by_ref.and_then(|json| serde_json::from_str::<String>(json.get()).ok());
-        self.referenced
-            .extend(links.object_refs.into_iter().chain(links.object_marking_refs).chain(author).filter(is_id));
+        let is_id = |id: &String| {
+            id.len() <= 100
+                && id
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        };
+        let author = links
+            .created_by_ref
+            .and_then(|json| serde_json::from_str::<String>(json.get()).ok());
+        self.referenced.extend(
+            links
+                .object_refs
+                .into_iter()
+                .chain(links.object_marking_refs)
+                .chain(author)
+                .filter(is_id),
+        );
     }
 
     /// Adds the referenced objects that the collection has.
@@ -88,12 +100,25 @@ impl Batch {
         let mut url = fetcher.url_of("objects/");
         url.set_query(None);
         for _ in 0..REFERENCE_DEPTH {
-            let missing = Vec::from_iter(self.referenced.difference(&self.known).take(REFERENCES_MAX).cloned());
+            let missing = Vec::from_iter(
+                self.referenced
+                    .difference(&self.known)
+                    .take(REFERENCES_MAX)
+                    .cloned(),
+            );
             self.known.extend(missing.iter().cloned());
             for ids in missing.chunks(IDS_PER_REQUEST) {
-                let (filter, mut wanted, mut next) = (ids.join(","), BTreeSet::from_iter(ids), None);
+                let (filter, mut wanted, mut next) =
+                    (ids.join(","), BTreeSet::from_iter(ids), None);
                 while !wanted.is_empty() && self.json.len() < RESPONSE_BYTES_MAX {
-                    let page = match read_page(fetcher, &url, ("match[id]", Some(&filter)), next.as_deref()).await {
+                    let page = match read_page(
+                        fetcher,
+                        &url,
+                        ("match[id]", Some(&filter)),
+                        next.as_deref(),
+                    )
+                    .await
+                    {
                         // Support for this filter is optional, and some servers respond with 404 if nothing matches.
                         Err(error) if matches!(error.status, Some(400 | 404 | 414 | 422)) => break,
                         page => page?,
@@ -128,18 +153,41 @@ async fn read_page(
 ) -> Result<Page, PollError> {
     let mut url = url.clone();
     // A request with `next` must repeat the other parameters, and medallion fails if `limit` is not among them.
-    for (name, value) in [("limit", Some(PAGE_OBJECTS)), (filter, value), ("next", next)] {
-        url.query_pairs_mut().extend_pairs(value.map(|value| (name, value)));
+    for (name, value) in [
+        ("limit", Some(PAGE_OBJECTS)),
+        (filter, value),
+        ("next", next),
+    ] {
+        url.query_pairs_mut()
+            .extend_pairs(value.map(|value| (name, value)));
     }
-    let response = fetcher.fetch(url, Options { accept: Some(MEDIA_TYPE), ..Options::default() }).await?;
+    let response = fetcher
+        .fetch(
+            url,
+            Options {
+                accept: Some(MEDIA_TYPE),
+                ..Options::default()
+            },
+        )
+        .await?;
     parse_blocking(move || {
-        let json: &[u8] = if response.body.is_empty() { b"{}" } else { &response.body };
+        let json: &[u8] = if response.body.is_empty() {
+            b"{}"
+        } else {
+            &response.body
+        };
         // Counting the objects allocates nothing.
         let counted = serde_json::from_slice::<Envelope<IgnoredAny>>(json)?.objects;
         if counted.is_some_and(|objects| objects.len() > PAGE_OBJECTS_MAX) {
-            return Err(PollError::permanent(format!("a page has more than {PAGE_OBJECTS_MAX} objects")));
+            return Err(PollError::permanent(format!(
+                "a page has more than {PAGE_OBJECTS_MAX} objects"
+            )));
         }
-        let Envelope { more, next, objects } = serde_json::from_slice::<Envelope<Box<RawValue>>>(json)?;
+        let Envelope {
+            more,
+            next,
+            objects,
+        } = serde_json::from_slice::<Envelope<Box<RawValue>>>(json)?;
         let with_links = |object: Box<RawValue>| {
             let links = serde_json::from_str(object.get()).unwrap_or_default();
             (object, links)
@@ -149,7 +197,9 @@ async fn read_page(
             objects: objects.into_iter().flatten().map(with_links).collect(),
             has_more: more == Some(true),
             next: next.filter(|next| !next.is_empty()),
-            last_added: last_added.filter(|time| time.len() <= 40 && WallMs::parse(time).is_some()).map(str::to_owned),
+            last_added: last_added
+                .filter(|time| time.len() <= 40 && WallMs::parse(time).is_some())
+                .map(str::to_owned),
         })
     })
     .await
@@ -164,21 +214,38 @@ pub(crate) async fn poll(
     consumer: &mut impl Consumer,
 ) -> Result<(), PollError> {
     let url = fetcher.url_of("objects/");
-    let mut added_after = cursor.added_after.clone().or_else(|| since.map(|since| since.to_string()));
+    let mut added_after = cursor
+        .added_after
+        .clone()
+        .or_else(|| since.map(|since| since.to_string()));
     let (mut batch, mut next, mut last_added) = (Batch::default(), None, None);
     for number in 1..=PAGES_MAX {
-        let page = read_page(fetcher, &url, ("added_after", added_after.as_deref()), next.as_deref()).await?;
+        let page = read_page(
+            fetcher,
+            &url,
+            ("added_after", added_after.as_deref()),
+            next.as_deref(),
+        )
+        .await?;
         if !page.objects.is_empty() {
             last_added = page.last_added.or(last_added);
         }
         for (object, links) in page.objects {
             batch.add(&object, links);
         }
-        if !batch.json.is_empty() && (!page.has_more || batch.json.len() >= BATCH_BYTES || number == PAGES_MAX) {
+        if !batch.json.is_empty()
+            && (!page.has_more || batch.json.len() >= BATCH_BYTES || number == PAGES_MAX)
+        {
             batch.complete(fetcher).await?;
-            consumer.apply(std::mem::take(&mut batch).into_document(defaults).await?).await?;
+            consumer
+                .apply(std::mem::take(&mut batch).into_document(defaults).await?)
+                .await?;
             // The next page can have further objects with the same time.
-            if let Some(time) = last_added.as_deref().and_then(WallMs::parse).filter(|_| page.has_more) {
+            if let Some(time) = last_added
+                .as_deref()
+                .and_then(WallMs::parse)
+                .filter(|_| page.has_more)
+            {
                 cursor.added_after = Some(WallMs(time.0.saturating_sub(1)).to_string());
                 consumer.checkpoint(cursor).await;
             }
@@ -197,5 +264,7 @@ pub(crate) async fn poll(
             added_after.clone_from(&last_added);
         }
     }
-    Err(PollError::temporary(format!("the collection has more than {PAGES_MAX} pages; the next poll continues")))
+    Err(PollError::temporary(format!(
+        "the collection has more than {PAGES_MAX} pages; the next poll continues"
+    )))
 }

@@ -7,7 +7,9 @@ use vatra_model::{LogId, Position, RecordId, Seq};
 
 use crate::corruption::{CHECKSUM_BYTES, checksum};
 use crate::engine::{Batch, EngineError, ReadOnlyReason};
-use crate::rows::{EntryRow, IdRow, MetaKey, StrayRow, StreamRow, entry_key, history_key, position_key, stray_key};
+use crate::rows::{
+    EntryRow, IdRow, MetaKey, StrayRow, StreamRow, entry_key, history_key, position_key, stray_key,
+};
 use crate::space::Space;
 
 /// Target number of changes per group commit under load: one full entry. Larger groups gain little throughput.
@@ -93,7 +95,9 @@ pub enum CommitError {
 impl From<EngineError> for CommitError {
     fn from(error: EngineError) -> CommitError {
         match &error {
-            EngineError::Full(_) | EngineError::ReadOnly(ReadOnlyReason::Full) => CommitError::Full(error),
+            EngineError::Full(_) | EngineError::ReadOnly(ReadOnlyReason::Full) => {
+                CommitError::Full(error)
+            }
             EngineError::Corrupt { .. } | EngineError::ReadOnly(ReadOnlyReason::Corrupt) => {
                 CommitError::Poisoned(error)
             }
@@ -136,21 +140,35 @@ impl Commit {
         check_limit("changes", self.stream.len(), COMMIT_CHANGES_MAX)?;
         const SMALL_ROW_BYTES: usize = 128;
         let entry_bytes: usize = self.entries.iter().map(|entry| entry.bytes.len()).sum();
-        let mut rows =
-            ChecksummedBatch(Batch::with_capacity(self.row_count(), entry_bytes + self.row_count() * SMALL_ROW_BYTES));
+        let mut rows = ChecksummedBatch(Batch::with_capacity(
+            self.row_count(),
+            entry_bytes + self.row_count() * SMALL_ROW_BYTES,
+        ));
         for entry in &self.entries {
-            rows.put(Space::Entries, &entry_key(entry.log, entry.seq), &entry.bytes);
+            rows.put(
+                Space::Entries,
+                &entry_key(entry.log, entry.seq),
+                &entry.bytes,
+            );
         }
         for (log, bytes) in &self.logs {
             rows.put(Space::Logs, &log.0, bytes);
         }
         for stray in &self.strays {
-            rows.put(Space::Strays, &stray_key(stray.log, stray.seq, stray.hash), &stray.bytes);
+            rows.put(
+                Space::Strays,
+                &stray_key(stray.log, stray.seq, stray.hash),
+                &stray.bytes,
+            );
         }
         for row in &self.stream {
             rows.put(Space::Stream, &position_key(row.position), &row.encode());
         }
-        let created: BTreeMap<RecordId, Position> = self.ids.iter().map(|(record, id)| (*record, id.created)).collect();
+        let created: BTreeMap<RecordId, Position> = self
+            .ids
+            .iter()
+            .map(|(record, id)| (*record, id.created))
+            .collect();
         // A record's first change is recorded in its ID row, so it needs no history row.
         let changes = self.stream.iter().filter(|row| !row.is_notice());
         for row in changes.filter(|row| created.get(&row.record) != Some(&row.position)) {
@@ -170,11 +188,24 @@ impl Commit {
                 }
             }
         }
-        let Deleted { entries, logs, stream, history } = &self.deleted;
-        entries.iter().for_each(|(log, seq)| rows.0.delete(Space::Entries, &entry_key(*log, *seq)));
-        logs.iter().for_each(|log| rows.0.delete(Space::Logs, &log.0));
-        stream.iter().for_each(|position| rows.0.delete(Space::Stream, &position_key(*position)));
-        history.iter().for_each(|(record, position)| rows.0.delete(Space::History, &history_key(*record, *position)));
+        let Deleted {
+            entries,
+            logs,
+            stream,
+            history,
+        } = &self.deleted;
+        entries
+            .iter()
+            .for_each(|(log, seq)| rows.0.delete(Space::Entries, &entry_key(*log, *seq)));
+        logs.iter()
+            .for_each(|log| rows.0.delete(Space::Logs, &log.0));
+        stream
+            .iter()
+            .for_each(|position| rows.0.delete(Space::Stream, &position_key(*position)));
+        history.iter().for_each(|(record, position)| {
+            rows.0
+                .delete(Space::History, &history_key(*record, *position))
+        });
         self.ids
             .iter()
             .filter(|(_, id)| *id == IdRow::DELETED)
@@ -182,7 +213,11 @@ impl Commit {
         // Record the current end of the stream, so that deleted positions are neither reused nor reported as gaps.
         if !stream.is_empty() {
             let end = Position(expected.0 - 1 + self.stream.len() as u64);
-            rows.put(Space::Meta, MetaKey::GAPS_UP_TO.as_bytes(), &position_key(end));
+            rows.put(
+                Space::Meta,
+                MetaKey::GAPS_UP_TO.as_bytes(),
+                &position_key(end),
+            );
         }
         check_limit("bytes", rows.0.byte_len(), COMMIT_BYTES_MAX)?;
         Ok(rows.0)
@@ -191,7 +226,10 @@ impl Commit {
     fn check_positions(&self, mut expected: Position) -> Result<(), CommitError> {
         for row in &self.stream {
             if row.position != expected {
-                return Err(CommitError::Position { expected, found: row.position });
+                return Err(CommitError::Position {
+                    expected,
+                    found: row.position,
+                });
             }
             expected = Position(expected.0 + 1);
         }
@@ -200,7 +238,11 @@ impl Commit {
 }
 
 fn check_limit(unit: &'static str, found: usize, limit: usize) -> Result<(), CommitError> {
-    if found <= limit { Ok(()) } else { Err(CommitError::TooLarge { unit, found, limit }) }
+    if found <= limit {
+        Ok(())
+    } else {
+        Err(CommitError::TooLarge { unit, found, limit })
+    }
 }
 
 /// A batch that appends a checksum to each value.

@@ -25,7 +25,11 @@ pub(crate) struct CompressingEngine<E> {
 
 impl<E> CompressingEngine<E> {
     pub(crate) fn new(below: E, compress: CompressEntry) -> CompressingEngine<E> {
-        CompressingEngine { inner: below, compress, packer: Mutex::default() }
+        CompressingEngine {
+            inner: below,
+            compress,
+            packer: Mutex::default(),
+        }
     }
 
     /// Returns a copy of `batch` with its entries compressed.
@@ -34,9 +38,13 @@ impl<E> CompressingEngine<E> {
         let mut compressed = Batch::with_capacity(batch.len(), batch.byte_len());
         for OpRef { space, key, value } in batch.sorted() {
             // Verify the checksum first, so that a corrupt row is never given a valid one.
-            let entry =
-                value.filter(|_| space == Space::Entries).and_then(|stored| verify_checksum(space, key, stored).ok());
-            match (entry.and_then(|entry| (self.compress)(&mut packer, entry)), value) {
+            let entry = value
+                .filter(|_| space == Space::Entries)
+                .and_then(|stored| verify_checksum(space, key, stored).ok());
+            match (
+                entry.and_then(|entry| (self.compress)(&mut packer, entry)),
+                value,
+            ) {
                 (Some(shorter), _) => put_checksummed(&mut compressed, space, key, &shorter),
                 (None, Some(stored)) => compressed.put(space, key, stored),
                 (None, None) => compressed.delete(space, key),
@@ -79,7 +87,9 @@ mod tests {
 
     #[test]
     fn intact_entries_are_compressed_and_corrupt_ones_stay_corrupt() {
-        let engine = CompressingEngine::new(MemoryDisk::new().open(), |_, row| row.strip_suffix(b"!").map(Vec::from));
+        let engine = CompressingEngine::new(MemoryDisk::new().open(), |_, row| {
+            row.strip_suffix(b"!").map(Vec::from)
+        });
         let mut batch = Batch::new();
         put_checksummed(&mut batch, Space::Entries, b"long", b"alert!");
         put_checksummed(&mut batch, Space::Entries, b"short", b"alert");
@@ -93,8 +103,9 @@ mod tests {
         let read = |space, key: &[u8]| {
             let stored = snapshot.get(space, key).unwrap()?;
             Some(
-                verify_checksum(space, key, &stored)
-                    .map_or("damaged".into(), |row| String::from_utf8_lossy(row).into_owned()),
+                verify_checksum(space, key, &stored).map_or("damaged".into(), |row| {
+                    String::from_utf8_lossy(row).into_owned()
+                }),
             )
         };
         assert_eq!(read(Space::Entries, b"long").as_deref(), Some("alert"));

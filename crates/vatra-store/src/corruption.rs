@@ -61,10 +61,18 @@ pub(crate) fn checksum(space: Space, key: &[u8], value: &[u8]) -> [u8; CHECKSUM_
 }
 
 /// Verifies the checksum at the end of `stored` and returns the value without it.
-pub(crate) fn verify_checksum<'a>(space: Space, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], Corruption> {
+pub(crate) fn verify_checksum<'a>(
+    space: Space,
+    key: &[u8],
+    stored: &'a [u8],
+) -> Result<&'a [u8], Corruption> {
     match stored.split_last_chunk::<CHECKSUM_BYTES>() {
         Some((value, sum)) if checksum(space, key, value) == *sum => Ok(value),
-        _ => Err(Corruption { space, key: key.to_vec(), kind: CorruptionKind::Checksum }),
+        _ => Err(Corruption {
+            space,
+            key: key.to_vec(),
+            kind: CorruptionKind::Checksum,
+        }),
     }
 }
 
@@ -77,23 +85,35 @@ mod tests {
         let key = *b"key";
         let mut stored = b"some value".to_vec();
         stored.extend(checksum(Space::Ids, &key, &stored));
-        assert_eq!(verify_checksum(Space::Ids, &key, &stored), Ok(&b"some value"[..]));
+        assert_eq!(
+            verify_checksum(Space::Ids, &key, &stored),
+            Ok(&b"some value"[..])
+        );
         assert!(verify_checksum(Space::Documents, &key, &stored).is_err());
         for bit in 0..stored.len() * 8 {
             let mut flipped = stored.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(verify_checksum(Space::Ids, &key, &flipped).is_err(), "bit {bit} of the value");
+            assert!(
+                verify_checksum(Space::Ids, &key, &flipped).is_err(),
+                "bit {bit} of the value"
+            );
         }
         for bit in 0..key.len() * 8 {
             let mut flipped = key;
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(verify_checksum(Space::Ids, &flipped, &stored).is_err(), "bit {bit} of the key");
+            assert!(
+                verify_checksum(Space::Ids, &flipped, &stored).is_err(),
+                "bit {bit} of the key"
+            );
         }
         assert!(verify_checksum(Space::Ids, &key, b"short").is_err());
     }
 
     #[test]
     fn checksum_matches_golden_value() {
-        assert_eq!(u64::from_le_bytes(checksum(Space::Stream, b"key", b"value")), 11_813_501_541_731_139_798);
+        assert_eq!(
+            u64::from_le_bytes(checksum(Space::Stream, b"key", b"value")),
+            11_813_501_541_731_139_798
+        );
     }
 }

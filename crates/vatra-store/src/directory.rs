@@ -108,7 +108,11 @@ impl StoreLock {
     /// # Errors
     /// Returns [`OpenError::Locked`] if another process has the store open, or [`OpenError::Io`] if locking fails.
     pub fn acquire(dir: &Path) -> Result<Option<StoreLock>, OpenError> {
-        if !dir.join("FORMAT").try_exists().map_err(io_error(dir, "access"))? {
+        if !dir
+            .join("FORMAT")
+            .try_exists()
+            .map_err(io_error(dir, "access"))?
+        {
             return Ok(None);
         }
         Ok(Some(StoreLock { _lock: lock(dir)? }))
@@ -133,8 +137,9 @@ impl StoreDirectory {
         let found = match read_format(&path)? {
             Some(format) => format,
             None => {
-                if let Some(stray) =
-                    [EngineKind::Redb, EngineKind::Sled].into_iter().find(|kind| data_path(dir, *kind).exists())
+                if let Some(stray) = [EngineKind::Redb, EngineKind::Sled]
+                    .into_iter()
+                    .find(|kind| data_path(dir, *kind).exists())
                 {
                     return Err(OpenError::Format {
                         path,
@@ -144,20 +149,37 @@ impl StoreDirectory {
                         },
                     });
                 }
-                let format = Format { version: FORMAT_VERSION, engine: wanted, is_complete: false };
+                let format = Format {
+                    version: FORMAT_VERSION,
+                    engine: wanted,
+                    is_complete: false,
+                };
                 write_format(dir, &format)?;
                 format
             }
         };
         if found.version != FORMAT_VERSION {
             let (dir, found) = (dir.to_path_buf(), found.version);
-            return Err(OpenError::UnsupportedFormat { dir, found, supported: FORMAT_VERSION });
+            return Err(OpenError::UnsupportedFormat {
+                dir,
+                found,
+                supported: FORMAT_VERSION,
+            });
         }
         if found.engine != wanted {
-            return Err(OpenError::EngineMismatch { dir: dir.to_path_buf(), found: found.engine, wanted });
+            return Err(OpenError::EngineMismatch {
+                dir: dir.to_path_buf(),
+                found: found.engine,
+                wanted,
+            });
         }
         let (dir_path, lock) = (dir.to_path_buf(), Arc::new(lock));
-        let directory = StoreDirectory { dir: dir_path, engine: wanted, is_complete: found.is_complete, lock };
+        let directory = StoreDirectory {
+            dir: dir_path,
+            engine: wanted,
+            is_complete: found.is_complete,
+            lock,
+        };
         let data = directory.data_path();
         match (found.is_complete, data.exists()) {
             (true, false) => return Err(OpenError::DataMissing { path: data }),
@@ -189,7 +211,14 @@ impl StoreDirectory {
             return Ok(());
         }
         durable_file::sync_directory(&self.dir).map_err(io_error(&self.dir, "fsync"))?;
-        write_format(&self.dir, &Format { version: FORMAT_VERSION, engine: self.engine, is_complete: true })?;
+        write_format(
+            &self.dir,
+            &Format {
+                version: FORMAT_VERSION,
+                engine: self.engine,
+                is_complete: true,
+            },
+        )?;
         self.is_complete = true;
         Ok(())
     }
@@ -202,7 +231,10 @@ impl StoreDirectory {
     /// Tries to allocate the ballast file. Returns whether it now exists.
     pub(crate) fn ensure_ballast(&self) -> bool {
         let path = self.ballast_path();
-        if path.metadata().is_ok_and(|metadata| metadata.len() == BALLAST_BYTES) {
+        if path
+            .metadata()
+            .is_ok_and(|metadata| metadata.len() == BALLAST_BYTES)
+        {
             return true;
         }
         let reserve = || -> io::Result<()> {
@@ -255,19 +287,35 @@ fn read_format(path: &Path) -> Result<Option<Format>, OpenError> {
         Err(source) => return Err(io_error(path, "open")(source)),
     };
     let mut bytes = Vec::new();
-    file.take(FORMAT_BYTES_MAX).read_to_end(&mut bytes).map_err(io_error(path, "read"))?;
-    parse_format(&bytes).map(Some).map_err(|reason| OpenError::Format { path: path.to_path_buf(), reason })
+    file.take(FORMAT_BYTES_MAX)
+        .read_to_end(&mut bytes)
+        .map_err(io_error(path, "read"))?;
+    parse_format(&bytes)
+        .map(Some)
+        .map_err(|reason| OpenError::Format {
+            path: path.to_path_buf(),
+            reason,
+        })
 }
 
 fn parse_format(bytes: &[u8]) -> Result<Format, &'static str> {
     let text = std::str::from_utf8(bytes).map_err(|_| "file is not valid UTF-8")?;
     let mut lines = text.lines();
-    let version = lines.next().and_then(|line| line.strip_prefix(FORMAT_HEADER)).ok_or("invalid header line")?;
-    let version: u32 = version.trim().parse().map_err(|_| "format version is not a number")?;
+    let version = lines
+        .next()
+        .and_then(|line| line.strip_prefix(FORMAT_HEADER))
+        .ok_or("invalid header line")?;
+    let version: u32 = version
+        .trim()
+        .parse()
+        .map_err(|_| "format version is not a number")?;
     if version == 0 {
         return Err("format version 0 is invalid");
     }
-    let engine = lines.next().and_then(|line| line.strip_prefix("engine ")).ok_or("engine line is missing")?;
+    let engine = lines
+        .next()
+        .and_then(|line| line.strip_prefix("engine "))
+        .ok_or("engine line is missing")?;
     let engine = match engine.parse() {
         Ok(engine) => engine,
         // A newer format may name an unknown engine. It is rejected later by its version number.
@@ -280,23 +328,42 @@ fn parse_format(bytes: &[u8]) -> Result<Format, &'static str> {
         _ if version > FORMAT_VERSION => true,
         _ => return Err("state line is missing or invalid"),
     };
-    Ok(Format { version, engine, is_complete })
+    Ok(Format {
+        version,
+        engine,
+        is_complete,
+    })
 }
 
 fn write_format(dir: &Path, format: &Format) -> Result<(), OpenError> {
     let path = dir.join("FORMAT");
-    let state = if format.is_complete { "complete" } else { "creating" };
-    let text = format!("{FORMAT_HEADER} {}\nengine {}\nstate {state}\n", format.version, format.engine);
+    let state = if format.is_complete {
+        "complete"
+    } else {
+        "creating"
+    };
+    let text = format!(
+        "{FORMAT_HEADER} {}\nengine {}\nstate {state}\n",
+        format.version, format.engine
+    );
     durable_file::replace(&path, text.as_bytes()).map_err(io_error(&path, "write"))
 }
 
 fn remove(path: &Path) -> Result<(), OpenError> {
-    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    let removed = if path.is_dir() {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
+    };
     removed.map_err(io_error(path, "remove"))
 }
 
 fn io_error<'a>(path: &'a Path, action: &'static str) -> impl FnOnce(io::Error) -> OpenError + 'a {
-    move |source| OpenError::Io { path: path.to_path_buf(), action, source }
+    move |source| OpenError::Io {
+        path: path.to_path_buf(),
+        action,
+        source,
+    }
 }
 
 #[cfg(test)]

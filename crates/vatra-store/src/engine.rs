@@ -109,7 +109,10 @@ pub struct KeyRange<'a> {
 
 impl KeyRange<'_> {
     /// The range of all keys.
-    pub const ALL: KeyRange<'static> = KeyRange { from: None, to: None };
+    pub const ALL: KeyRange<'static> = KeyRange {
+        from: None,
+        to: None,
+    };
 
     /// Returns whether the range cannot contain any key.
     #[must_use]
@@ -171,7 +174,9 @@ impl FromStr for EngineKind {
         match text {
             "redb" => Ok(EngineKind::Redb),
             "sled" => Ok(EngineKind::Sled),
-            _ => Err(ParseEngineError { found: text.chars().take(80).collect() }),
+            _ => Err(ParseEngineError {
+                found: text.chars().take(80).collect(),
+            }),
         }
     }
 }
@@ -210,10 +215,12 @@ impl ReadOnlyReason {
     #[must_use]
     pub fn from_io(error: &io::Error) -> ReadOnlyReason {
         match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
-                ReadOnlyReason::Full
+            io::ErrorKind::StorageFull
+            | io::ErrorKind::QuotaExceeded
+            | io::ErrorKind::FileTooLarge => ReadOnlyReason::Full,
+            io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => {
+                ReadOnlyReason::ReadOnly
             }
-            io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => ReadOnlyReason::ReadOnly,
             _ => ReadOnlyReason::Io,
         }
     }

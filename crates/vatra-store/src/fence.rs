@@ -86,7 +86,10 @@ impl MemoryFence {
     #[must_use]
     pub fn copy(&self) -> MemoryFence {
         let erasures = self.1.lock().clone();
-        MemoryFence(Arc::new(Mutex::new(*self.0.lock())), Arc::new(Mutex::new(erasures)))
+        MemoryFence(
+            Arc::new(Mutex::new(*self.0.lock())),
+            Arc::new(Mutex::new(erasures)),
+        )
     }
 }
 
@@ -99,9 +102,18 @@ impl Fence {
         let state = match read(path) {
             Ok(text) => parse(&text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => FenceState::Absent,
-            Err(source) => return Err(FenceError { path: path.to_path_buf(), action: "read", source }),
+            Err(source) => {
+                return Err(FenceError {
+                    path: path.to_path_buf(),
+                    action: "read",
+                    source,
+                });
+            }
         };
-        Ok(Fence { storage: FenceStorage::File(path.to_path_buf()), state })
+        Ok(Fence {
+            storage: FenceStorage::File(path.to_path_buf()),
+            state,
+        })
     }
 
     /// Loads the fence from an in-memory fence.
@@ -140,19 +152,31 @@ impl Fence {
             FenceState::Valid(mark) if mark.incarnation == incarnation => mark.starts,
             _ => 0,
         };
-        self.write(FenceMark { incarnation, reserved: Seq(seq.0.saturating_add(FENCE_STEP)), starts })
+        self.write(FenceMark {
+            incarnation,
+            reserved: Seq(seq.0.saturating_add(FENCE_STEP)),
+            starts,
+        })
     }
 
     /// Durably records a node start. Call this after the store has recorded the same start.
     ///
     /// # Errors
     /// Returns [`FenceError`] if the write fails. The fence is unchanged.
-    pub fn record_start(&mut self, incarnation: Incarnation, starts: u64) -> Result<(), FenceError> {
+    pub fn record_start(
+        &mut self,
+        incarnation: Incarnation,
+        starts: u64,
+    ) -> Result<(), FenceError> {
         let reserved = match &self.state {
             FenceState::Valid(mark) if mark.incarnation == incarnation => mark.reserved,
             _ => Seq(0),
         };
-        self.write(FenceMark { incarnation, reserved, starts })
+        self.write(FenceMark {
+            incarnation,
+            reserved,
+            starts,
+        })
     }
 
     /// Returns the list last passed to [`Fence::save_erasures`].
@@ -161,10 +185,14 @@ impl Fence {
     #[must_use]
     pub fn erasures(&self) -> Vec<u8> {
         let bytes = match &self.storage {
-            FenceStorage::File(path) => std::fs::read(path.with_file_name(ERASURES_FILE)).unwrap_or_default(),
+            FenceStorage::File(path) => {
+                std::fs::read(path.with_file_name(ERASURES_FILE)).unwrap_or_default()
+            }
             FenceStorage::Memory(fence) => fence.1.lock().clone(),
         };
-        let verified = bytes.split_last_chunk().filter(|(body, sum)| xxh3_64(body).to_be_bytes() == **sum);
+        let verified = bytes
+            .split_last_chunk()
+            .filter(|(body, sum)| xxh3_64(body).to_be_bytes() == **sum);
         verified.map(|(body, _)| body.to_vec()).unwrap_or_default()
     }
 
@@ -177,7 +205,11 @@ impl Fence {
         match &self.storage {
             FenceStorage::File(path) => {
                 let path = path.with_file_name(ERASURES_FILE);
-                durable_file::replace(&path, &bytes).map_err(|source| FenceError { path, action: "write", source })?;
+                durable_file::replace(&path, &bytes).map_err(|source| FenceError {
+                    path,
+                    action: "write",
+                    source,
+                })?;
             }
             FenceStorage::Memory(fence) => *fence.1.lock() = bytes,
         }
@@ -187,10 +219,12 @@ impl Fence {
     fn write(&mut self, mark: FenceMark) -> Result<(), FenceError> {
         match &self.storage {
             FenceStorage::File(path) => {
-                durable_file::replace(path, render(mark).as_bytes()).map_err(|source| FenceError {
-                    path: path.clone(),
-                    action: "write",
-                    source,
+                durable_file::replace(path, render(mark).as_bytes()).map_err(|source| {
+                    FenceError {
+                        path: path.clone(),
+                        action: "write",
+                        source,
+                    }
                 })?;
             }
             FenceStorage::Memory(fence) => *fence.0.lock() = Some(mark),
@@ -203,38 +237,67 @@ impl Fence {
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     use std::io::Read;
     let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    std::fs::File::open(path)?
+        .take(FILE_BYTES_MAX)
+        .read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
 fn render(mark: FenceMark) -> String {
-    let FenceMark { incarnation, reserved, starts } = mark;
-    let body = format!("{FENCE_HEADER}\nincarnation {:016x}\npromised {reserved}\nstarts {starts}\n", incarnation.0);
+    let FenceMark {
+        incarnation,
+        reserved,
+        starts,
+    } = mark;
+    let body = format!(
+        "{FENCE_HEADER}\nincarnation {:016x}\npromised {reserved}\nstarts {starts}\n",
+        incarnation.0
+    );
     format!("{body}checksum {:016x}\n", xxh3_64(body.as_bytes()))
 }
 
 fn parse(bytes: &[u8]) -> FenceState {
     let corrupt = |reason| FenceState::Corrupt { reason };
-    let Ok(text) = std::str::from_utf8(bytes) else { return corrupt("file is not valid UTF-8") };
+    let Ok(text) = std::str::from_utf8(bytes) else {
+        return corrupt("file is not valid UTF-8");
+    };
     let lines: Vec<&str> = text.lines().collect();
     let [FENCE_HEADER, incarnation, reserved, starts, _checksum] = lines[..] else {
         return corrupt("file does not have the expected header and five lines");
     };
-    let incarnation = incarnation.strip_prefix("incarnation ").and_then(|hex| u64::from_str_radix(hex, 16).ok());
-    let reserved = reserved.strip_prefix("promised ").and_then(|number| number.parse().ok());
-    let starts = starts.strip_prefix("starts ").and_then(|number| number.parse().ok());
+    let incarnation = incarnation
+        .strip_prefix("incarnation ")
+        .and_then(|hex| u64::from_str_radix(hex, 16).ok());
+    let reserved = reserved
+        .strip_prefix("promised ")
+        .and_then(|number| number.parse().ok());
+    let starts = starts
+        .strip_prefix("starts ")
+        .and_then(|number| number.parse().ok());
     let (Some(incarnation), Some(reserved), Some(starts)) = (incarnation, reserved, starts) else {
         return corrupt("file contains an invalid number");
     };
-    let mark = FenceMark { incarnation: Incarnation(incarnation), reserved: Seq(reserved), starts };
-    if render(mark) == text { FenceState::Valid(mark) } else { corrupt("checksum mismatch") }
+    let mark = FenceMark {
+        incarnation: Incarnation(incarnation),
+        reserved: Seq(reserved),
+        starts,
+    };
+    if render(mark) == text {
+        FenceState::Valid(mark)
+    } else {
+        corrupt("checksum mismatch")
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const MARK: FenceMark = FenceMark { incarnation: Incarnation(0xab), reserved: Seq(1024), starts: 0 };
+    const MARK: FenceMark = FenceMark {
+        incarnation: Incarnation(0xab),
+        reserved: Seq(1024),
+        starts: 0,
+    };
 
     #[test]
     fn fence_is_raised_in_steps_and_persisted() {
@@ -245,12 +308,27 @@ mod tests {
         fence.raise(Incarnation(0xab), Seq(0)).unwrap();
         let first = std::fs::read(&path).unwrap();
         fence.raise(Incarnation(0xab), Seq(FENCE_STEP)).unwrap();
-        assert_eq!(std::fs::read(&path).unwrap(), first, "a covered sequence number must not cause a write");
-        assert_eq!(*Fence::load(&path).unwrap().state(), FenceState::Valid(MARK));
+        assert_eq!(
+            std::fs::read(&path).unwrap(),
+            first,
+            "a covered sequence number must not cause a write"
+        );
+        assert_eq!(
+            *Fence::load(&path).unwrap().state(),
+            FenceState::Valid(MARK)
+        );
         fence.raise(Incarnation(0xab), Seq(FENCE_STEP + 1)).unwrap();
-        assert!(Fence::load(&path).unwrap().covers(Incarnation(0xab), Seq(2 * FENCE_STEP + 1)));
+        assert!(
+            Fence::load(&path)
+                .unwrap()
+                .covers(Incarnation(0xab), Seq(2 * FENCE_STEP + 1))
+        );
         fence.raise(Incarnation(0xcd), Seq(0)).unwrap();
-        assert!(!Fence::load(&path).unwrap().covers(Incarnation(0xab), Seq(0)));
+        assert!(
+            !Fence::load(&path)
+                .unwrap()
+                .covers(Incarnation(0xab), Seq(0))
+        );
     }
 
     #[test]
@@ -261,10 +339,21 @@ mod tests {
         fence.record_start(Incarnation(0xab), 1).unwrap();
         fence.raise(Incarnation(0xab), Seq(7)).unwrap();
         fence.record_start(Incarnation(0xab), 2).unwrap();
-        let mark = FenceMark { reserved: Seq(7 + FENCE_STEP), starts: 2, ..MARK };
-        assert_eq!(*Fence::load(&path).unwrap().state(), FenceState::Valid(mark));
+        let mark = FenceMark {
+            reserved: Seq(7 + FENCE_STEP),
+            starts: 2,
+            ..MARK
+        };
+        assert_eq!(
+            *Fence::load(&path).unwrap().state(),
+            FenceState::Valid(mark)
+        );
         fence.record_start(Incarnation(0xcd), 1).unwrap();
-        assert!(!Fence::load(&path).unwrap().covers(Incarnation(0xcd), Seq(1)));
+        assert!(
+            !Fence::load(&path)
+                .unwrap()
+                .covers(Incarnation(0xcd), Seq(1))
+        );
     }
 
     #[test]
@@ -272,12 +361,18 @@ mod tests {
         let intact = render(MARK).into_bytes();
         assert_eq!(parse(&intact), FenceState::Valid(MARK));
         for cut in 0..intact.len() {
-            assert!(matches!(parse(&intact[..cut]), FenceState::Corrupt { .. }), "cut at {cut}");
+            assert!(
+                matches!(parse(&intact[..cut]), FenceState::Corrupt { .. }),
+                "cut at {cut}"
+            );
         }
         for bit in 0..intact.len() * 8 {
             let mut flipped = intact.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(parse(&flipped), FenceState::Corrupt { .. }), "bit {bit}");
+            assert!(
+                matches!(parse(&flipped), FenceState::Corrupt { .. }),
+                "bit {bit}"
+            );
         }
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("fence");
@@ -294,15 +389,23 @@ mod tests {
         let mut fence = Fence::load(&dir.path().join("missing/fence")).unwrap();
         let error = fence.raise(Incarnation(1), Seq(0)).unwrap_err();
         let message = error.to_string();
-        assert!(message.starts_with("failed to write fence file") && message.ends_with("missing/fence"), "{error}");
-        assert!(std::error::Error::source(&error).is_some(), "the cause must be available as the error source");
+        assert!(
+            message.starts_with("failed to write fence file") && message.ends_with("missing/fence"),
+            "{error}"
+        );
+        assert!(
+            std::error::Error::source(&error).is_some(),
+            "the cause must be available as the error source"
+        );
         assert!(!fence.covers(Incarnation(1), Seq(0)));
     }
 
     #[test]
     fn memory_fence_persists_across_loads() {
         let memory = MemoryFence::default();
-        Fence::load_memory(&memory).raise(Incarnation(1), Seq(5)).unwrap();
+        Fence::load_memory(&memory)
+            .raise(Incarnation(1), Seq(5))
+            .unwrap();
         assert!(Fence::load_memory(&memory).covers(Incarnation(1), Seq(5 + FENCE_STEP)));
     }
 }

@@ -13,8 +13,8 @@ use crate::engine::{Direction, KeyRange};
 use crate::reader::Reader;
 use crate::recent;
 use crate::rows::{
-    EntryRow, IdRow, StreamRow, entry_key, history_key, parse_entry_key, parse_history_key, parse_position_key,
-    parse_stray_key, position_key,
+    EntryRow, IdRow, StreamRow, entry_key, history_key, parse_entry_key, parse_history_key,
+    parse_position_key, parse_stray_key, position_key,
 };
 use crate::snapshot::{ReadError, Snapshot};
 use crate::space::Space;
@@ -140,7 +140,11 @@ impl FsckReport {
     fn add(&mut self, space: Space, key: &[u8], kind: FindingKind) {
         self.findings_count += 1;
         if self.findings.len() < FINDINGS_MAX {
-            self.findings.push(Finding { space, key: key.to_vec(), kind });
+            self.findings.push(Finding {
+                space,
+                key: key.to_vec(),
+                kind,
+            });
         }
     }
 }
@@ -174,9 +178,15 @@ impl fmt::Display for FindingKind {
         match self {
             FindingKind::Corrupt(kind) => write!(f, "{kind}"),
             FindingKind::OutOfOrder => write!(f, "is out of order"),
-            FindingKind::Gap { first, last } => write!(f, "positions {first} to {last} are missing before it"),
+            FindingKind::Gap { first, last } => {
+                write!(f, "positions {first} to {last} are missing before it")
+            }
             FindingKind::Dangling { space, key } => {
-                write!(f, "refers to {space} {}, which is missing or corrupt", Hex(key))
+                write!(
+                    f,
+                    "refers to {space} {}, which is missing or corrupt",
+                    Hex(key)
+                )
             }
             FindingKind::Inconsistent(message) => write!(f, "{message}"),
             FindingKind::Content(message) => write!(f, "{message}"),
@@ -206,7 +216,10 @@ pub fn verify(reader: &Reader, inspector: &mut dyn Inspector) -> Result<FsckRepo
     for space in Space::ALL {
         total += snapshot.raw().len(space)?;
     }
-    let mut checker = Checker { total, ..Checker::new(&snapshot, inspector) };
+    let mut checker = Checker {
+        total,
+        ..Checker::new(&snapshot, inspector)
+    };
     // Check log rows first: an inspector needs a log's origin to verify its entries.
     checker.check_space(Space::Logs);
     for space in Space::ALL.into_iter().filter(|space| *space != Space::Logs) {
@@ -247,12 +260,19 @@ impl<'a> Checker<'a> {
 
     /// Resumes the check after `key`.
     pub(crate) fn after(self, key: Option<&[u8]>) -> Checker<'a> {
-        Checker { previous: key.map(<[u8]>::to_vec), ..self }
+        Checker {
+            previous: key.map(<[u8]>::to_vec),
+            ..self
+        }
     }
 
     /// Checks the next row of `space`. `stored` includes the checksum.
     pub(crate) fn check_stored(&mut self, space: Space, key: &[u8], stored: &[u8]) {
-        if self.previous.as_deref().is_some_and(|previous| previous >= key) {
+        if self
+            .previous
+            .as_deref()
+            .is_some_and(|previous| previous >= key)
+        {
             self.report.add(space, key, FindingKind::OutOfOrder);
         }
         if space == Space::Stream {
@@ -272,19 +292,26 @@ impl<'a> Checker<'a> {
         let snapshot = self.snapshot;
         let mut found = 0;
         self.previous = None;
-        let scanned = snapshot.raw().scan(space, KeyRange::ALL, Direction::Forward, &mut |key, stored| {
-            found += 1;
-            self.step();
-            self.check_stored(space, key, stored);
-            ControlFlow::Continue(())
-        });
+        let scanned = snapshot.raw().scan(
+            space,
+            KeyRange::ALL,
+            Direction::Forward,
+            &mut |key, stored| {
+                found += 1;
+                self.step();
+                self.check_stored(space, key, stored);
+                ControlFlow::Continue(())
+            },
+        );
         self.report.rows[space.slot()] = found;
         if let Err(error) = scanned {
-            self.report.add(space, &[], FindingKind::Unreadable(error.to_string()));
+            self.report
+                .add(space, &[], FindingKind::Unreadable(error.to_string()));
         } else if let Ok(recorded) = snapshot.raw().len(space)
             && recorded != found
         {
-            self.report.add(space, &[], FindingKind::CountMismatch { recorded, found });
+            self.report
+                .add(space, &[], FindingKind::CountMismatch { recorded, found });
         }
     }
 
@@ -296,10 +323,20 @@ impl<'a> Checker<'a> {
     }
 
     fn check_contiguous(&mut self, key: &[u8]) {
-        let Some(position) = parse_position_key(key) else { return };
-        let last = self.previous.as_deref().and_then(parse_position_key).unwrap_or_default().max(self.gaps_up_to);
+        let Some(position) = parse_position_key(key) else {
+            return;
+        };
+        let last = self
+            .previous
+            .as_deref()
+            .and_then(parse_position_key)
+            .unwrap_or_default()
+            .max(self.gaps_up_to);
         if position.0 > last.0 + 1 {
-            let gap = FindingKind::Gap { first: Position(last.0 + 1), last: Position(position.0 - 1) };
+            let gap = FindingKind::Gap {
+                first: Position(last.0 + 1),
+                last: Position(position.0 - 1),
+            };
             self.report.add(Space::Stream, key, gap);
         }
     }
@@ -309,7 +346,11 @@ impl<'a> Checker<'a> {
         match space {
             Space::Entries => {
                 let (log, seq) = parse_entry_key(key).ok_or(bad_key)?;
-                let entry = EntryRow { log, seq, bytes: value.to_vec() };
+                let entry = EntryRow {
+                    log,
+                    seq,
+                    bytes: value.to_vec(),
+                };
                 self.inspector.entry(&entry).map_err(FindingKind::Content)
             }
             Space::Logs => {
@@ -321,17 +362,25 @@ impl<'a> Checker<'a> {
                 let stored = entry_key(stray_log(log, hash), seq);
                 match self.snapshot.raw().get(Space::Entries, &stored) {
                     Ok(Some(_)) => Ok(()),
-                    _ => Err(FindingKind::Dangling { space: Space::Entries, key: stored.to_vec() }),
+                    _ => Err(FindingKind::Dangling {
+                        space: Space::Entries,
+                        key: stored.to_vec(),
+                    }),
                 }
             }
             Space::Ids => {
                 let record = RecordId::from_slice(key).ok_or(bad_key)?;
-                self.check_id(record, IdRow::decode(value).ok_or(FindingKind::Corrupt(CorruptionKind::Value))?)
+                self.check_id(
+                    record,
+                    IdRow::decode(value).ok_or(FindingKind::Corrupt(CorruptionKind::Value))?,
+                )
             }
             Space::Recent => {
                 parse_position_key(key).ok_or(bad_key)?;
-                let ids = recent::ids_of(value).ok_or(FindingKind::Corrupt(CorruptionKind::Value))?;
-                ids.into_iter().try_for_each(|(record, id)| self.check_id(record, id))
+                let ids =
+                    recent::ids_of(value).ok_or(FindingKind::Corrupt(CorruptionKind::Value))?;
+                ids.into_iter()
+                    .try_for_each(|(record, id)| self.check_id(record, id))
             }
             Space::History => {
                 let (record, position) = parse_history_key(key).ok_or(bad_key)?;
@@ -340,11 +389,14 @@ impl<'a> Checker<'a> {
             Space::Documents => {
                 let record = RecordId::from_slice(key).ok_or(bad_key)?;
                 self.require_id(record)?;
-                self.inspector.document(record, value).map_err(FindingKind::Content)
+                self.inspector
+                    .document(record, value)
+                    .map_err(FindingKind::Content)
             }
             Space::Stream => {
                 let position = parse_position_key(key).ok_or(bad_key)?;
-                let row = StreamRow::decode(position, value).ok_or(FindingKind::Corrupt(CorruptionKind::Value))?;
+                let row = StreamRow::decode(position, value)
+                    .ok_or(FindingKind::Corrupt(CorruptionKind::Value))?;
                 self.check_stream_row(&row)
             }
             Space::Index | Space::Meta | Space::Site => Ok(()),
@@ -356,15 +408,26 @@ impl<'a> Checker<'a> {
         if id.latest == Position(0) && id.created == Position(0) {
             return Ok(());
         }
-        if id.created <= self.gaps_up_to && self.snapshot.id(record).is_ok_and(|present| present != Some(id)) {
+        if id.created <= self.gaps_up_to
+            && self
+                .snapshot
+                .id(record)
+                .is_ok_and(|present| present != Some(id))
+        {
             // A later ID row supersedes this one.
             return Ok(());
         }
         if id.created > id.latest {
-            return Err(FindingKind::Inconsistent("has a latest position before its creation position"));
+            return Err(FindingKind::Inconsistent(
+                "has a latest position before its creation position",
+            ));
         }
         self.check_record_at(record, id.created)?;
-        if id.latest == id.created { Ok(()) } else { self.check_record_at(record, id.latest) }
+        if id.latest == id.created {
+            Ok(())
+        } else {
+            self.check_record_at(record, id.latest)
+        }
     }
 
     /// Checks that a stream row references an entry, and that its record's rows reference it.
@@ -375,13 +438,18 @@ impl<'a> Checker<'a> {
         }
         let id = self.require_id(row.record)?;
         if row.position < id.created || (row.position > id.latest && !row.is_notice()) {
-            return Err(FindingKind::Inconsistent("is outside the position range of its record's ID row"));
+            return Err(FindingKind::Inconsistent(
+                "is outside the position range of its record's ID row",
+            ));
         }
         if row.position != id.created && !row.is_notice() {
             let key = history_key(row.record, row.position);
             let present = matches!(self.snapshot.raw().get(Space::History, &key), Ok(Some(_)));
             if !present {
-                return Err(FindingKind::Dangling { space: Space::History, key: key.to_vec() });
+                return Err(FindingKind::Dangling {
+                    space: Space::History,
+                    key: key.to_vec(),
+                });
             }
         }
         let entry_id = (row.log, row.seq);
@@ -391,21 +459,34 @@ impl<'a> Checker<'a> {
         }
         let Some((_, bytes)) = &self.entry else {
             let key = crate::rows::entry_key(row.log, row.seq).to_vec();
-            return Err(FindingKind::Dangling { space: Space::Entries, key });
+            return Err(FindingKind::Dangling {
+                space: Space::Entries,
+                key,
+            });
         };
-        self.inspector.change(row, bytes).map_err(FindingKind::Content)
+        self.inspector
+            .change(row, bytes)
+            .map_err(FindingKind::Content)
     }
 
     fn require_id(&self, record: RecordId) -> Result<IdRow, FindingKind> {
         let id = self.snapshot.id(record).ok().flatten();
-        id.ok_or_else(|| FindingKind::Dangling { space: Space::Ids, key: record.0.to_vec() })
+        id.ok_or_else(|| FindingKind::Dangling {
+            space: Space::Ids,
+            key: record.0.to_vec(),
+        })
     }
 
     fn check_record_at(&self, record: RecordId, position: Position) -> Result<(), FindingKind> {
         match self.snapshot.stream_row(position) {
             Ok(Some(row)) if row.record == record => Ok(()),
-            Ok(Some(_)) => Err(FindingKind::Inconsistent("points at a stream row of another record")),
-            _ => Err(FindingKind::Dangling { space: Space::Stream, key: position_key(position).to_vec() }),
+            Ok(Some(_)) => Err(FindingKind::Inconsistent(
+                "points at a stream row of another record",
+            )),
+            _ => Err(FindingKind::Dangling {
+                space: Space::Stream,
+                key: position_key(position).to_vec(),
+            }),
         }
     }
 }

@@ -46,28 +46,40 @@ impl IdFilter {
     /// Returns `None` if a row is unreadable or corrupt, because the filter might then lack an existing record.
     pub(crate) fn load(snapshot: &dyn EngineSnapshot, recent: &RecentIds) -> Option<IdFilter> {
         let mut unread = snapshot.len(Space::Ids).ok()?;
-        let filter = IdFilter { layers: Default::default() };
+        let filter = IdFilter {
+            layers: Default::default(),
+        };
         let buffered = || recent.iter_from(RecordId([0; 16]));
         // A corrupt row count must not cause a huge allocation.
         let expected = usize::try_from(unread.min(1 << 26)).ok()? + buffered().count();
         filter.layers[0].get_or_init(|| Layer::new(CAPACITY_MIN.max(2 * expected)));
         buffered().for_each(|(record, _)| filter.insert(record));
         let mut is_intact = true;
-        let scanned = snapshot.scan(Space::Ids, KeyRange::ALL, Direction::Forward, &mut |key, stored| {
-            match RecordId::from_slice(key).filter(|_| verify_checksum(Space::Ids, key, stored).is_ok()) {
-                Some(record) => filter.insert(record),
-                None => is_intact = false,
-            }
-            unread = unread.wrapping_sub(1);
-            ControlFlow::Continue(())
-        });
+        let scanned = snapshot.scan(
+            Space::Ids,
+            KeyRange::ALL,
+            Direction::Forward,
+            &mut |key, stored| {
+                match RecordId::from_slice(key)
+                    .filter(|_| verify_checksum(Space::Ids, key, stored).is_ok())
+                {
+                    Some(record) => filter.insert(record),
+                    None => is_intact = false,
+                }
+                unread = unread.wrapping_sub(1);
+                ControlFlow::Continue(())
+            },
+        );
         (scanned.is_ok() && is_intact && unread == 0).then_some(filter)
     }
 
     /// Returns `false` if `record` certainly has no ID row.
     pub(crate) fn may_contain(&self, record: RecordId) -> bool {
         let hash = xxh3_64(&record.0);
-        self.layers.iter().map_while(OnceLock::get).any(|layer| layer.bits.contains_hash(hash))
+        self.layers
+            .iter()
+            .map_while(OnceLock::get)
+            .any(|layer| layer.bits.contains_hash(hash))
     }
 
     pub(crate) fn insert(&self, record: RecordId) {
@@ -76,7 +88,9 @@ impl IdFilter {
             let layer = layer.get_or_init(|| Layer::new(capacity));
             if layer.len.load(Ordering::Relaxed) < layer.capacity || index + 1 == LAYERS_MAX {
                 let was_present = layer.bits.insert_hash(xxh3_64(&record.0));
-                layer.len.fetch_add(usize::from(!was_present), Ordering::Relaxed);
+                layer
+                    .len
+                    .fetch_add(usize::from(!was_present), Ordering::Relaxed);
                 return;
             }
             capacity = layer.capacity * GROWTH_FACTOR;
@@ -86,8 +100,14 @@ impl IdFilter {
 
 impl Layer {
     fn new(capacity: usize) -> Layer {
-        let bits = AtomicBloomFilter::with_num_bits(capacity * BITS_PER_ID).seed(&0).hashes(PROBES);
-        Layer { bits, capacity, len: AtomicUsize::new(0) }
+        let bits = AtomicBloomFilter::with_num_bits(capacity * BITS_PER_ID)
+            .seed(&0)
+            .hashes(PROBES);
+        Layer {
+            bits,
+            capacity,
+            len: AtomicUsize::new(0),
+        }
     }
 }
 
@@ -116,10 +136,14 @@ mod tests {
     #[test]
     fn filter_grows_without_false_negatives() {
         let mut batch = Batch::new();
-        (0..10).for_each(|number| put_checksummed(&mut batch, Space::Ids, &record(number).0, b"row"));
+        (0..10)
+            .for_each(|number| put_checksummed(&mut batch, Space::Ids, &record(number).0, b"row"));
         let filter = load(&batch).unwrap();
         (10..5_000).for_each(|number| filter.insert(record(number)));
-        let false_positives = (1 << 32..).take(10_000).filter(|number| filter.may_contain(record(*number))).count();
+        let false_positives = (1 << 32..)
+            .take(10_000)
+            .filter(|number| filter.may_contain(record(*number)))
+            .count();
         assert!(false_positives < 800, "{false_positives} of 10,000");
         // Overfill the last layer.
         (5_000..200_000).for_each(|number| filter.insert(record(number)));

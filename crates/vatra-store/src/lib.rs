@@ -62,7 +62,9 @@ mod store;
 #[cfg(test)]
 mod testing;
 
-pub use commit::{COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, Commit, CommitError, Deleted, GROUP_CHANGES};
+pub use commit::{
+    COMMIT_BYTES_MAX, COMMIT_CHANGES_MAX, Commit, CommitError, Deleted, GROUP_CHANGES,
+};
 pub use compression::CompressEntry;
 pub use corruption::{Corruption, CorruptionKind};
 pub use directory::{FORMAT_VERSION, OpenError, StoreLock};

@@ -25,7 +25,10 @@ impl PageLimits {
     /// Returns limits of `rows_max` rows of any size.
     #[must_use]
     pub const fn rows(rows_max: usize) -> PageLimits {
-        PageLimits { rows_max, bytes_max: usize::MAX }
+        PageLimits {
+            rows_max,
+            bytes_max: usize::MAX,
+        }
     }
 }
 
@@ -44,7 +47,12 @@ pub struct Page<T, K> {
 
 impl<T, K> Page<T, K> {
     pub(crate) fn empty() -> Page<T, K> {
-        Page { rows: Vec::new(), corrupt: Vec::new(), last: None, has_more: false }
+        Page {
+            rows: Vec::new(),
+            corrupt: Vec::new(),
+            last: None,
+            has_more: false,
+        }
     }
 }
 
@@ -56,19 +64,36 @@ pub(crate) fn merge_recent(
 ) -> Page<(RecordId, IdRow), RecordId> {
     // Stop at the end of a truncated page: stored rows beyond it have not been read.
     let end = if stored.has_more { stored.last } else { None };
-    let mut keys: BTreeMap<RecordId, Option<IdRow>> =
-        stored.rows.into_iter().map(|(record, id)| (record, Some(id))).collect();
-    keys.extend(stored.corrupt.iter().filter_map(|corruption| Some((RecordId::from_slice(&corruption.key)?, None))));
-    let recent = recent.take_while(|(record, _)| end.is_none_or(|end| *record <= end)).take(limit + 1);
+    let mut keys: BTreeMap<RecordId, Option<IdRow>> = stored
+        .rows
+        .into_iter()
+        .map(|(record, id)| (record, Some(id)))
+        .collect();
+    keys.extend(
+        stored
+            .corrupt
+            .iter()
+            .filter_map(|corruption| Some((RecordId::from_slice(&corruption.key)?, None))),
+    );
+    let recent = recent
+        .take_while(|(record, _)| end.is_none_or(|end| *record <= end))
+        .take(limit + 1);
     keys.extend(recent.map(|(record, id)| (record, Some(id).filter(|id| *id != IdRow::DELETED))));
     let has_more = stored.has_more || keys.len() > limit;
-    let mut page = Page { rows: Vec::new(), corrupt: stored.corrupt, last: None, has_more };
+    let mut page = Page {
+        rows: Vec::new(),
+        corrupt: stored.corrupt,
+        last: None,
+        has_more,
+    };
     for (record, id) in keys.into_iter().take(limit) {
         page.last = Some(record);
         page.rows.extend(id.map(|id| (record, id)));
     }
     let last = page.last;
-    page.corrupt.retain(|corruption| RecordId::from_slice(&corruption.key).is_none_or(|key| Some(key) <= last));
+    page.corrupt.retain(|corruption| {
+        RecordId::from_slice(&corruption.key).is_none_or(|key| Some(key) <= last)
+    });
     page
 }
 
@@ -83,7 +108,12 @@ pub(crate) struct PageBuilder<'a, T, K> {
 impl<'a, T, K> PageBuilder<'a, T, K> {
     pub(crate) fn new(page: &'a mut Page<T, K>, limits: PageLimits) -> PageBuilder<'a, T, K> {
         let rows_max = limits.rows_max.min(PAGE_ROWS_MAX);
-        PageBuilder { page, limits: PageLimits { rows_max, ..limits }, keys_seen: 0, bytes_seen: 0 }
+        PageBuilder {
+            page,
+            limits: PageLimits { rows_max, ..limits },
+            keys_seen: 0,
+            bytes_seen: 0,
+        }
     }
 
     /// Returns whether the page is full, and sets `has_more` accordingly. Call this only when another row exists.

@@ -32,9 +32,23 @@ pub(crate) struct OpenStore {
 const SNAPSHOT_TRIES_MAX: usize = 100;
 
 impl OpenStore {
-    pub(crate) fn new(engine: Box<dyn Engine>, recent: RecentIds, lock: Option<Arc<Locks>>) -> OpenStore {
-        let id_filter = engine.snapshot().ok().and_then(|snapshot| IdFilter::load(&*snapshot, &recent)).map(Arc::new);
-        OpenStore { engine, recent: RecentVersions::new(recent), id_filter, corruption: Arc::default(), _lock: lock }
+    pub(crate) fn new(
+        engine: Box<dyn Engine>,
+        recent: RecentIds,
+        lock: Option<Arc<Locks>>,
+    ) -> OpenStore {
+        let id_filter = engine
+            .snapshot()
+            .ok()
+            .and_then(|snapshot| IdFilter::load(&*snapshot, &recent))
+            .map(Arc::new);
+        OpenStore {
+            engine,
+            recent: RecentVersions::new(recent),
+            id_filter,
+            corruption: Arc::default(),
+            _lock: lock,
+        }
     }
 
     /// Returns an engine snapshot and the matching version of the ID buffer.
@@ -52,10 +66,15 @@ impl OpenStore {
 /// Returns the stage of `snapshot`: the number of its last commit that contained ID rows.
 fn last_stage(snapshot: &dyn EngineSnapshot) -> Result<u64, EngineError> {
     let mut stage = 0;
-    snapshot.scan(Space::Recent, KeyRange::ALL, Direction::Reverse, &mut |key, _| {
-        stage = parse_position_key(key).unwrap_or_default().0;
-        ControlFlow::Break(())
-    })?;
+    snapshot.scan(
+        Space::Recent,
+        KeyRange::ALL,
+        Direction::Reverse,
+        &mut |key, _| {
+            stage = parse_position_key(key).unwrap_or_default().0;
+            ControlFlow::Break(())
+        },
+    )?;
     Ok(stage)
 }
 
@@ -197,7 +216,9 @@ impl Reader {
         if reported.is_empty() {
             return Ok(reported);
         }
-        let corrupt = self.snapshot().and_then(|snapshot| snapshot.filter_corrupt(reported.clone()));
+        let corrupt = self
+            .snapshot()
+            .and_then(|snapshot| snapshot.filter_corrupt(reported.clone()));
         if corrupt.is_err() {
             self.shared.corruption.requeue(reported);
         }
@@ -205,7 +226,10 @@ impl Reader {
     }
 
     /// Runs `read` on a new snapshot, and retries once if the engine was reopened concurrently.
-    fn with_snapshot<T>(&self, read: impl Fn(&Snapshot) -> Result<T, ReadError>) -> Result<T, ReadError> {
+    fn with_snapshot<T>(
+        &self,
+        read: impl Fn(&Snapshot) -> Result<T, ReadError>,
+    ) -> Result<T, ReadError> {
         match self.snapshot().and_then(|snapshot| read(&snapshot)) {
             Err(ReadError::Engine(EngineError::Reopened)) => read(&self.snapshot()?),
             result => result,

@@ -24,25 +24,40 @@ pub(crate) struct MissingRows {
 /// Compares every stream row and document row with the ID rows, and returns the rows to rewrite.
 pub(crate) fn missing_ids(snapshot: &Snapshot) -> Result<MissingRows, ReadError> {
     let mut missing = MissingRows::default();
-    snapshot.raw().scan(Space::Stream, KeyRange::ALL, Direction::Forward, &mut |key, stored| {
-        let row = parse_position_key(key)
-            .and_then(|position| StreamRow::decode(position, verify_checksum(Space::Stream, key, stored).ok()?));
-        if let Some(row) = row.filter(|row| !row.is_notice()) {
-            missing.check_stream_row(snapshot, &row);
-        }
-        continue_if_below_limit(&missing)
-    })?;
-    snapshot.raw().scan(Space::Documents, KeyRange::ALL, Direction::Forward, &mut |key, _| {
-        if let Some(record) = RecordId::from_slice(key) {
-            missing.check_document(snapshot, record);
-        }
-        continue_if_below_limit(&missing)
-    })?;
+    snapshot.raw().scan(
+        Space::Stream,
+        KeyRange::ALL,
+        Direction::Forward,
+        &mut |key, stored| {
+            let row = parse_position_key(key).and_then(|position| {
+                StreamRow::decode(position, verify_checksum(Space::Stream, key, stored).ok()?)
+            });
+            if let Some(row) = row.filter(|row| !row.is_notice()) {
+                missing.check_stream_row(snapshot, &row);
+            }
+            continue_if_below_limit(&missing)
+        },
+    )?;
+    snapshot.raw().scan(
+        Space::Documents,
+        KeyRange::ALL,
+        Direction::Forward,
+        &mut |key, _| {
+            if let Some(record) = RecordId::from_slice(key) {
+                missing.check_document(snapshot, record);
+            }
+            continue_if_below_limit(&missing)
+        },
+    )?;
     Ok(missing)
 }
 
 fn continue_if_below_limit(missing: &MissingRows) -> ControlFlow<()> {
-    if missing.ids.len() < REBUILD_RECORDS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    if missing.ids.len() < REBUILD_RECORDS_MAX {
+        ControlFlow::Continue(())
+    } else {
+        ControlFlow::Break(())
+    }
 }
 
 impl MissingRows {
@@ -55,11 +70,21 @@ impl MissingRows {
         match snapshot.id(row.record) {
             Ok(Some(id)) if id.created <= row.position && row.position <= id.latest => {}
             Ok(Some(id)) if id.created <= row.position && id.created.0 > 0 => {
-                self.ids.insert(row.record, IdRow { latest: row.position, ..id });
+                self.ids.insert(
+                    row.record,
+                    IdRow {
+                        latest: row.position,
+                        ..id
+                    },
+                );
                 self.history.push((row.record, row.position));
             }
             _ => {
-                let id = IdRow { created: row.position, latest: row.position, flags: [0; 8] };
+                let id = IdRow {
+                    created: row.position,
+                    latest: row.position,
+                    flags: [0; 8],
+                };
                 self.ids.insert(row.record, id);
             }
         }
@@ -70,7 +95,14 @@ impl MissingRows {
             id.flags[0] |= IdRow::HAS_DOCUMENT;
         } else if !matches!(snapshot.id(record), Ok(Some(_))) {
             let flags = [IdRow::HAS_DOCUMENT, 0, 0, 0, 0, 0, 0, 0];
-            self.ids.insert(record, IdRow { created: Position(0), latest: Position(0), flags });
+            self.ids.insert(
+                record,
+                IdRow {
+                    created: Position(0),
+                    latest: Position(0),
+                    flags,
+                },
+            );
         }
     }
 }

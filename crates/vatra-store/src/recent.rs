@@ -91,20 +91,30 @@ impl RecentIds {
     /// Returns the buffered ID row of `record`, if any.
     pub(crate) fn id(&self, record: RecordId) -> Option<IdRow> {
         let bucket = self.bucket(bucket_of(record));
-        let index = bucket.binary_search_by_key(&record, |(record, _)| *record).ok()?;
+        let index = bucket
+            .binary_search_by_key(&record, |(record, _)| *record)
+            .ok()?;
         Some(bucket[index].1)
     }
 
     /// Returns the buffered rows in ID order, starting at `record`.
     pub(crate) fn iter_from(&self, record: RecordId) -> impl Iterator<Item = (RecordId, IdRow)> {
         let buckets = (bucket_of(record)..BUCKETS).map(|bucket| self.bucket(bucket));
-        buckets.flatten().copied().skip_while(move |(id, _)| *id < record)
+        buckets
+            .flatten()
+            .copied()
+            .skip_while(move |(id, _)| *id < record)
     }
 
     /// Returns the buffer after a commit of `ids`, and adds the necessary writes to `batch`.
     ///
     /// `first` is the commit's first stream position. Records created at or after it are counted as new.
-    pub(crate) fn staged(&self, ids: &[(RecordId, IdRow)], first: Position, batch: &mut Batch) -> RecentIds {
+    pub(crate) fn staged(
+        &self,
+        ids: &[(RecordId, IdRow)],
+        first: Position,
+        batch: &mut Batch,
+    ) -> RecentIds {
         let mut next = self.clone();
         if ids.is_empty() {
             return next;
@@ -116,8 +126,17 @@ impl RecentIds {
         next.insert(ids);
         next.record_count += ids.iter().filter(|(_, id)| id.created >= first).count() as u64;
         next.delete_obsolete(batch);
-        let row = StageRow { record_count: next.record_count, spilled: (from, to), ids: ids.to_vec() };
-        put_checksummed(batch, Space::Recent, &next.stage.to_be_bytes(), &row.encode());
+        let row = StageRow {
+            record_count: next.record_count,
+            spilled: (from, to),
+            ids: ids.to_vec(),
+        };
+        put_checksummed(
+            batch,
+            Space::Recent,
+            &next.stage.to_be_bytes(),
+            &row.encode(),
+        );
         next
     }
 
@@ -153,7 +172,10 @@ impl RecentIds {
     fn spill(&mut self, incoming: &[(RecordId, IdRow)], batch: &mut Batch) -> u16 {
         let from = self.next_bucket;
         // A tombstone occupies the buffer until it is swept, so deletions also advance the sweep.
-        let deleted = incoming.iter().filter(|(_, id)| *id == IdRow::DELETED).count();
+        let deleted = incoming
+            .iter()
+            .filter(|(_, id)| *id == IdRow::DELETED)
+            .count();
         let wanted = if self.row_count + incoming.len() > RECENT_ROWS_MAX {
             SPILL_ROWS_MIN.max(2 * incoming.len())
         } else {
@@ -207,7 +229,12 @@ impl RecentIds {
                 Ok(index) => Arc::make_mut(bucket)[index].1 = *id,
                 Err(index) => {
                     let (before, after) = bucket.split_at(index);
-                    *bucket = before.iter().chain([&(*record, *id)]).chain(after).copied().collect();
+                    *bucket = before
+                        .iter()
+                        .chain([&(*record, *id)])
+                        .chain(after)
+                        .copied()
+                        .collect();
                     self.row_count += 1;
                 }
             }
@@ -239,7 +266,8 @@ impl RecentIds {
 impl StageRow {
     fn encode(&self) -> Vec<u8> {
         const HEAD_BYTES: usize = 8 + 2 + 2;
-        let mut value = Vec::with_capacity(HEAD_BYTES + self.ids.len() * (RecordId::LEN + ID_VALUE_BYTES));
+        let mut value =
+            Vec::with_capacity(HEAD_BYTES + self.ids.len() * (RecordId::LEN + ID_VALUE_BYTES));
         value.extend(self.record_count.to_be_bytes());
         value.extend(self.spilled.0.to_be_bytes());
         value.extend(self.spilled.1.to_be_bytes());
@@ -253,7 +281,10 @@ impl StageRow {
     fn decode(value: &[u8]) -> Option<StageRow> {
         let mut fields = FieldReader(value);
         let record_count = fields.u64()?;
-        let spilled = (u16::from_be_bytes(fields.take()?), u16::from_be_bytes(fields.take()?));
+        let spilled = (
+            u16::from_be_bytes(fields.take()?),
+            u16::from_be_bytes(fields.take()?),
+        );
         if spilled.0 > spilled.1 || spilled.1 > BUCKETS {
             return None;
         }
@@ -262,7 +293,11 @@ impl StageRow {
             let record = RecordId(fields.take()?);
             ids.push((record, IdRow::decode(&fields.take::<ID_VALUE_BYTES>()?)?));
         }
-        Some(StageRow { record_count, spilled, ids })
+        Some(StageRow {
+            record_count,
+            spilled,
+            ids,
+        })
     }
 }
 
@@ -278,7 +313,11 @@ pub(crate) fn put_checksummed(batch: &mut Batch, space: Space, key: &[u8], value
 /// Returns the child index at each tree level on the path to `bucket`.
 fn path_to(bucket: u16) -> [usize; 3] {
     let bucket = usize::from(bucket);
-    [bucket / FAN_OUT / FAN_OUT, bucket / FAN_OUT % FAN_OUT, bucket % FAN_OUT]
+    [
+        bucket / FAN_OUT / FAN_OUT,
+        bucket / FAN_OUT % FAN_OUT,
+        bucket % FAN_OUT,
+    ]
 }
 
 fn bucket_of(record: RecordId) -> u16 {
@@ -293,17 +332,27 @@ pub(crate) struct RecentVersions {
 
 impl RecentVersions {
     pub(crate) fn new(first: RecentIds) -> RecentVersions {
-        RecentVersions { versions: Mutex::new(VecDeque::from([Arc::new(first)])) }
+        RecentVersions {
+            versions: Mutex::new(VecDeque::from([Arc::new(first)])),
+        }
     }
 
     /// Returns the version after the last commit.
     pub(crate) fn latest(&self) -> Arc<RecentIds> {
-        Arc::clone(self.lock().back().expect("at least one version should exist"))
+        Arc::clone(
+            self.lock()
+                .back()
+                .expect("at least one version should exist"),
+        )
     }
 
     /// Returns the version for `stage`, unless it has been evicted.
     pub(crate) fn of_stage(&self, stage: u64) -> Option<Arc<RecentIds>> {
-        self.lock().iter().rev().find(|version| version.stage == stage).map(Arc::clone)
+        self.lock()
+            .iter()
+            .rev()
+            .find(|version| version.stage == stage)
+            .map(Arc::clone)
     }
 
     /// Adds the version for an upcoming commit. It must be available before the commit's rows become visible.
@@ -319,7 +368,10 @@ impl RecentVersions {
     pub(crate) fn roll_back(&self) {
         let mut versions = self.lock();
         versions.pop_back();
-        assert!(!versions.is_empty(), "only an added version may be rolled back");
+        assert!(
+            !versions.is_empty(),
+            "only an added version may be rolled back"
+        );
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<RecentIds>>> {

@@ -84,7 +84,11 @@ impl IdRow {
     /// row is rebuilt from the stream.
     pub const HAS_DOCUMENT: u8 = 1;
     /// A tombstone. In a commit, it deletes the record's ID row and document.
-    pub const DELETED: IdRow = IdRow { created: Position(0), latest: Position(0), flags: [0xff; 8] };
+    pub const DELETED: IdRow = IdRow {
+        created: Position(0),
+        latest: Position(0),
+        flags: [0xff; 8],
+    };
 }
 
 /// The key of a store-wide value.
@@ -140,7 +144,11 @@ pub(crate) fn stray_key(log: LogId, seq: Seq, hash: EntryHash) -> [u8; STRAY_KEY
 
 pub(crate) fn parse_stray_key(key: &[u8]) -> Option<(LogId, Seq, EntryHash)> {
     let mut fields = FieldReader(key);
-    let parsed = (LogId(fields.take()?), Seq(fields.u64()?), EntryHash(fields.take()?));
+    let parsed = (
+        LogId(fields.take()?),
+        Seq(fields.u64()?),
+        EntryHash(fields.take()?),
+    );
     fields.end(parsed)
 }
 
@@ -174,7 +182,12 @@ impl StreamRow {
             &self.received.0.to_be_bytes(),
         ]);
         let before = self.before.as_ref().map_or(&[][..], |before| &before[..]);
-        [&fixed[..], before, self.key.as_ref().map_or(&[], |key| &key.0[..])].concat()
+        [
+            &fixed[..],
+            before,
+            self.key.as_ref().map_or(&[], |key| &key.0[..]),
+        ]
+        .concat()
     }
 
     pub(crate) fn decode(position: Position, value: &[u8]) -> Option<StreamRow> {
@@ -198,12 +211,20 @@ impl StreamRow {
 
 impl IdRow {
     pub(crate) fn encode(&self) -> [u8; ID_VALUE_BYTES] {
-        joined(&[&self.created.0.to_be_bytes(), &self.latest.0.to_be_bytes(), &self.flags])
+        joined(&[
+            &self.created.0.to_be_bytes(),
+            &self.latest.0.to_be_bytes(),
+            &self.flags,
+        ])
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<IdRow> {
         let mut fields = FieldReader(value);
-        let row = IdRow { created: Position(fields.u64()?), latest: Position(fields.u64()?), flags: fields.take()? };
+        let row = IdRow {
+            created: Position(fields.u64()?),
+            latest: Position(fields.u64()?),
+            flags: fields.take()?,
+        };
         fields.end(row)
     }
 }
@@ -263,30 +284,55 @@ mod tests {
     fn rows_and_keys_round_trip() {
         for before in [None, Some([8; SUMMARY_BYTES])] {
             for key in [None, Some(KeyId([9; 16]))] {
-                let row = StreamRow { before, key, ..stream_row() };
+                let row = StreamRow {
+                    before,
+                    key,
+                    ..stream_row()
+                };
                 assert_eq!(StreamRow::decode(row.position, &row.encode()), Some(row));
                 assert_eq!(StreamRow::decode(row.position, &row.encode()[1..]), None);
             }
         }
-        let id = IdRow { created: Position(1), latest: Position(2), flags: [3; 8] };
+        let id = IdRow {
+            created: Position(1),
+            latest: Position(2),
+            flags: [3; 8],
+        };
         assert_eq!(IdRow::decode(&id.encode()), Some(id));
         assert_eq!(IdRow::decode(&[0; 25]), None);
-        assert_eq!(parse_entry_key(&entry_key(LogId([1; 16]), Seq(2))), Some((LogId([1; 16]), Seq(2))));
+        assert_eq!(
+            parse_entry_key(&entry_key(LogId([1; 16]), Seq(2))),
+            Some((LogId([1; 16]), Seq(2)))
+        );
         let hash = EntryHash([3; 32]);
-        assert_eq!(parse_stray_key(&stray_key(LogId([1; 16]), Seq(2), hash)), Some((LogId([1; 16]), Seq(2), hash)));
+        assert_eq!(
+            parse_stray_key(&stray_key(LogId([1; 16]), Seq(2), hash)),
+            Some((LogId([1; 16]), Seq(2), hash))
+        );
         let key = history_key(RecordId([1; 16]), Position(2));
-        assert_eq!(parse_history_key(&key), Some((RecordId([1; 16]), Position(2))));
+        assert_eq!(
+            parse_history_key(&key),
+            Some((RecordId([1; 16]), Position(2)))
+        );
     }
 
     #[test]
     fn layouts_match_golden_bytes() {
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let hex = |bytes: &[u8]| {
+            bytes
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect::<String>()
+        };
         assert_eq!(
             hex(&stream_row().encode()),
             "01010101010101010101010101010101000000000000000200030404040404040404040404040404040405\
              06060606060606060606060606060606060606060606060606060606060606060000000000000007"
         );
-        assert_eq!(hex(&entry_key(LogId([1; 16]), Seq(2))), "010101010101010101010101010101010000000000000002");
+        assert_eq!(
+            hex(&entry_key(LogId([1; 16]), Seq(2))),
+            "010101010101010101010101010101010000000000000002"
+        );
     }
 
     #[test]

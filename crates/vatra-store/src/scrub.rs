@@ -43,15 +43,25 @@ impl CorruptionTracker {
         if let Some(entry) = entry.filter(|_| state.unreported.len() < CORRUPT_ROWS_MAX) {
             state.unreported.insert(entry);
         }
-        state.rows.len() < CORRUPT_ROWS_MAX && state.rows.insert((corruption.space, corruption.key.clone()))
+        state.rows.len() < CORRUPT_ROWS_MAX
+            && state
+                .rows
+                .insert((corruption.space, corruption.key.clone()))
     }
 
     /// Records that the entries `from..to` of `log` are missing. The consumer decides whether they should exist.
     fn record_gap(&self, log: LogId, from: Seq, to: Seq) {
         let mut state = self.lock();
         // Pruning leaves many gaps. Limit them to half the capacity, so that they cannot crowd out real corruption.
-        let capacity = (CORRUPT_ROWS_MAX / 2).saturating_sub(state.unreported.len()).min(GAP_MAX);
-        state.unreported.extend((from.0..to.0).rev().map(|seq| (log, Seq(seq))).take(capacity));
+        let capacity = (CORRUPT_ROWS_MAX / 2)
+            .saturating_sub(state.unreported.len())
+            .min(GAP_MAX);
+        state.unreported.extend(
+            (from.0..to.0)
+                .rev()
+                .map(|seq| (log, Seq(seq)))
+                .take(capacity),
+        );
     }
 
     /// Stops tracking the rows that `batch` has rewritten.
@@ -95,14 +105,27 @@ impl CorruptionTracker {
     }
 
     /// Updates the tracker after a scan of the keys in `(after, last]`, of which only `corrupt` were corrupt.
-    fn mark_scanned(&self, space: Space, after: Option<&[u8]>, last: Option<&[u8]>, corrupt: &[Corruption]) {
+    fn mark_scanned(
+        &self,
+        space: Space,
+        after: Option<&[u8]>,
+        last: Option<&[u8]>,
+        corrupt: &[Corruption],
+    ) {
         let mut state = self.lock();
         if state.rows.is_empty() {
             return;
         }
-        let corrupt: BTreeSet<&[u8]> = corrupt.iter().map(|corruption| &corruption.key[..]).collect();
-        let is_outside = |key: &[u8]| after.is_some_and(|after| key <= after) || last.is_some_and(|last| key > last);
-        state.rows.retain(|(row_space, key)| *row_space != space || is_outside(key) || corrupt.contains(&key[..]));
+        let corrupt: BTreeSet<&[u8]> = corrupt
+            .iter()
+            .map(|corruption| &corruption.key[..])
+            .collect();
+        let is_outside = |key: &[u8]| {
+            after.is_some_and(|after| key <= after) || last.is_some_and(|last| key > last)
+        };
+        state.rows.retain(|(row_space, key)| {
+            *row_space != space || is_outside(key) || corrupt.contains(&key[..])
+        });
     }
 
     fn lock(&self) -> MutexGuard<'_, TrackerState> {
@@ -136,42 +159,64 @@ impl Snapshot {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn scrub(&self, space: Space, after: Option<&[u8]>, limits: PageLimits) -> Result<ScrubReport, ReadError> {
+    pub fn scrub(
+        &self,
+        space: Space,
+        after: Option<&[u8]>,
+        limits: PageLimits,
+    ) -> Result<ScrubReport, ReadError> {
         let from = after.map(successor);
         let mut progress = ScrubReport::default();
         let mut inspector = ();
         let mut checker = Checker::new(self, &mut inspector).after(after);
         let mut previous = after.and_then(parse_entry_key);
-        let range = KeyRange { from: from.as_deref(), to: None };
-        self.raw().scan(space, range, Direction::Forward, &mut |key, stored| {
-            if progress.rows as usize >= limits.rows_max || progress.bytes as usize >= limits.bytes_max {
-                progress.has_more = true;
-                return ControlFlow::Break(());
-            }
-            progress.rows += 1;
-            progress.bytes += stored.len() as u64;
-            let entry = parse_entry_key(key).filter(|_| space == Space::Entries);
-            if let (Some((log, seq)), Some((before, last))) = (entry, previous)
-                && log == before
-                && seq.0 > last.0 + 1
-            {
-                self.corruption.record_gap(log, Seq(last.0 + 1), seq);
-            }
-            previous = entry;
-            progress.last = Some(key.to_vec());
-            checker.check_stored(space, key, stored);
-            ControlFlow::Continue(())
-        })?;
+        let range = KeyRange {
+            from: from.as_deref(),
+            to: None,
+        };
+        self.raw()
+            .scan(space, range, Direction::Forward, &mut |key, stored| {
+                if progress.rows as usize >= limits.rows_max
+                    || progress.bytes as usize >= limits.bytes_max
+                {
+                    progress.has_more = true;
+                    return ControlFlow::Break(());
+                }
+                progress.rows += 1;
+                progress.bytes += stored.len() as u64;
+                let entry = parse_entry_key(key).filter(|_| space == Space::Entries);
+                if let (Some((log, seq)), Some((before, last))) = (entry, previous)
+                    && log == before
+                    && seq.0 > last.0 + 1
+                {
+                    self.corruption.record_gap(log, Seq(last.0 + 1), seq);
+                }
+                previous = entry;
+                progress.last = Some(key.to_vec());
+                checker.check_stored(space, key, stored);
+                ControlFlow::Continue(())
+            })?;
         let report = checker.report;
-        let entry_findings = report.findings.iter().filter(|finding| finding.concerns_entry()).count() as u64;
+        let entry_findings = report
+            .findings
+            .iter()
+            .filter(|finding| finding.concerns_entry())
+            .count() as u64;
         progress.inconsistent = report.findings_count - entry_findings;
         if progress.inconsistent > 0 {
             self.corruption.record_inconsistency();
         }
-        let corrupt = report.findings.into_iter().filter_map(|finding| match finding.kind {
-            FindingKind::Corrupt(why) => Some(Corruption { space, key: finding.key, kind: why }),
-            _ => None,
-        });
+        let corrupt = report
+            .findings
+            .into_iter()
+            .filter_map(|finding| match finding.kind {
+                FindingKind::Corrupt(why) => Some(Corruption {
+                    space,
+                    key: finding.key,
+                    kind: why,
+                }),
+                _ => None,
+            });
         let corrupt: Vec<Corruption> = corrupt.collect();
         progress.corrupt = corrupt.len() as u64;
         self.record_corruption(&corrupt);

@@ -13,7 +13,9 @@ use crate::engine::{Direction, EngineError, EngineSnapshot, KeyRange};
 use crate::id_filter::IdFilter;
 use crate::page::{PAGE_ROWS_MAX, Page, PageBuilder, PageLimits, merge_recent};
 use crate::recent::RecentIds;
-use crate::rows::{EntryRow, IdRow, MetaKey, StrayRow, entry_key, parse_entry_key, parse_stray_key, stray_key};
+use crate::rows::{
+    EntryRow, IdRow, MetaKey, StrayRow, entry_key, parse_entry_key, parse_stray_key, stray_key,
+};
 use crate::scrub::CorruptionTracker;
 use crate::space::Space;
 
@@ -111,9 +113,22 @@ impl Snapshot {
         let mut all: Page<(LogId, Vec<u8>), LogId> = Page::empty();
         loop {
             let from = all.last.map(|log| successor(&log.0));
-            let (range, limits) = (KeyRange { from: from.as_deref(), to: None }, PageLimits::rows(PAGE_ROWS_MAX));
+            let (range, limits) = (
+                KeyRange {
+                    from: from.as_deref(),
+                    to: None,
+                },
+                PageLimits::rows(PAGE_ROWS_MAX),
+            );
             let row = |log, value: &[u8]| Some((log, value.to_vec()));
-            let page = self.page(Space::Logs, range, Direction::Forward, limits, LogId::from_slice, row)?;
+            let page = self.page(
+                Space::Logs,
+                range,
+                Direction::Forward,
+                limits,
+                LogId::from_slice,
+                row,
+            )?;
             all.rows.extend(page.rows);
             all.corrupt.extend(page.corrupt);
             all.last = page.last.or(all.last);
@@ -127,13 +142,32 @@ impl Snapshot {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn strays(&self, log: LogId, limits: PageLimits) -> Result<Page<StrayRow, (LogId, Seq, EntryHash)>, ReadError> {
+    pub fn strays(
+        &self,
+        log: LogId,
+        limits: PageLimits,
+    ) -> Result<Page<StrayRow, (LogId, Seq, EntryHash)>, ReadError> {
         let from = stray_key(log, Seq(0), EntryHash::ZERO);
         let to = stray_key(log, Seq(u64::MAX), EntryHash([0xff; 32]));
-        let range = KeyRange { from: Some(&from), to: Some(&to) };
-        self.page(Space::Strays, range, Direction::Forward, limits, parse_stray_key, |(log, seq, hash), value| {
-            Some(StrayRow { log, seq, hash, bytes: value.to_vec() })
-        })
+        let range = KeyRange {
+            from: Some(&from),
+            to: Some(&to),
+        };
+        self.page(
+            Space::Strays,
+            range,
+            Direction::Forward,
+            limits,
+            parse_stray_key,
+            |(log, seq, hash), value| {
+                Some(StrayRow {
+                    log,
+                    seq,
+                    hash,
+                    bytes: value.to_vec(),
+                })
+            },
+        )
     }
 
     /// Returns the ID row of `record`, or `None` if the record is unknown.
@@ -141,14 +175,21 @@ impl Snapshot {
     /// # Errors
     /// See [`ReadError`].
     pub fn id(&self, record: RecordId) -> Result<Option<IdRow>, ReadError> {
-        if self.id_filter.as_ref().is_some_and(|filter| !filter.may_contain(record)) {
+        if self
+            .id_filter
+            .as_ref()
+            .is_some_and(|filter| !filter.may_contain(record))
+        {
             return Ok(None);
         }
         if let Some(id) = self.recent.id(record) {
             return Ok(Some(id).filter(|id| *id != IdRow::DELETED));
         }
-        let Some(value) = self.value(Space::Ids, &record.0)? else { return Ok(None) };
-        self.decoded(Space::Ids, &record.0, IdRow::decode(&value)).map(Some)
+        let Some(value) = self.value(Space::Ids, &record.0)? else {
+            return Ok(None);
+        };
+        self.decoded(Space::Ids, &record.0, IdRow::decode(&value))
+            .map(Some)
     }
 
     /// Returns up to `limit` ID rows in ID order, starting after `after` or at the first record.
@@ -167,7 +208,10 @@ impl Snapshot {
                 Some(next) => RecordId(next.to_be_bytes()),
             },
         };
-        let range = KeyRange { from: Some(&start.0), to: None };
+        let range = KeyRange {
+            from: Some(&start.0),
+            to: None,
+        };
         let stored = self.page(
             Space::Ids,
             range,
@@ -176,7 +220,11 @@ impl Snapshot {
             RecordId::from_slice,
             |record, value| Some((record, IdRow::decode(value)?)),
         )?;
-        Ok(merge_recent(stored, self.recent.iter_from(start), limit.min(PAGE_ROWS_MAX)))
+        Ok(merge_recent(
+            stored,
+            self.recent.iter_from(start),
+            limit.min(PAGE_ROWS_MAX),
+        ))
     }
 
     /// Returns the document of `record` in the caller's encoding, or `None` if the record was never edited.
@@ -197,10 +245,18 @@ impl Snapshot {
         limits: PageLimits,
     ) -> Result<Page<(RecordId, Vec<u8>), RecordId>, ReadError> {
         let from = after.map(|record| successor(&record.0));
-        let range = KeyRange { from: from.as_deref(), to: None };
-        self.page(Space::Documents, range, Direction::Forward, limits, RecordId::from_slice, |record, value| {
-            Some((record, value.to_vec()))
-        })
+        let range = KeyRange {
+            from: from.as_deref(),
+            to: None,
+        };
+        self.page(
+            Space::Documents,
+            range,
+            Direction::Forward,
+            limits,
+            RecordId::from_slice,
+            |record, value| Some((record, value.to_vec())),
+        )
     }
 
     /// Returns a store-wide value.
@@ -223,17 +279,39 @@ impl Snapshot {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn index_with_prefix(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<SmallRows, ReadError> {
+    pub fn index_with_prefix(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<SmallRows, ReadError> {
         let from = after.map_or_else(|| prefix.to_vec(), successor);
-        self.small_rows(Space::Index, prefix, KeyRange { from: Some(&from), to: None }, Direction::Forward, limit)
+        self.small_rows(
+            Space::Index,
+            prefix,
+            KeyRange {
+                from: Some(&from),
+                to: None,
+            },
+            Direction::Forward,
+            limit,
+        )
     }
 
     /// Returns up to `limit` index rows whose keys start with `prefix`, in descending order, starting at `last`.
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn index_up_to(&self, prefix: &[u8], last: &[u8], limit: usize) -> Result<SmallRows, ReadError> {
-        let range = KeyRange { from: Some(prefix), to: Some(last) };
+    pub fn index_up_to(
+        &self,
+        prefix: &[u8],
+        last: &[u8],
+        limit: usize,
+    ) -> Result<SmallRows, ReadError> {
+        let range = KeyRange {
+            from: Some(prefix),
+            to: Some(last),
+        };
         self.small_rows(Space::Index, prefix, range, Direction::Reverse, limit)
     }
 
@@ -248,14 +326,16 @@ impl Snapshot {
         let mut page = Page::empty();
         let limits = PageLimits::rows(limit);
         let mut builder = PageBuilder::new(&mut page, limits);
-        self.engine.scan(space, range, direction, &mut |key, stored| {
-            if !key.starts_with(prefix) || builder.is_full() {
-                return ControlFlow::Break(());
-            }
-            let row = verify_checksum(space, key, stored).map(|value| (key.to_vec(), value.to_vec()));
-            builder.add(key.to_vec(), stored.len(), row);
-            ControlFlow::Continue(())
-        })?;
+        self.engine
+            .scan(space, range, direction, &mut |key, stored| {
+                if !key.starts_with(prefix) || builder.is_full() {
+                    return ControlFlow::Break(());
+                }
+                let row =
+                    verify_checksum(space, key, stored).map(|value| (key.to_vec(), value.to_vec()));
+                builder.add(key.to_vec(), stored.len(), row);
+                ControlFlow::Continue(())
+            })?;
         self.record_corruption(&page.corrupt);
         Ok(page)
     }
@@ -265,7 +345,13 @@ impl Snapshot {
     /// # Errors
     /// See [`ReadError`].
     pub fn site_rows(&self) -> Result<SmallRows, ReadError> {
-        self.small_rows(Space::Site, &[], KeyRange::ALL, Direction::Forward, PAGE_ROWS_MAX)
+        self.small_rows(
+            Space::Site,
+            &[],
+            KeyRange::ALL,
+            Direction::Forward,
+            PAGE_ROWS_MAX,
+        )
     }
 
     /// Returns the number of rows of each kind. Takes constant time, except with sled, which scans the rows.
@@ -285,7 +371,12 @@ impl Snapshot {
 
     /// Wraps an engine snapshot during startup, while the ID buffer is still being loaded.
     pub(crate) fn while_loading(engine: Box<dyn EngineSnapshot>, recent: RecentIds) -> Snapshot {
-        Snapshot { engine, recent: Arc::new(recent), id_filter: None, corruption: Arc::default() }
+        Snapshot {
+            engine,
+            recent: Arc::new(recent),
+            id_filter: None,
+            corruption: Arc::default(),
+        }
     }
 
     /// Returns the engine snapshot, for checks that need unverified rows.
@@ -302,11 +393,25 @@ impl Snapshot {
         direction: Direction,
     ) -> Result<Page<EntryRow, Seq>, ReadError> {
         let (from, to) = (entry_key(log, from), entry_key(log, to));
-        let range = KeyRange { from: Some(&from), to: Some(&to) };
+        let range = KeyRange {
+            from: Some(&from),
+            to: Some(&to),
+        };
         let seq_of = |key: &[u8]| parse_entry_key(key).map(|(_, seq)| seq);
-        self.page(Space::Entries, range, direction, limits, seq_of, |seq, value| {
-            Some(EntryRow { log, seq, bytes: value.to_vec() })
-        })
+        self.page(
+            Space::Entries,
+            range,
+            direction,
+            limits,
+            seq_of,
+            |seq, value| {
+                Some(EntryRow {
+                    log,
+                    seq,
+                    bytes: value.to_vec(),
+                })
+            },
+        )
     }
 
     /// Reads the rows of `range` up to `limits`. Corrupt rows are listed separately and skipped.
@@ -321,27 +426,35 @@ impl Snapshot {
     ) -> Result<Page<T, K>, ReadError> {
         let mut page = Page::empty();
         let mut builder = PageBuilder::new(&mut page, limits);
-        self.engine.scan(space, range, direction, &mut |key, stored| {
-            if builder.is_full() {
-                return ControlFlow::Break(());
-            }
-            let corruption = |kind| Corruption { space, key: key.to_vec(), kind };
-            match parse_key(key) {
-                None => builder.add_corrupt(corruption(CorruptionKind::Key)),
-                Some(parsed) => {
-                    let row = verify_checksum(space, key, stored)
-                        .and_then(|value| decode(parsed, value).ok_or_else(|| corruption(CorruptionKind::Value)));
-                    builder.add(parsed, stored.len(), row);
+        self.engine
+            .scan(space, range, direction, &mut |key, stored| {
+                if builder.is_full() {
+                    return ControlFlow::Break(());
                 }
-            }
-            ControlFlow::Continue(())
-        })?;
+                let corruption = |kind| Corruption {
+                    space,
+                    key: key.to_vec(),
+                    kind,
+                };
+                match parse_key(key) {
+                    None => builder.add_corrupt(corruption(CorruptionKind::Key)),
+                    Some(parsed) => {
+                        let row = verify_checksum(space, key, stored).and_then(|value| {
+                            decode(parsed, value).ok_or_else(|| corruption(CorruptionKind::Value))
+                        });
+                        builder.add(parsed, stored.len(), row);
+                    }
+                }
+                ControlFlow::Continue(())
+            })?;
         self.record_corruption(&page.corrupt);
         Ok(page)
     }
 
     fn value(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        let Some(mut stored) = self.engine.get(space, key)? else { return Ok(None) };
+        let Some(mut stored) = self.engine.get(space, key)? else {
+            return Ok(None);
+        };
         match verify_checksum(space, key, &stored).map(<[u8]>::len) {
             Ok(len) => {
                 stored.truncate(len);
@@ -352,7 +465,13 @@ impl Snapshot {
     }
 
     fn decoded<T>(&self, space: Space, key: &[u8], row: Option<T>) -> Result<T, ReadError> {
-        row.ok_or_else(|| self.corruption_error(Corruption { space, key: key.to_vec(), kind: CorruptionKind::Value }))
+        row.ok_or_else(|| {
+            self.corruption_error(Corruption {
+                space,
+                key: key.to_vec(),
+                kind: CorruptionKind::Value,
+            })
+        })
     }
 
     fn corruption_error(&self, corruption: Corruption) -> ReadError {
@@ -361,7 +480,10 @@ impl Snapshot {
     }
 
     pub(crate) fn record_corruption(&self, corrupt: &[Corruption]) {
-        for corruption in corrupt.iter().filter(|corruption| self.corruption.record(corruption)) {
+        for corruption in corrupt
+            .iter()
+            .filter(|corruption| self.corruption.record(corruption))
+        {
             tracing::error!(%corruption, "corrupt row detected; it will not be served");
         }
     }

@@ -13,7 +13,9 @@ use crate::directory::{OpenError, StoreDirectory};
 use crate::engine::fault::reason;
 use crate::engine::journal::JournaledEngine;
 use crate::engine::redb_engine::RedbEngine;
-use crate::engine::{Batch, Direction, Engine, EngineError, EngineKind, Health, KeyRange, MemoryDisk, ReadOnlyReason};
+use crate::engine::{
+    Batch, Direction, Engine, EngineError, EngineKind, Health, KeyRange, MemoryDisk, ReadOnlyReason,
+};
 use crate::reader::{OpenStore, Reader};
 use crate::rebuild::missing_ids;
 use crate::recent::{self, RecentIds};
@@ -38,7 +40,11 @@ pub struct OpenOptions {
 
 impl Default for OpenOptions {
     fn default() -> OpenOptions {
-        OpenOptions { engine: EngineKind::default(), cache_bytes: CACHE_BYTES_DEFAULT, compress_entry: |_, _| None }
+        OpenOptions {
+            engine: EngineKind::default(),
+            cache_bytes: CACHE_BYTES_DEFAULT,
+            compress_entry: |_, _| None,
+        }
     }
 }
 
@@ -61,14 +67,30 @@ impl Store {
     /// # Errors
     /// See [`OpenError`].
     pub fn open(dir: &Path, options: OpenOptions) -> Result<Store, OpenError> {
-        if options.engine == EngineKind::Memory || (options.engine == EngineKind::Sled && !cfg!(feature = "sled")) {
-            return Err(OpenError::EngineNotBuilt { engine: options.engine });
+        if options.engine == EngineKind::Memory
+            || (options.engine == EngineKind::Sled && !cfg!(feature = "sled"))
+        {
+            return Err(OpenError::EngineNotBuilt {
+                engine: options.engine,
+            });
         }
         let mut directory = StoreDirectory::acquire(dir, options.engine)?;
         let mut engine = open_engine(&directory, options);
         let is_full = match &engine {
-            Ok(engine) => matches!(engine.health(), Health::ReadOnly { reason: ReadOnlyReason::Full, .. }),
-            Err(error) => matches!(error, OpenError::Engine { source: EngineError::Full(_), .. }),
+            Ok(engine) => matches!(
+                engine.health(),
+                Health::ReadOnly {
+                    reason: ReadOnlyReason::Full,
+                    ..
+                }
+            ),
+            Err(error) => matches!(
+                error,
+                OpenError::Engine {
+                    source: EngineError::Full(_),
+                    ..
+                }
+            ),
         };
         // Recovery may need to write. On a full disk, release the reserved space and try once more.
         if is_full && directory.release_ballast() {
@@ -78,8 +100,12 @@ impl Store {
         let engine = engine?;
         directory.mark_complete()?;
         let ballast_is_missing = !directory.ensure_ballast();
-        Store::from_engine(engine, Some(directory), ballast_is_missing)
-            .map_err(|source| OpenError::Engine { dir: dir.to_path_buf(), source })
+        Store::from_engine(engine, Some(directory), ballast_is_missing).map_err(|source| {
+            OpenError::Engine {
+                dir: dir.to_path_buf(),
+                source,
+            }
+        })
     }
 
     /// Opens the store on a simulated disk.
@@ -106,15 +132,24 @@ impl Store {
         let recent = load_recent(&*engine)?;
         let lock = directory.as_ref().map(StoreDirectory::lock);
         let shared = Arc::new(OpenStore::new(engine, recent, lock));
-        let reader = Reader { shared: Arc::clone(&shared) };
+        let reader = Reader {
+            shared: Arc::clone(&shared),
+        };
         let last = reader.last_position().map_err(as_engine_error)?;
-        Ok(Store { shared, next_position: Position(last.0 + 1), directory, ballast_is_missing })
+        Ok(Store {
+            shared,
+            next_position: Position(last.0 + 1),
+            directory,
+            ballast_is_missing,
+        })
     }
 
     /// Returns a reader of this store.
     #[must_use]
     pub fn reader(&self) -> Reader {
-        Reader { shared: Arc::clone(&self.shared) }
+        Reader {
+            shared: Arc::clone(&self.shared),
+        }
     }
 
     /// Returns the stream position that the next change must use.
@@ -134,7 +169,11 @@ impl Store {
         Ok(())
     }
 
-    fn commit_with_ids(&mut self, ids: &[(RecordId, IdRow)], batch: &mut Batch) -> Result<(), CommitError> {
+    fn commit_with_ids(
+        &mut self,
+        ids: &[(RecordId, IdRow)],
+        batch: &mut Batch,
+    ) -> Result<(), CommitError> {
         if let Some(filter) = &self.shared.id_filter {
             ids.iter().for_each(|(record, _)| filter.insert(*record));
         }
@@ -153,7 +192,10 @@ impl Store {
         }
         self.shared.corruption.mark_written(batch);
         if self.ballast_is_missing {
-            self.ballast_is_missing = !self.directory.as_ref().is_some_and(StoreDirectory::ensure_ballast);
+            self.ballast_is_missing = !self
+                .directory
+                .as_ref()
+                .is_some_and(StoreDirectory::ensure_ballast);
         }
         Ok(())
     }
@@ -172,13 +214,22 @@ impl Store {
         const BATCH_BYTES: usize = 4 << 20;
         let (mut batch, mut written) = (Batch::new(), Ok(()));
         for space in Space::ALL {
-            source.raw().scan(space, KeyRange::ALL, Direction::Forward, &mut |key, stored| {
-                batch.put(space, key, stored);
-                if batch.byte_len() >= BATCH_BYTES && written.is_ok() {
-                    written = self.engine().commit(&std::mem::take(&mut batch));
-                }
-                if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })?;
+            source.raw().scan(
+                space,
+                KeyRange::ALL,
+                Direction::Forward,
+                &mut |key, stored| {
+                    batch.put(space, key, stored);
+                    if batch.byte_len() >= BATCH_BYTES && written.is_ok() {
+                        written = self.engine().commit(&std::mem::take(&mut batch));
+                    }
+                    if written.is_ok() {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(())
+                    }
+                },
+            )?;
         }
         written.and_then(|()| self.engine().commit(&batch))
     }
@@ -201,18 +252,27 @@ fn load_recent(engine: &dyn Engine) -> Result<RecentIds, EngineError> {
     let snapshot = engine.snapshot()?;
     let mut recent = RecentIds::new();
     let mut corrupt = Vec::new();
-    snapshot.scan(Space::Recent, KeyRange::ALL, Direction::Forward, &mut |key, stored| {
-        let replayed = parse_position_key(key)
-            .and_then(|stage| recent.replay(stage.0, verify_checksum(Space::Recent, key, stored).ok()?));
-        if replayed.is_none() {
-            corrupt.push(key.to_vec());
-        }
-        ControlFlow::Continue(())
-    })?;
+    snapshot.scan(
+        Space::Recent,
+        KeyRange::ALL,
+        Direction::Forward,
+        &mut |key, stored| {
+            let replayed = parse_position_key(key).and_then(|stage| {
+                recent.replay(stage.0, verify_checksum(Space::Recent, key, stored).ok()?)
+            });
+            if replayed.is_none() {
+                corrupt.push(key.to_vec());
+            }
+            ControlFlow::Continue(())
+        },
+    )?;
     if corrupt.is_empty() {
         return Ok(recent);
     }
-    tracing::error!(rows = corrupt.len(), "corrupt ID rows; rebuilding them from the stream");
+    tracing::error!(
+        rows = corrupt.len(),
+        "corrupt ID rows; rebuilding them from the stream"
+    );
     let snapshot = Snapshot::while_loading(snapshot, recent.clone());
     let missing = missing_ids(&snapshot).map_err(as_engine_error)?;
     let last = snapshot.last_position().map_err(as_engine_error)?;
@@ -229,7 +289,11 @@ fn load_recent(engine: &dyn Engine) -> Result<RecentIds, EngineError> {
         Err(error) if reason(&error) == ReadOnlyReason::Corrupt => Err(error),
         Err(error) => {
             tracing::error!(%error, "failed to persist rebuilt ID rows; they will be rebuilt at the next start");
-            let last_stage = corrupt.iter().filter_map(|key| parse_position_key(key)).max().unwrap_or_default();
+            let last_stage = corrupt
+                .iter()
+                .filter_map(|key| parse_position_key(key))
+                .max()
+                .unwrap_or_default();
             recent.insert_unpersisted(&ids, last_stage.0);
             Ok(recent)
         }
@@ -239,24 +303,36 @@ fn load_recent(engine: &dyn Engine) -> Result<RecentIds, EngineError> {
 fn as_engine_error(error: ReadError) -> EngineError {
     match error {
         ReadError::Engine(error) => error,
-        ReadError::Corrupt(corruption) => {
-            EngineError::Corrupt { location: corruption.space.name(), detail: corruption.to_string() }
-        }
+        ReadError::Corrupt(corruption) => EngineError::Corrupt {
+            location: corruption.space.name(),
+            detail: corruption.to_string(),
+        },
     }
 }
 
-fn open_engine(directory: &StoreDirectory, options: OpenOptions) -> Result<Box<dyn Engine>, OpenError> {
+fn open_engine(
+    directory: &StoreDirectory,
+    options: OpenOptions,
+) -> Result<Box<dyn Engine>, OpenError> {
     let opened: Result<Box<dyn Engine>, EngineError> = match options.engine {
         EngineKind::Redb => RedbEngine::open(&directory.data_path(), options.cache_bytes)
             .map(|engine| CompressingEngine::new(engine, options.compress_entry))
             .and_then(|engine| JournaledEngine::open(Box::new(engine), directory.path()))
             .map(|engine| Box::new(engine) as Box<dyn Engine>),
         #[cfg(feature = "sled")]
-        EngineKind::Sled => crate::engine::sled_engine::SledEngine::open(&directory.data_path(), options.cache_bytes)
-            .map(|engine| Box::new(CompressingEngine::new(engine, options.compress_entry)) as Box<dyn Engine>),
+        EngineKind::Sled => crate::engine::sled_engine::SledEngine::open(
+            &directory.data_path(),
+            options.cache_bytes,
+        )
+        .map(|engine| {
+            Box::new(CompressingEngine::new(engine, options.compress_entry)) as Box<dyn Engine>
+        }),
         engine => return Err(OpenError::EngineNotBuilt { engine }),
     };
-    opened.map_err(|source| OpenError::Engine { dir: directory.path().to_path_buf(), source })
+    opened.map_err(|source| OpenError::Engine {
+        dir: directory.path().to_path_buf(),
+        source,
+    })
 }
 
 #[cfg(test)]

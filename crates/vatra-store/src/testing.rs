@@ -23,15 +23,28 @@ pub(crate) fn entry_bytes(seq: u64) -> Vec<u8> {
 /// Returns a commit with one entry that creates `changes` records.
 pub(crate) fn create_commit(seq: u64, first: Position, changes: u64) -> Commit {
     let mut commit = Commit {
-        entries: vec![EntryRow { log: LOG, seq: Seq(seq), bytes: entry_bytes(seq) }],
+        entries: vec![EntryRow {
+            log: LOG,
+            seq: Seq(seq),
+            bytes: entry_bytes(seq),
+        }],
         logs: vec![(LOG, seq.to_be_bytes().to_vec())],
         meta: vec![(MetaKey::DIGEST, seq.to_be_bytes().to_vec())],
         ..Commit::default()
     };
     for index in 0..changes {
         let position = Position(first.0 + index);
-        commit.stream.push(stream_row(seq, index, position, record(position.0)));
-        commit.ids.push((record(position.0), IdRow { created: position, latest: position, flags: [2; 8] }));
+        commit
+            .stream
+            .push(stream_row(seq, index, position, record(position.0)));
+        commit.ids.push((
+            record(position.0),
+            IdRow {
+                created: position,
+                latest: position,
+                flags: [2; 8],
+            },
+        ));
     }
     commit
 }
@@ -40,9 +53,20 @@ pub(crate) fn create_commit(seq: u64, first: Position, changes: u64) -> Commit {
 pub(crate) fn edit_commit(seq: u64, position: Position, created: Position) -> Commit {
     let record = record(created.0);
     Commit {
-        entries: vec![EntryRow { log: LOG, seq: Seq(seq), bytes: entry_bytes(seq) }],
+        entries: vec![EntryRow {
+            log: LOG,
+            seq: Seq(seq),
+            bytes: entry_bytes(seq),
+        }],
         stream: vec![stream_row(seq, 0, position, record)],
-        ids: vec![(record, IdRow { created, latest: position, flags: [3; 8] })],
+        ids: vec![(
+            record,
+            IdRow {
+                created,
+                latest: position,
+                flags: [3; 8],
+            },
+        )],
         documents: vec![(record, b"document".to_vec())],
         ..Commit::default()
     }

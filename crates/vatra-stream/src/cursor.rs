@@ -90,9 +90,19 @@ impl fmt::Display for CursorPart {
             bytes.extend_from_slice(&log.0);
             write_height(&mut bytes, *height);
         }
-        write!(f, "{PORTABLE_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))?;
-        let Some(keys) = &self.keys else { return Ok(()) };
-        write!(f, ".{}", BASE64_URL_SAFE_NO_PAD.encode(Vec::from_iter(keys.iter().flat_map(|tag| tag.0))))
+        write!(
+            f,
+            "{PORTABLE_PREFIX}{}",
+            BASE64_URL_SAFE_NO_PAD.encode(bytes)
+        )?;
+        let Some(keys) = &self.keys else {
+            return Ok(());
+        };
+        write!(
+            f,
+            ".{}",
+            BASE64_URL_SAFE_NO_PAD.encode(Vec::from_iter(keys.iter().flat_map(|tag| tag.0)))
+        )
     }
 }
 
@@ -135,8 +145,12 @@ impl Cursor {
     /// accepted.
     pub fn resolve(&self, ours: StoreId, last: Position) -> Result<Position, CursorError> {
         match *self {
-            Cursor { store, .. } if store != ours => Err(CursorError::ForeignStore { found: store, ours }),
-            Cursor { position, .. } if position > last => Err(CursorError::BeyondEnd { position, last }),
+            Cursor { store, .. } if store != ours => {
+                Err(CursorError::ForeignStore { found: store, ours })
+            }
+            Cursor { position, .. } if position > last => {
+                Err(CursorError::BeyondEnd { position, last })
+            }
             Cursor { position, .. } => Ok(position),
         }
     }
@@ -157,13 +171,17 @@ impl FromStr for ResumePoint {
     type Err = CursorError;
 
     fn from_str(text: &str) -> Result<ResumePoint, CursorError> {
-        let malformed = || CursorError::Malformed { found: text.chars().take(80).collect() };
+        let malformed = || CursorError::Malformed {
+            found: text.chars().take(80).collect(),
+        };
         if text.len() > CURSOR_BYTES_MAX {
             return Err(malformed());
         }
         let parsed = if text.starts_with(PORTABLE_PREFIX) {
             let parts: Option<Vec<_>> = text.split('~').map(parse_part).collect();
-            parts.filter(|parts| parts.len() <= CURSOR_PARTS_MAX).map(ResumePoint::Portable)
+            parts
+                .filter(|parts| parts.len() <= CURSOR_PARTS_MAX)
+                .map(ResumePoint::Portable)
         } else {
             parse_cursor(text).map(ResumePoint::Cursor)
         };
@@ -175,7 +193,9 @@ impl FromStr for Cursor {
     type Err = CursorError;
 
     fn from_str(text: &str) -> Result<Cursor, CursorError> {
-        parse_cursor(text).ok_or_else(|| CursorError::Malformed { found: text.chars().take(80).collect() })
+        parse_cursor(text).ok_or_else(|| CursorError::Malformed {
+            found: text.chars().take(80).collect(),
+        })
     }
 }
 
@@ -184,21 +204,31 @@ fn parse_cursor(text: &str) -> Option<Cursor> {
     let mut id = [0; 16];
     hex::decode_to_slice(store, &mut id).ok()?;
     // Accept only the canonical form of the position: no sign and no leading zeros.
-    let is_canonical = position.bytes().all(|b| b.is_ascii_digit()) && (position == "0" || !position.starts_with('0'));
+    let is_canonical = position.bytes().all(|b| b.is_ascii_digit())
+        && (position == "0" || !position.starts_with('0'));
     let position = position.parse().ok().filter(|_| is_canonical)?;
-    Some(Cursor { store: StoreId(id), position: Position(position) })
+    Some(Cursor {
+        store: StoreId(id),
+        position: Position(position),
+    })
 }
 
 fn parse_part(text: &str) -> Option<CursorPart> {
     let text = text.strip_prefix(PORTABLE_PREFIX)?;
     let Some((heights, keys)) = text.split_once('.') else {
-        return Some(CursorPart { heights: parse_portable(text)?, keys: None });
+        return Some(CursorPart {
+            heights: parse_portable(text)?,
+            keys: None,
+        });
     };
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(keys).ok()?;
     let (tags, rest) = bytes.as_chunks();
-    let keys =
-        (rest.is_empty() && tags.is_sorted_by(|a, b| a < b)).then(|| tags.iter().copied().map(KeyTag).collect())?;
-    Some(CursorPart { heights: parse_portable(heights)?, keys: Some(keys) })
+    let keys = (rest.is_empty() && tags.is_sorted_by(|a, b| a < b))
+        .then(|| tags.iter().copied().map(KeyTag).collect())?;
+    Some(CursorPart {
+        heights: parse_portable(heights)?,
+        keys: Some(keys),
+    })
 }
 
 /// Appends `height` in unsigned LEB128.
@@ -217,11 +247,18 @@ fn parse_portable(text: &str) -> Option<BTreeMap<LogId, u64>> {
         let (log, tail) = rest.split_first_chunk()?;
         let digits;
         (digits, rest) = tail.split_at(tail.iter().position(|byte| *byte < 0x80)? + 1);
-        let height = digits.iter().rev().fold(0, |height: u64, byte| height << 7 | u64::from(byte & 0x7f));
+        let height = digits
+            .iter()
+            .rev()
+            .fold(0, |height: u64, byte| height << 7 | u64::from(byte & 0x7f));
         // Require the shortest form and strictly ascending log IDs, so that each frontier has exactly one encoding.
         let mut shortest = Vec::new();
         write_height(&mut shortest, height);
-        if shortest != digits || heights.last_key_value().is_some_and(|(last, _)| *last >= LogId(*log)) {
+        if shortest != digits
+            || heights
+                .last_key_value()
+                .is_some_and(|(last, _)| *last >= LogId(*log))
+        {
             return None;
         }
         heights.insert(LogId(*log), height);
@@ -238,7 +275,10 @@ mod tests {
     const OURS: StoreId = StoreId([7; 16]);
 
     fn resume_point(position: u64, store: StoreId) -> ResumePoint {
-        ResumePoint::Cursor(Cursor { store, position: Position(position) })
+        ResumePoint::Cursor(Cursor {
+            store,
+            position: Position(position),
+        })
     }
 
     #[test]
@@ -246,42 +286,76 @@ mod tests {
         let text = "07070707070707070707070707070707.42";
         assert_eq!(text.parse(), Ok(resume_point(42, OURS)));
         assert_eq!(resume_point(42, OURS).to_string(), text);
-        for bad in
-            ["", "42", "07.42", ".", "07070707070707070707070707070707.", "p1.!", "p1.AAAA", "p1..AA", "p1.~", "p1.~x"]
-        {
-            assert!(matches!(bad.parse::<ResumePoint>(), Err(CursorError::Malformed { .. })), "{bad:?} was accepted");
+        for bad in [
+            "",
+            "42",
+            "07.42",
+            ".",
+            "07070707070707070707070707070707.",
+            "p1.!",
+            "p1.AAAA",
+            "p1..AA",
+            "p1.~",
+            "p1.~x",
+        ] {
+            assert!(
+                matches!(
+                    bad.parse::<ResumePoint>(),
+                    Err(CursorError::Malformed { .. })
+                ),
+                "{bad:?} was accepted"
+            );
         }
         for position in ["+1", "-1", "01", "1 ", "18446744073709551616"] {
             let text = format!("{OURS}.{position}");
-            assert!(text.parse::<ResumePoint>().is_err(), "{text:?} was accepted");
+            assert!(
+                text.parse::<ResumePoint>().is_err(),
+                "{text:?} was accepted"
+            );
         }
     }
 
     #[test]
     fn resolve_rejects_foreign_store_and_future_position() {
-        let cursor = |position, store| Cursor { store, position: Position(position) };
+        let cursor = |position, store| Cursor {
+            store,
+            position: Position(position),
+        };
         assert_eq!(cursor(5, OURS).resolve(OURS, Position(5)), Ok(Position(5)));
         assert_eq!(cursor(0, OURS).resolve(OURS, Position(0)), Ok(Position(0)));
         assert_eq!(
             cursor(6, OURS).resolve(OURS, Position(5)),
-            Err(CursorError::BeyondEnd { position: Position(6), last: Position(5) })
+            Err(CursorError::BeyondEnd {
+                position: Position(6),
+                last: Position(5)
+            })
         );
         let other = StoreId([8; 16]);
         assert_eq!(
             cursor(1, other).resolve(OURS, Position(5)),
-            Err(CursorError::ForeignStore { found: other, ours: OURS })
+            Err(CursorError::ForeignStore {
+                found: other,
+                ours: OURS
+            })
         );
     }
 
     fn resume_points() -> impl Strategy<Value = ResumePoint> {
         let heights = prop::collection::btree_map(any::<[u8; 16]>(), any::<u64>(), 0..8);
-        let keys = prop::option::of(prop::collection::btree_set(any::<[u8; 4]>().prop_map(KeyTag), 0..4));
+        let keys = prop::option::of(prop::collection::btree_set(
+            any::<[u8; 4]>().prop_map(KeyTag),
+            0..4,
+        ));
         let part = (heights, keys).prop_map(|(heights, keys)| CursorPart {
-            heights: heights.into_iter().map(|(log, height)| (LogId(log), height)).collect(),
+            heights: heights
+                .into_iter()
+                .map(|(log, height)| (LogId(log), height))
+                .collect(),
             keys,
         });
         prop_oneof![
-            (any::<[u8; 16]>(), any::<u64>()).prop_map(|(store, position)| resume_point(position, StoreId(store))),
+            (any::<[u8; 16]>(), any::<u64>())
+                .prop_map(|(store, position)| resume_point(position, StoreId(store))),
             prop::collection::vec(part, 1..4).prop_map(ResumePoint::Portable),
         ]
     }

@@ -22,7 +22,9 @@ pub(crate) struct ItemDeduplicator {
 impl ItemDeduplicator {
     /// Returns whether the alert that was delivered for `item` has ended.
     pub(crate) fn has_ended(&self, item: &ItemTag) -> bool {
-        self.delivered.get(item).is_some_and(|(_, severity)| *severity == Severity::Unknown)
+        self.delivered
+            .get(item)
+            .is_some_and(|(_, severity)| *severity == Severity::Unknown)
     }
 
     /// Returns whether an event of this record should be delivered, and updates the tracked state if so. `has_left`
@@ -33,15 +35,31 @@ impl ItemDeduplicator {
         summary: Option<&Summary>,
         has_left: bool,
     ) -> bool {
-        let (Some(record), Some(summary @ &Summary { item: Some(item), .. })) = (record, summary) else { return true };
+        let (
+            Some(record),
+            Some(
+                summary @ &Summary {
+                    item: Some(item), ..
+                },
+            ),
+        ) = (record, summary)
+        else {
+            return true;
+        };
         let is_active = summary.status == AlertStatus::Active && !summary.is_expired && !has_left;
         // Record an ended alert with the lowest severity, so that another active alert is delivered next.
-        let severity = if is_active { summary.severity } else { Severity::Unknown };
+        let severity = if is_active {
+            summary.severity
+        } else {
+            Severity::Unknown
+        };
         match self.delivered.get_mut(&item) {
             // The subscriber may have received this alert before a more severe one replaced it, so its end must be
             // delivered.
             Some((delivered, _)) if *delivered != record && !is_active => return true,
-            Some((delivered, delivered_severity)) if *delivered != record && severity <= *delivered_severity => {
+            Some((delivered, delivered_severity))
+                if *delivered != record && severity <= *delivered_severity =>
+            {
                 return false;
             }
             Some(entry) => *entry = (record, severity),
@@ -89,7 +107,12 @@ mod tests {
         }
     }
 
-    fn delivers(items: &mut ItemDeduplicator, record: u8, summary: Summary, has_left: bool) -> bool {
+    fn delivers(
+        items: &mut ItemDeduplicator,
+        record: u8,
+        summary: Summary,
+        has_left: bool,
+    ) -> bool {
         items.should_deliver(Some(RecordId([record; 16])), Some(&summary), has_left)
     }
 
@@ -99,12 +122,33 @@ mod tests {
         let mut delivers = |record, summary| delivers(&mut items, record, summary, false);
         assert!(delivers(1, alert(Severity::Moderate)));
         assert!(!delivers(2, alert(Severity::Moderate)) && !delivers(3, alert(Severity::Minor)));
-        assert!(delivers(1, alert(Severity::Moderate)), "updates to the delivered alert pass");
-        assert!(delivers(2, alert(Severity::Extreme)), "a higher severity passes");
+        assert!(
+            delivers(1, alert(Severity::Moderate)),
+            "updates to the delivered alert pass"
+        );
+        assert!(
+            delivers(2, alert(Severity::Extreme)),
+            "a higher severity passes"
+        );
         assert!(!delivers(1, alert(Severity::Moderate)));
-        assert!(delivers(2, Summary { status: AlertStatus::Cancelled, ..alert(Severity::Extreme) }));
-        assert!(delivers(1, alert(Severity::Moderate)), "alert 2 has ended but alert 1 has not");
-        assert!(delivers(3, Summary { item: None, ..alert(Severity::Minor) }));
+        assert!(delivers(
+            2,
+            Summary {
+                status: AlertStatus::Cancelled,
+                ..alert(Severity::Extreme)
+            }
+        ));
+        assert!(
+            delivers(1, alert(Severity::Moderate)),
+            "alert 2 has ended but alert 1 has not"
+        );
+        assert!(delivers(
+            3,
+            Summary {
+                item: None,
+                ..alert(Severity::Minor)
+            }
+        ));
     }
 
     #[test]
@@ -112,21 +156,41 @@ mod tests {
         let items = &mut ItemDeduplicator::default();
         assert!(delivers(items, 1, alert(Severity::Minor), false));
         assert!(delivers(items, 2, alert(Severity::Severe), false));
-        assert!(delivers(items, 1, Summary { status: AlertStatus::Cancelled, ..alert(Severity::Minor) }, false));
+        assert!(delivers(
+            items,
+            1,
+            Summary {
+                status: AlertStatus::Cancelled,
+                ..alert(Severity::Minor)
+            },
+            false
+        ));
         assert!(delivers(items, 1, alert(Severity::Minor), true));
-        assert!(!delivers(items, 3, alert(Severity::Minor), false), "alert 2 is still active");
+        assert!(
+            !delivers(items, 3, alert(Severity::Minor), false),
+            "alert 2 is still active"
+        );
         assert!(delivers(items, 2, alert(Severity::Severe), true));
-        assert!(delivers(items, 3, alert(Severity::Minor), false), "alert 2 left the filter");
+        assert!(
+            delivers(items, 3, alert(Severity::Minor), false),
+            "alert 2 left the filter"
+        );
     }
 
     #[test]
     fn oldest_item_is_evicted_at_capacity() {
         let items = &mut ItemDeduplicator::default();
-        let about = |number: u64| Summary { item: Some(ItemTag(number.to_be_bytes())), ..alert(Severity::Minor) };
+        let about = |number: u64| Summary {
+            item: Some(ItemTag(number.to_be_bytes())),
+            ..alert(Severity::Minor)
+        };
         for number in 0..=ITEMS_MAX as u64 {
             assert!(delivers(items, 1, about(number), false));
         }
-        assert_eq!((items.delivered.len(), items.order.len()), (ITEMS_MAX, ITEMS_MAX));
+        assert_eq!(
+            (items.delivered.len(), items.order.len()),
+            (ITEMS_MAX, ITEMS_MAX)
+        );
         assert!(delivers(items, 2, about(0), false));
     }
 }

@@ -108,17 +108,35 @@ impl EncodedEvent {
         let mut encoded = EncodedEvent::encode_as(Presentation::Plain, event, store);
         if event.earlier.iter().any(Option::is_some) {
             let (left, hidden) = (OnceLock::new(), OnceLock::new());
-            encoded.left_variants = Some(Box::new(LeftVariants { event: event.clone(), store, left, hidden }));
+            encoded.left_variants = Some(Box::new(LeftVariants {
+                event: event.clone(),
+                store,
+                left,
+                hidden,
+            }));
         }
         encoded
     }
 
     fn encode_as(presentation: Presentation, event: &StoredEvent, store: StoreId) -> EncodedEvent {
         debug_assert!(!event.view.contains(&b'\n'), "a view is compact JSON");
-        let cursor = Cursor { store, position: event.position };
+        let cursor = Cursor {
+            store,
+            position: event.position,
+        };
         let (mut frame, json_from) = open_frame(&cursor, event.view.len());
-        let StoredEvent { record, change, origin, made_at, received_at, .. } = event;
-        write_infallible(&mut frame, format_args!("{{\"specversion\":\"1.0\",\"id\":\"{change}"));
+        let StoredEvent {
+            record,
+            change,
+            origin,
+            made_at,
+            received_at,
+            ..
+        } = event;
+        write_infallible(
+            &mut frame,
+            format_args!("{{\"specversion\":\"1.0\",\"id\":\"{change}"),
+        );
         if event.is_notice {
             write_infallible(&mut frame, format_args!(".{}", event.position));
         }
@@ -131,16 +149,33 @@ impl EncodedEvent {
             None => ("alert", EventType::LEFT[0]),
         };
         // Exercises get distinct types, so that a consumer dispatching on the type cannot mistake one for a real alert.
-        let is_exercise = event.earlier.iter().chain([&event.summary]).flatten().any(|summary| summary.is_exercise);
-        let [cause, left] =
-            [cause, left].map(|name| if is_exercise { Cow::Owned(EventType::in_exercise(name)) } else { name.into() });
+        let is_exercise = event
+            .earlier
+            .iter()
+            .chain([&event.summary])
+            .flatten()
+            .any(|summary| summary.is_exercise);
+        let [cause, left] = [cause, left].map(|name| {
+            if is_exercise {
+                Cow::Owned(EventType::in_exercise(name))
+            } else {
+                name.into()
+            }
+        });
         match presentation {
-            Presentation::Plain => write_infallible(&mut frame, format_args!("\",\"type\":\"{cause}\"")),
+            Presentation::Plain => {
+                write_infallible(&mut frame, format_args!("\",\"type\":\"{cause}\""))
+            }
             Presentation::Left => {
-                write_infallible(&mut frame, format_args!(".left\",\"type\":\"{left}\",\"cause\":\"{cause}\""));
+                write_infallible(
+                    &mut frame,
+                    format_args!(".left\",\"type\":\"{left}\",\"cause\":\"{cause}\""),
+                );
             }
             // Omit `cause`: the subscriber is no longer cleared to know what happened to the record.
-            Presentation::Hidden => write_infallible(&mut frame, format_args!(".left\",\"type\":\"{left}\"")),
+            Presentation::Hidden => {
+                write_infallible(&mut frame, format_args!(".left\",\"type\":\"{left}\""))
+            }
         }
         write_infallible(
             &mut frame,
@@ -152,7 +187,10 @@ impl EncodedEvent {
         );
         let view_from = frame.len();
         if presentation == Presentation::Hidden {
-            write_infallible(&mut frame, format_args!("{{\"id\":\"{record}\",\"kind\":\"{kind}\"}}"));
+            write_infallible(
+                &mut frame,
+                format_args!("{{\"id\":\"{record}\",\"kind\":\"{kind}\"}}"),
+            );
         } else {
             frame.extend_from_slice(&event.view);
         }
@@ -178,10 +216,13 @@ impl EncodedEvent {
 
     /// Returns whether the change escalated the alert, changed its status or may have widened its readership.
     pub fn is_significant(&self) -> bool {
-        let Some(now) = &self.summary else { return true };
+        let Some(now) = &self.summary else {
+            return true;
+        };
         let is_escalated = |then: &Summary| then.severity < now.severity || then.class > now.class;
         let is_wider = |then: &Summary| then.tlp > now.tlp || now.sectors & !then.sectors != 0;
-        self.earlier().any(|then| is_escalated(then) || is_wider(then) || then.status != now.status)
+        self.earlier()
+            .any(|then| is_escalated(then) || is_wider(then) || then.status != now.status)
     }
 
     /// Returns whether the change was later retracted.
@@ -191,15 +232,29 @@ impl EncodedEvent {
 
     /// Iterates over the earlier summaries of the record that differ from the current one.
     pub(crate) fn earlier(&self) -> impl Iterator<Item = &Summary> {
-        self.left_variants.iter().flat_map(|leaving| leaving.event.earlier.iter().flatten())
+        self.left_variants
+            .iter()
+            .flat_map(|leaving| leaving.event.earlier.iter().flatten())
     }
 
     /// Returns the `left` variant of this event, if it has one. The view is included only if `is_readable`.
     pub(crate) fn left(&self, is_readable: bool) -> Option<Arc<EncodedEvent>> {
-        let LeftVariants { event, store, left, hidden } = self.left_variants.as_deref()?;
-        let (encoded, presentation) =
-            if is_readable { (left, Presentation::Left) } else { (hidden, Presentation::Hidden) };
-        Some(encoded.get_or_init(|| Arc::new(EncodedEvent::encode_as(presentation, event, *store))).clone())
+        let LeftVariants {
+            event,
+            store,
+            left,
+            hidden,
+        } = self.left_variants.as_deref()?;
+        let (encoded, presentation) = if is_readable {
+            (left, Presentation::Left)
+        } else {
+            (hidden, Presentation::Hidden)
+        };
+        Some(
+            encoded
+                .get_or_init(|| Arc::new(EncodedEvent::encode_as(presentation, event, *store)))
+                .clone(),
+        )
     }
 
     /// Returns the record that the event describes, or `None` for a control event or a record that is not visible.
@@ -240,7 +295,11 @@ impl EncodedEvent {
     /// Returns the approximate size in bytes, including an allowance for the `left` variants.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        if self.left_variants.is_some() { 2 * self.frame.len() } else { self.frame.len() }
+        if self.left_variants.is_some() {
+            2 * self.frame.len()
+        } else {
+            self.frame.len()
+        }
     }
 }
 
@@ -272,7 +331,10 @@ mod tests {
     const STORE: StoreId = StoreId([7; 16]);
 
     fn origin() -> Origin {
-        Origin { member: "LT".parse().unwrap(), node: NodeKey([2; 32]) }
+        Origin {
+            member: "LT".parse().unwrap(),
+            node: NodeKey([2; 32]),
+        }
     }
 
     fn summary() -> Summary {
@@ -336,44 +398,78 @@ mod tests {
         });
         assert_eq!(value, expected);
         let text = std::str::from_utf8(&line).unwrap();
-        assert_eq!(encoded.sse(), format!("id: {cursor}\ndata: {text}\n").into_bytes());
+        assert_eq!(
+            encoded.sse(),
+            format!("id: {cursor}\ndata: {text}\n").into_bytes()
+        );
         assert_eq!(encoded.view(), &*event().view);
     }
 
     #[test]
     fn retraction_has_distinct_id() {
-        let retracted = StoredEvent { event_type: EventType::AlertRetracted, ..event() };
-        let value: Value = serde_json::from_slice(&EncodedEvent::new(&retracted, STORE).line()).unwrap();
+        let retracted = StoredEvent {
+            event_type: EventType::AlertRetracted,
+            ..event()
+        };
+        let value: Value =
+            serde_json::from_slice(&EncodedEvent::new(&retracted, STORE).line()).unwrap();
         assert_eq!(value["id"], json!(format!("{}.retracted", "04".repeat(16))));
         assert_eq!(value["type"], json!("vatra.alert.retracted"));
-        assert_eq!(EventType::ALL.iter().filter(|kind| kind.is_retraction()).count(), 2);
+        assert_eq!(
+            EventType::ALL
+                .iter()
+                .filter(|kind| kind.is_retraction())
+                .count(),
+            2
+        );
     }
 
     #[test]
     fn event_for_record_leaving_filter_has_distinct_id_and_respects_clearance() {
-        let cancelled =
-            StoredEvent { event_type: EventType::AlertCancelled, earlier: [Some(summary()), None], ..event() };
+        let cancelled = StoredEvent {
+            event_type: EventType::AlertCancelled,
+            earlier: [Some(summary()), None],
+            ..event()
+        };
         let encoded = EncodedEvent::new(&cancelled, STORE);
-        let decode =
-            |is_readable| -> Value { serde_json::from_slice(&encoded.left(is_readable).unwrap().line()).unwrap() };
+        let decode = |is_readable| -> Value {
+            serde_json::from_slice(&encoded.left(is_readable).unwrap().line()).unwrap()
+        };
         let (seen, hidden) = (decode(true), decode(false));
         for left in [&seen, &hidden] {
             assert_eq!(left["id"], json!(format!("{}.left", "04".repeat(16))));
-            assert_eq!((&left["type"], &left["subject"]), (&json!("vatra.alert.left"), &json!("03".repeat(16))));
+            assert_eq!(
+                (&left["type"], &left["subject"]),
+                (&json!("vatra.alert.left"), &json!("03".repeat(16)))
+            );
         }
-        assert_eq!((&seen["cause"], &seen["data"]["title"]), (&json!("vatra.alert.cancelled"), &json!("Grid \n down")));
-        assert_eq!(hidden["data"], json!({"id": "03".repeat(16), "kind": "alert"}));
+        assert_eq!(
+            (&seen["cause"], &seen["data"]["title"]),
+            (&json!("vatra.alert.cancelled"), &json!("Grid \n down"))
+        );
+        assert_eq!(
+            hidden["data"],
+            json!({"id": "03".repeat(16), "kind": "alert"})
+        );
         assert!(hidden.get("cause").is_none(), "{hidden}");
         assert!(EncodedEvent::new(&event(), STORE).left(true).is_none());
     }
 
     #[test]
     fn notice_id_includes_position() {
-        let expired = StoredEvent { event_type: EventType::AlertExpired, is_notice: true, ..event() };
-        let value: Value = serde_json::from_slice(&EncodedEvent::new(&expired, STORE).line()).unwrap();
+        let expired = StoredEvent {
+            event_type: EventType::AlertExpired,
+            is_notice: true,
+            ..event()
+        };
+        let value: Value =
+            serde_json::from_slice(&EncodedEvent::new(&expired, STORE).line()).unwrap();
         assert_eq!(
             (&value["id"], &value["type"]),
-            (&json!(format!("{}.42", "04".repeat(16))), &json!("vatra.alert.expired"))
+            (
+                &json!(format!("{}.42", "04".repeat(16))),
+                &json!("vatra.alert.expired")
+            )
         );
     }
 
@@ -383,7 +479,11 @@ mod tests {
         let line = EncodedEvent::new(&event(), STORE).line();
         let value: Value = serde_json::from_slice(&line).unwrap();
         for name in value.as_object().unwrap().keys() {
-            assert!(name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()), "{name}");
+            assert!(
+                name.bytes()
+                    .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()),
+                "{name}"
+            );
         }
         for event_type in EventType::ALL {
             assert!(event_type.as_str().starts_with("vatra."));
@@ -395,14 +495,38 @@ mod tests {
         let encode = |event: LocalEvent| -> Value {
             serde_json::from_slice(&event.encode(STORE, origin(), WallMs(5)).line()).unwrap()
         };
-        let cursor = |position: u64| Cursor { store: STORE, position: Position(position) }.to_string();
+        let cursor = |position: u64| {
+            Cursor {
+                store: STORE,
+                position: Position(position),
+            }
+            .to_string()
+        };
         let checkpoint = encode(LocalEvent::Checkpoint { at: Position(9) });
-        assert_eq!((&checkpoint["type"], &checkpoint["cursor"]), (&json!("vatra.checkpoint"), &json!(cursor(9))));
-        let lagged = encode(LocalEvent::Lagged { from: Position(3), to: Position(8) });
-        assert_eq!((&lagged["type"], &lagged["cursor"]), (&json!("vatra.lagged"), &json!(cursor(3))));
+        assert_eq!(
+            (&checkpoint["type"], &checkpoint["cursor"]),
+            (&json!("vatra.checkpoint"), &json!(cursor(9)))
+        );
+        let lagged = encode(LocalEvent::Lagged {
+            from: Position(3),
+            to: Position(8),
+        });
+        assert_eq!(
+            (&lagged["type"], &lagged["cursor"]),
+            (&json!("vatra.lagged"), &json!(cursor(3)))
+        );
         assert_eq!(lagged["data"], json!({"from": cursor(3), "to": cursor(8)}));
-        let reset = encode(LocalEvent::Reset { to: Position(8), reason: "of \"another\"\n store".into() });
-        assert_eq!((&reset["type"], &reset["cursor"]), (&json!("vatra.reset"), &json!(cursor(8))));
-        assert_eq!(reset["data"], json!({"to": cursor(8), "reason": "of \"another\"\n store"}));
+        let reset = encode(LocalEvent::Reset {
+            to: Position(8),
+            reason: "of \"another\"\n store".into(),
+        });
+        assert_eq!(
+            (&reset["type"], &reset["cursor"]),
+            (&json!("vatra.reset"), &json!(cursor(8)))
+        );
+        assert_eq!(
+            reset["data"],
+            json!({"to": cursor(8), "reason": "of \"another\"\n store"})
+        );
     }
 }

@@ -100,7 +100,13 @@ enum Condition {
 
 impl Condition {
     fn needs_view(&self) -> bool {
-        matches!(self, Condition::Exercise(_) | Condition::Text(_) | Condition::ExternalId(_) | Condition::Awaiting(_))
+        matches!(
+            self,
+            Condition::Exercise(_)
+                | Condition::Text(_)
+                | Condition::ExternalId(_)
+                | Condition::Awaiting(_)
+        )
     }
 
     /// Returns whether the current view can be used to evaluate this condition for the `earlier` state of the record.
@@ -143,7 +149,9 @@ impl Filter {
     ///
     /// # Errors
     /// Returns the error for the first invalid condition.
-    pub fn parse<'a>(pairs: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Filter, FilterError> {
+    pub fn parse<'a>(
+        pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Filter, FilterError> {
         let mut filter = Filter::default();
         for (name, value) in pairs {
             filter.add(name, value)?;
@@ -169,7 +177,9 @@ impl Filter {
     /// Fails if the condition is invalid or the filter is full. The filter is then unchanged.
     pub fn add(&mut self, name: &str, value: &str) -> Result<(), FilterError> {
         let Some(field) = FILTER_KEYS.into_iter().find(|key| *key == name) else {
-            return Err(FilterError::UnknownKey { field: name.chars().take(80).collect() });
+            return Err(FilterError::UnknownKey {
+                field: name.chars().take(80).collect(),
+            });
         };
         if value.is_empty() || value.len() > FILTER_VALUE_BYTES_MAX {
             return Err(FilterError::BadLength { field });
@@ -184,7 +194,10 @@ impl Filter {
     /// Excludes all sealed records, whatever their label.
     #[must_use]
     pub fn without_sealed(self) -> Filter {
-        Filter { excludes_sealed: true, ..self }
+        Filter {
+            excludes_sealed: true,
+            ..self
+        }
     }
 
     /// Returns whether the filter has no conditions.
@@ -196,22 +209,35 @@ impl Filter {
     /// Returns whether the filter has a condition called `name`. A `min_severity` condition counts as `severity`.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
-        self.conditions.iter().any(|condition| condition.key() == name)
+        self.conditions
+            .iter()
+            .any(|condition| condition.key() == name)
     }
 
     /// Returns whether the `owner` conditions accept the records of `owner`.
     #[must_use]
     pub fn accepts_owner(&self, owner: MemberCode) -> bool {
-        !self.conditions.iter().any(|it| matches!(it, Condition::Owner(members) if !members.contains(&owner)))
+        !self
+            .conditions
+            .iter()
+            .any(|it| matches!(it, Condition::Owner(members) if !members.contains(&owner)))
     }
 
     /// Returns the strictest label that the `tlp` conditions accept, or TLP:CLEAR if they accept none.
     #[must_use]
     pub fn strictest_label(&self) -> Tlp {
         let is_accepted = |tlp: &Tlp| {
-            !self.conditions.iter().any(|it| matches!(it, Condition::Tlp(accepted) if accepted & bit(*tlp as u8) == 0))
+            !self
+                .conditions
+                .iter()
+                .any(|it| matches!(it, Condition::Tlp(accepted) if accepted & bit(*tlp as u8) == 0))
         };
-        Tlp::ALL.iter().copied().filter(is_accepted).max().unwrap_or(Tlp::Clear)
+        Tlp::ALL
+            .iter()
+            .copied()
+            .filter(is_accepted)
+            .max()
+            .unwrap_or(Tlp::Clear)
     }
 
     /// Returns whether [`Filter::matches_view`] must be checked in addition to [`Filter::matches_summary`].
@@ -223,13 +249,26 @@ impl Filter {
     /// Returns the name of the first condition that needs the view, if there is one.
     #[must_use]
     pub fn first_that_needs_view(&self) -> Option<&'static str> {
-        self.conditions.iter().find(|condition| condition.needs_view()).map(Condition::key)
+        self.conditions
+            .iter()
+            .find(|condition| condition.needs_view())
+            .map(Condition::key)
     }
 
     /// Removes the `text` conditions and returns their values in lower case, for a caller that uses a search index.
     pub fn take_text(&mut self) -> Vec<String> {
-        let texts = self.conditions.extract_if(.., |condition| matches!(condition, Condition::Text(_)));
-        texts.filter_map(|condition| if let Condition::Text(text) = condition { Some(text) } else { None }).collect()
+        let texts = self
+            .conditions
+            .extract_if(.., |condition| matches!(condition, Condition::Text(_)));
+        texts
+            .filter_map(|condition| {
+                if let Condition::Text(text) = condition {
+                    Some(text)
+                } else {
+                    None
+                }
+            })
+            .collect()
     }
 
     /// Returns whether a record meets the conditions that can be evaluated on its summary.
@@ -243,17 +282,23 @@ impl Filter {
         }
         let is_alert = summary.record_kind == RecordKind::Alert;
         self.conditions.iter().all(|condition| match condition {
-            Condition::Severity(accepted) => is_alert && accepted & bit(summary.severity as u8) != 0,
+            Condition::Severity(accepted) => {
+                is_alert && accepted & bit(summary.severity as u8) != 0
+            }
             Condition::Realm(accepted) => accepted & bit(summary.is_exercise.into()) != 0,
             Condition::Exercise(_) => summary.is_exercise,
             Condition::Sector(accepted) => accepted & summary.sectors != 0,
             Condition::Owner(members) => members.contains(&summary.owner),
-            Condition::Kind(accepted) => summary.alert_kind.is_some_and(|kind| accepted & bit(kind as u8) != 0),
+            Condition::Kind(accepted) => summary
+                .alert_kind
+                .is_some_and(|kind| accepted & bit(kind as u8) != 0),
             Condition::Status(accepted) if summary.is_expired => accepted & EXPIRED != 0,
             Condition::Status(accepted) => accepted & bit(summary.status as u8) != 0,
             Condition::Tlp(accepted) => accepted & bit(summary.tlp as u8) != 0,
             Condition::Record(accepted) => accepted & bit(summary.record_kind as u8) != 0,
-            Condition::Class(accepted) => summary.class.is_some_and(|class| accepted & bit(class as u8) != 0),
+            Condition::Class(accepted) => summary
+                .class
+                .is_some_and(|class| accepted & bit(class as u8) != 0),
             Condition::Text(_) | Condition::ExternalId(_) => true,
             Condition::Awaiting(_) => {
                 is_alert
@@ -274,18 +319,29 @@ impl Filter {
     }
 
     /// Evaluates the conditions that need the view and for which `is_selected` returns `true`.
-    fn matches_selected_conditions(&self, view: &[u8], is_selected: impl Fn(&Condition) -> bool) -> bool {
-        let mut selected =
-            self.conditions.iter().filter(|condition| condition.needs_view() && is_selected(condition)).peekable();
+    fn matches_selected_conditions(
+        &self,
+        view: &[u8],
+        is_selected: impl Fn(&Condition) -> bool,
+    ) -> bool {
+        let mut selected = self
+            .conditions
+            .iter()
+            .filter(|condition| condition.needs_view() && is_selected(condition))
+            .peekable();
         if selected.peek().is_none() {
             return true;
         }
-        let Ok(fields) = serde_json::from_slice::<ViewFields<'_>>(view) else { return false };
+        let Ok(fields) = serde_json::from_slice::<ViewFields<'_>>(view) else {
+            return false;
+        };
         selected.all(|condition| match condition {
             Condition::Exercise(wanted) => fields.exercise.as_ref() == Some(wanted),
             Condition::Text(wanted) => fields.contains_text(wanted),
             Condition::ExternalId(wanted) => fields.has_external_id(wanted),
-            Condition::Awaiting(members) => members.iter().any(|member| !fields.is_acknowledged_by(member)),
+            Condition::Awaiting(members) => members
+                .iter()
+                .any(|member| !fields.is_acknowledged_by(member)),
             _ => true,
         })
     }
@@ -303,7 +359,9 @@ impl Filter {
     #[must_use]
     pub fn may_have_matched(&self, earlier: &Summary, now: &Summary, view: &[u8]) -> bool {
         self.matches_summary(earlier)
-            && self.matches_selected_conditions(view, |condition| condition.can_use_current_view(earlier, now))
+            && self.matches_selected_conditions(view, |condition| {
+                condition.can_use_current_view(earlier, now)
+            })
     }
 }
 
@@ -344,31 +402,55 @@ struct ResponseFields {
 
 impl ViewFields<'_> {
     fn has_external_id(&self, wanted: &str) -> bool {
-        self.external_id.as_deref().is_some_and(|id| match wanted.strip_suffix('*') {
-            Some(prefix) => id.starts_with(prefix),
-            None => id == wanted,
-        })
+        self.external_id
+            .as_deref()
+            .is_some_and(|id| match wanted.strip_suffix('*') {
+                Some(prefix) => id.starts_with(prefix),
+                None => id == wanted,
+            })
     }
 
     fn is_acknowledged_by(&self, member: &MemberCode) -> bool {
-        self.responses.get(member).is_some_and(|response| response.acknowledged.is_some() && !response.outdated)
+        self.responses
+            .get(member)
+            .is_some_and(|response| response.acknowledged.is_some() && !response.outdated)
     }
 
     fn contains_text(&self, wanted: &str) -> bool {
-        let single =
-            [&self.title, &self.body, &self.instruction, &self.name, &self.agency, &self.team, &self.external_id];
-        let texts = single.into_iter().flatten().chain(&self.note).chain(&self.vulnerabilities);
-        texts.into_iter().any(|text| text.to_lowercase().contains(wanted))
-            || self.role.as_ref().is_some_and(|role| role.contains(&wanted.replace(' ', "-")))
+        let single = [
+            &self.title,
+            &self.body,
+            &self.instruction,
+            &self.name,
+            &self.agency,
+            &self.team,
+            &self.external_id,
+        ];
+        let texts = single
+            .into_iter()
+            .flatten()
+            .chain(&self.note)
+            .chain(&self.vulnerabilities);
+        texts
+            .into_iter()
+            .any(|text| text.to_lowercase().contains(wanted))
+            || self
+                .role
+                .as_ref()
+                .is_some_and(|role| role.contains(&wanted.replace(' ', "-")))
     }
 }
 
 fn parse_condition(field: &'static str, value: &str) -> Result<Condition, FilterError> {
     Ok(match field {
-        "severity" => Condition::Severity(parse_bit_set::<Severity>(field, value, |word| word as u8)?),
+        "severity" => {
+            Condition::Severity(parse_bit_set::<Severity>(field, value, |word| word as u8)?)
+        }
         "min_severity" => {
             let minimum: Severity = parse_value(field, value)?;
-            let wanted = Severity::ALL.iter().filter(|severity| **severity >= minimum);
+            let wanted = Severity::ALL
+                .iter()
+                .filter(|severity| **severity >= minimum);
             Condition::Severity(wanted.fold(0, |bits, severity| bits | bit(*severity as u8)))
         }
         "sector" => Condition::Sector(parse_bit_set::<Sector>(field, value, |word| word as u8)?),
@@ -382,18 +464,31 @@ fn parse_condition(field: &'static str, value: &str) -> Result<Condition, Filter
         "record" => Condition::Record(parse_two_valued(
             field,
             value,
-            [("alert", RecordKind::Alert as u8), ("contact", RecordKind::Contact as u8)],
+            [
+                ("alert", RecordKind::Alert as u8),
+                ("contact", RecordKind::Contact as u8),
+            ],
         )?),
-        "realm" => Condition::Realm(parse_two_valued(field, value, [("ops", 0), ("exercise", 1)])?),
-        "exercise" => Condition::Exercise(
-            Exercise::from_name(value).map_err(|error| FilterError::BadValue { field, reason: error.remedy })?,
-        ),
+        "realm" => Condition::Realm(parse_two_valued(
+            field,
+            value,
+            [("ops", 0), ("exercise", 1)],
+        )?),
+        "exercise" => Condition::Exercise(Exercise::from_name(value).map_err(|error| {
+            FilterError::BadValue {
+                field,
+                reason: error.remedy,
+            }
+        })?),
         _ => Condition::Text(value.to_lowercase()),
     })
 }
 
 fn parse_members(field: &'static str, value: &str) -> Result<Vec<MemberCode>, FilterError> {
-    value.split(',').map(|item| parse_value(field, item)).collect()
+    value
+        .split(',')
+        .map(|item| parse_value(field, item))
+        .collect()
 }
 
 /// Parses a list of statuses into a bit set.
@@ -414,23 +509,40 @@ fn parse_statuses(value: &str) -> Result<u32, FilterError> {
     })
 }
 
-fn parse_two_valued(field: &'static str, value: &str, choices: [(&str, u8); 2]) -> Result<u32, FilterError> {
-    value.split(',').try_fold(0, |bits, item| match choices.iter().find(|(word, _)| *word == item) {
-        Some((_, number)) => Ok(bits | bit(*number)),
-        None => Err(FilterError::BadValue {
-            field,
-            reason: format!("must be one of {}, {}, not {:?}", choices[0].0, choices[1].0, excerpt(item)),
-        }),
+fn parse_two_valued(
+    field: &'static str,
+    value: &str,
+    choices: [(&str, u8); 2],
+) -> Result<u32, FilterError> {
+    value.split(',').try_fold(0, |bits, item| {
+        match choices.iter().find(|(word, _)| *word == item) {
+            Some((_, number)) => Ok(bits | bit(*number)),
+            None => Err(FilterError::BadValue {
+                field,
+                reason: format!(
+                    "must be one of {}, {}, not {:?}",
+                    choices[0].0,
+                    choices[1].0,
+                    excerpt(item)
+                ),
+            }),
+        }
     })
 }
 
 /// Parses a comma-separated list of enum values into a bit set.
-fn parse_bit_set<W>(field: &'static str, value: &str, number: impl Fn(W) -> u8) -> Result<u32, FilterError>
+fn parse_bit_set<W>(
+    field: &'static str,
+    value: &str,
+    number: impl Fn(W) -> u8,
+) -> Result<u32, FilterError>
 where
     W: FromStr,
     W::Err: Display,
 {
-    value.split(',').try_fold(0, |bits, item| Ok(bits | bit(number(parse_value(field, item)?))))
+    value.split(',').try_fold(0, |bits, item| {
+        Ok(bits | bit(number(parse_value(field, item)?)))
+    })
 }
 
 fn parse_value<W>(field: &'static str, text: &str) -> Result<W, FilterError>
@@ -438,7 +550,10 @@ where
     W: FromStr,
     W::Err: Display,
 {
-    text.parse().map_err(|error: W::Err| FilterError::BadValue { field, reason: error.to_string() })
+    text.parse().map_err(|error: W::Err| FilterError::BadValue {
+        field,
+        reason: error.to_string(),
+    })
 }
 
 fn bit(number: u8) -> u32 {

@@ -158,7 +158,12 @@ impl Hub {
             read_failed_count: AtomicU64::new(0),
         });
         tokio::spawn(feed(Arc::clone(&shared), durable));
-        Hub { _close_guard: Arc::new(CloseGuard { shared: Arc::clone(&shared) }), shared }
+        Hub {
+            _close_guard: Arc::new(CloseGuard {
+                shared: Arc::clone(&shared),
+            }),
+            shared,
+        }
     }
 
     /// Ends all subscriptions. Subscribers can resume later from their cursors.
@@ -172,12 +177,19 @@ impl Hub {
     ///
     /// # Errors
     /// Returns [`SubscribeError::Full`] if the subscriber limit has been reached.
-    pub fn subscribe(&self, start: &Start, filter: Filter, clearance: Tlp) -> Result<Subscription, SubscribeError> {
+    pub fn subscribe(
+        &self,
+        start: &Start,
+        filter: Filter,
+        clearance: Tlp,
+    ) -> Result<Subscription, SubscribeError> {
         let max = self.subscribers_max();
-        let admitted = self
-            .shared
-            .subscribers
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| (count < max).then_some(count + 1));
+        let admitted =
+            self.shared
+                .subscribers
+                .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
+                    (count < max).then_some(count + 1)
+                });
         if admitted.is_err() {
             self.shared.rejected_count.fetch_add(1, Ordering::Relaxed);
             return Err(SubscribeError::Full { max });
@@ -200,19 +212,31 @@ impl Hub {
         let (at, cursor_error) = match start {
             Start::Beginning | Start::After(ResumePoint::Portable(_)) => (oldest, None),
             Start::Now => (last, None),
-            Start::After(ResumePoint::Cursor(cursor)) => match cursor.resolve(self.shared.store, last) {
-                Ok(at) => (at, None),
-                Err(error) => (oldest, Some(error)),
-            },
+            Start::After(ResumePoint::Cursor(cursor)) => {
+                match cursor.resolve(self.shared.store, last) {
+                    Ok(at) => (at, None),
+                    Err(error) => (oldest, Some(error)),
+                }
+            }
             Start::InvalidCursor(error) => (oldest, Some(error.clone())),
         };
         // The feeder does not read while there are no subscribers, so wake it.
         self.shared.wake_feeder.notify_one();
-        let id = self.shared.next_subscriber_id.fetch_add(1, Ordering::Relaxed);
-        let subscription =
-            Subscription::new(Arc::clone(&self.shared), id, at, cursor_error, Interest { filter, clearance });
+        let id = self
+            .shared
+            .next_subscriber_id
+            .fetch_add(1, Ordering::Relaxed);
+        let subscription = Subscription::new(
+            Arc::clone(&self.shared),
+            id,
+            at,
+            cursor_error,
+            Interest { filter, clearance },
+        );
         match start {
-            Start::After(ResumePoint::Portable(parts)) => subscription.with_frontier(parts.clone(), last),
+            Start::After(ResumePoint::Portable(parts)) => {
+                subscription.with_frontier(parts.clone(), last)
+            }
             _ => subscription,
         }
     }
@@ -289,8 +313,11 @@ impl HubState {
             }
             match self.read(at, missing).await {
                 Some(batch) => {
-                    let encoded: Vec<_> =
-                        batch.events.iter().map(|event| EncodedEvent::new(event, self.store)).collect();
+                    let encoded: Vec<_> = batch
+                        .events
+                        .iter()
+                        .map(|event| EncodedEvent::new(event, self.store))
+                        .collect();
                     self.append(at, encoded, batch.end).await;
                 }
                 // Skip the unreadable range. Each subscriber then reads it from the store and gets the error, instead
@@ -312,7 +339,11 @@ impl HubState {
             let batch = catch_unwind(AssertUnwindSafe(|| source.events_after(at, FEED_POSITIONS)));
             batch.ok()?.ok().filter(|batch| batch.follows(at))
         };
-        if missing <= FEED_INLINE_POSITIONS { read() } else { tokio::task::spawn_blocking(read).await.ok()? }
+        if missing <= FEED_INLINE_POSITIONS {
+            read()
+        } else {
+            tokio::task::spawn_blocking(read).await.ok()?
+        }
     }
 
     /// Appends events to the ring and wakes the idle subscribers that they may match.

@@ -26,7 +26,13 @@ pub(crate) struct IdleSubscribers(BTreeMap<u64, IdleSubscriber>);
 
 impl IdleSubscribers {
     /// Registers a subscriber that has consumed the stream up to `at`.
-    pub(crate) fn add(&mut self, id: u64, interest: &Arc<Interest>, at: Position, wake: &Arc<Notify>) {
+    pub(crate) fn add(
+        &mut self,
+        id: u64,
+        interest: &Arc<Interest>,
+        at: Position,
+        wake: &Arc<Notify>,
+    ) {
         let (interest, wake) = (Arc::clone(interest), Arc::clone(wake));
         self.0.insert(id, IdleSubscriber { interest, at, wake });
     }
@@ -38,12 +44,23 @@ impl IdleSubscribers {
 
     /// Processes the new `events` after `from` and up to `to`. Returns the subscribers to wake, and advances the others
     /// to `to`.
-    pub(crate) fn advance(&mut self, from: Position, events: &[EncodedEvent], to: Position) -> Vec<Arc<Notify>> {
+    pub(crate) fn advance(
+        &mut self,
+        from: Position,
+        events: &[EncodedEvent],
+        to: Position,
+    ) -> Vec<Arc<Notify>> {
         let mut woken = Vec::new();
         // A subscriber before `from` was already woken by an earlier event. A subscriber at or after `to` is ahead of
         // the feeder.
-        for subscriber in self.0.values_mut().filter(|subscriber| (from..to).contains(&subscriber.at)) {
-            let mut pending = events.iter().filter(|event| event.position() > subscriber.at);
+        for subscriber in self
+            .0
+            .values_mut()
+            .filter(|subscriber| (from..to).contains(&subscriber.at))
+        {
+            let mut pending = events
+                .iter()
+                .filter(|event| event.position() > subscriber.at);
             if pending.any(|event| subscriber.interest.may_select(event)) {
                 woken.push(Arc::clone(&subscriber.wake));
             } else {
@@ -55,6 +72,8 @@ impl IdleSubscribers {
 
     /// Wakes every idle subscriber. Called when the hub closes or the ring skips positions.
     pub(crate) fn wake_all(&self) {
-        self.0.values().for_each(|subscriber| subscriber.wake.notify_one());
+        self.0
+            .values()
+            .for_each(|subscriber| subscriber.wake.notify_one());
     }
 }

@@ -27,9 +27,14 @@ impl Interest {
         if self.is_readable(now) && self.filter.matches(now, event.view()) {
             return (!event.is_void()).then_some(event);
         }
-        let matched_earlier =
-            |earlier: &Summary| self.is_readable(earlier) && self.filter.may_have_matched(earlier, now, event.view());
-        if event.earlier().any(matched_earlier) { event.left(self.is_readable(now)) } else { None }
+        let matched_earlier = |earlier: &Summary| {
+            self.is_readable(earlier) && self.filter.may_have_matched(earlier, now, event.view())
+        };
+        if event.earlier().any(matched_earlier) {
+            event.left(self.is_readable(now))
+        } else {
+            None
+        }
     }
 
     /// Returns whether [`Interest::select`] could return an event. Does not parse the view, so it is cheap enough to

@@ -58,8 +58,13 @@ mod ring;
 mod source;
 mod subscription;
 
-pub use cursor::{CURSOR_BYTES_MAX, CURSOR_PARTS_MAX, Cursor, CursorError, CursorPart, KeyTag, ResumePoint, StoreId};
-pub use event::{EncodedEvent, EventType, LocalEvent, NodeChange, NodeChangeCounts, Origin, StoredEvent};
+pub use cursor::{
+    CURSOR_BYTES_MAX, CURSOR_PARTS_MAX, Cursor, CursorError, CursorPart, KeyTag, ResumePoint,
+    StoreId,
+};
+pub use event::{
+    EncodedEvent, EventType, LocalEvent, NodeChange, NodeChangeCounts, Origin, StoredEvent,
+};
 pub use filter::{FILTER_CONDITIONS_MAX, FILTER_KEYS, FILTER_VALUE_BYTES_MAX, Filter, FilterError};
 pub use hub::{Hub, HubConfig, HubStats, SubscribeError};
 pub use source::{EventBatch, EventSource};

@@ -31,7 +31,14 @@ pub(crate) enum RingRead {
 
 impl Ring {
     pub(crate) fn new(at: Position, events_max: usize, bytes_max: usize) -> Ring {
-        Ring { events: VecDeque::new(), start: at, end: at, bytes: 0, events_max, bytes_max }
+        Ring {
+            events: VecDeque::new(),
+            start: at,
+            end: at,
+            bytes: 0,
+            events_max,
+            bytes_max,
+        }
     }
 
     /// Returns the last position that the window covers.
@@ -49,7 +56,11 @@ impl Ring {
     /// Evicts the events up to and including `at`, advancing the window if it ends earlier.
     pub(crate) fn evict_to(&mut self, at: Position) {
         let count = self.events.partition_point(|event| event.position() <= at);
-        self.bytes -= self.events.drain(..count).map(|event| event.bytes()).sum::<usize>();
+        self.bytes -= self
+            .events
+            .drain(..count)
+            .map(|event| event.bytes())
+            .sum::<usize>();
         self.start = self.start.max(at);
         self.end = self.end.max(at);
     }
@@ -60,14 +71,19 @@ impl Ring {
     /// Panics if an event's position is not after the current end of the window.
     pub(crate) fn append(&mut self, events: impl IntoIterator<Item = EncodedEvent>, end: Position) {
         for event in events {
-            assert!(event.position() > self.end, "events must be appended in position order");
+            assert!(
+                event.position() > self.end,
+                "events must be appended in position order"
+            );
             self.end = event.position();
             self.bytes += event.bytes();
             self.events.push_back(Arc::new(event));
         }
         self.end = self.end.max(end);
         while self.events.len() > self.events_max || self.bytes > self.bytes_max {
-            let Some(oldest) = self.events.pop_front() else { break };
+            let Some(oldest) = self.events.pop_front() else {
+                break;
+            };
             self.bytes -= oldest.bytes();
             self.start = oldest.position();
         }
@@ -103,8 +119,14 @@ mod tests {
 
     fn event(position: u64) -> EncodedEvent {
         let member: MemberCode = "LT".parse().unwrap();
-        let origin = Origin { member, node: NodeKey([1; 32]) };
-        LocalEvent::Checkpoint { at: Position(position) }.encode(StoreId([7; 16]), origin, WallMs(0))
+        let origin = Origin {
+            member,
+            node: NodeKey([1; 32]),
+        };
+        LocalEvent::Checkpoint {
+            at: Position(position),
+        }
+        .encode(StoreId([7; 16]), origin, WallMs(0))
     }
 
     /// Reads to the end of the ring as a subscriber would. Returns `None` if a read reports `TooOld`.
@@ -142,10 +164,22 @@ mod tests {
         let mut ring = Ring::new(Position(0), 10, usize::MAX);
         ring.append((1..=4).map(event), Position(4));
         ring.evict_to(Position(2));
-        assert_eq!((read_all(&ring, Position(1), 10), read_all(&ring, Position(2), 10)), (None, Some(vec![3, 4])));
+        assert_eq!(
+            (
+                read_all(&ring, Position(1), 10),
+                read_all(&ring, Position(2), 10)
+            ),
+            (None, Some(vec![3, 4]))
+        );
         ring.evict_to(Position(7));
         assert_eq!((ring.end(), ring.bytes), (Position(7), 0));
-        assert_eq!((read_all(&ring, Position(6), 10), read_all(&ring, Position(7), 10)), (None, Some(vec![])));
+        assert_eq!(
+            (
+                read_all(&ring, Position(6), 10),
+                read_all(&ring, Position(7), 10)
+            ),
+            (None, Some(vec![]))
+        );
     }
 
     proptest! {

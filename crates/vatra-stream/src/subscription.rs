@@ -99,7 +99,9 @@ fn next_node_change(
 }
 
 /// Waits for a node state change. Never completes if there is no receiver or the sender was dropped.
-async fn wait_for_node_change(node_changes: Option<&mut (watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>) {
+async fn wait_for_node_change(
+    node_changes: Option<&mut (watch::Receiver<NodeChangeCounts>, NodeChangeCounts)>,
+) {
     if let Some((node_changes, _)) = node_changes
         && node_changes.changed().await.is_ok()
     {
@@ -253,7 +255,9 @@ impl Subscription {
         if self.check_lagged() {
             return Ok(Some(self.finish_lagged()));
         }
-        self.resolve_frontier().await.inspect_err(|_| self.is_finished = true)?;
+        self.resolve_frontier()
+            .await
+            .inspect_err(|_| self.is_finished = true)?;
         while !self.is_finished {
             self.prioritize_flash().await;
             if self.needs_replacement_check {
@@ -262,7 +266,9 @@ impl Subscription {
             if let Some(item) = self.next_ready()? {
                 return Ok(Some(item));
             }
-            self.advance().await.inspect_err(|_| self.is_finished = true)?;
+            self.advance()
+                .await
+                .inspect_err(|_| self.is_finished = true)?;
         }
         Ok(None)
     }
@@ -291,7 +297,9 @@ impl Subscription {
         // A `left` event is still sent, because the erasure event itself would not match the subscriber's filter.
         event.position() <= self.shared.source.stale_to()
             && !event.has_left()
-            && event.visible_record().is_some_and(|record| self.is_removed(record))
+            && event
+                .visible_record()
+                .is_some_and(|record| self.is_removed(record))
     }
 
     /// Returns whether a record is no longer visible on this node.
@@ -302,24 +310,39 @@ impl Subscription {
 
     /// Returns whether the subscriber exceeded the lag timeout while events were pending.
     fn check_lagged(&mut self) -> bool {
-        let timed_out = self.yielded_at.take().is_some_and(|at| at.elapsed() > self.lag_after);
+        let timed_out = self
+            .yielded_at
+            .take()
+            .is_some_and(|at| at.elapsed() > self.lag_after);
         timed_out && !self.is_finished && self.last() > self.at
     }
 
     fn finish_lagged(&mut self) -> Item {
         self.is_finished = true;
         self.shared.lagged_count.fetch_add(1, Ordering::Relaxed);
-        Item::Lagged(self.encode(LocalEvent::Lagged { from: self.at, to: self.last() }))
+        Item::Lagged(self.encode(LocalEvent::Lagged {
+            from: self.at,
+            to: self.last(),
+        }))
     }
 
     /// Returns the next item that is available without I/O: a buffered event, a reset, a checkpoint or a node state
     /// change, in that order.
     fn next_ready(&mut self) -> Result<Option<Item>, StreamError> {
         if let Some(reason) = self.incomplete.take() {
-            return Ok(Some(Item::Incomplete(self.encode(LocalEvent::Incomplete { at: self.at, reason }))));
+            return Ok(Some(Item::Incomplete(self.encode(
+                LocalEvent::Incomplete {
+                    at: self.at,
+                    reason,
+                },
+            ))));
         }
         let now = Instant::now();
-        while self.buffer.front().is_some_and(|event| self.is_withdrawn(event)) {
+        while self
+            .buffer
+            .front()
+            .is_some_and(|event| self.is_withdrawn(event))
+        {
             self.buffer.pop_front();
         }
         let item = if let Some(event) = self.buffer.pop_front() {
@@ -335,17 +358,25 @@ impl Subscription {
                 };
                 self.at = self.at.max(pruned_to);
                 self.scanned_to = self.at;
-                Item::Reset(self.encode(LocalEvent::Reset { to: self.at, reason }))
+                Item::Reset(self.encode(LocalEvent::Reset {
+                    to: self.at,
+                    reason,
+                }))
             } else if now >= self.checkpoint_at {
                 Item::Checkpoint(self.encode(LocalEvent::Checkpoint { at: self.at }))
-            } else if let Some(changed) =
-                self.node_changes.as_mut().and_then(|(receiver, delivered)| next_node_change(receiver, delivered))
+            } else if let Some(changed) = self
+                .node_changes
+                .as_mut()
+                .and_then(|(receiver, delivered)| next_node_change(receiver, delivered))
             {
                 // Return early: this item does not report stream progress, so it must not postpone the next checkpoint.
                 self.yielded_at = Some(now);
-                return Ok(Some(Item::NodeChanged(
-                    self.encode(LocalEvent::NodeChanged { at: self.at, change: changed }),
-                )));
+                return Ok(Some(Item::NodeChanged(self.encode(
+                    LocalEvent::NodeChanged {
+                        at: self.at,
+                        change: changed,
+                    },
+                ))));
             } else {
                 return Ok(None);
             }
@@ -370,7 +401,9 @@ impl Subscription {
             let ring_read = window.ring.after(self.at, TAKE_EVENTS);
             // Register under the lock that was used to read the ring, so that no append can occur in between.
             if matches!(ring_read, RingRead::UpToDate) {
-                window.idle.add(self.id, &self.interest, self.at, &self.wake);
+                window
+                    .idle
+                    .add(self.id, &self.interest, self.at, &self.wake);
             }
             ring_read
         };
@@ -381,7 +414,9 @@ impl Subscription {
             }
             RingRead::Events(..) | RingRead::TooOld => self.read_store().await,
             RingRead::UpToDate => {
-                let checkpoint = self.checkpoint_timer.get_or_insert_with(|| Box::pin(sleep_until(self.checkpoint_at)));
+                let checkpoint = self
+                    .checkpoint_timer
+                    .get_or_insert_with(|| Box::pin(sleep_until(self.checkpoint_at)));
                 tokio::select! {
                     biased;
                     () = self.wake.notified() => {}
@@ -397,9 +432,13 @@ impl Subscription {
 
     /// Scans the store for the ranges that a portable cursor does not cover. Does nothing after the first call.
     async fn resolve_frontier(&mut self) -> Result<(), StreamError> {
-        let Some((parts, to)) = self.pending_frontier.take() else { return Ok(()) };
+        let Some((parts, to)) = self.pending_frontier.take() else {
+            return Ok(());
+        };
         let (at, shared) = (self.at, Arc::clone(&self.shared));
-        match tokio::task::spawn_blocking(move || shared.source.undelivered_ranges(&parts, to)).await {
+        match tokio::task::spawn_blocking(move || shared.source.undelivered_ranges(&parts, to))
+            .await
+        {
             Ok(Ok(ranges)) => {
                 self.undelivered = UndeliveredRanges::new(ranges, to);
                 self.at = self.undelivered.skip_from(at);
@@ -420,7 +459,11 @@ impl Subscription {
             let batch = shared.source.events_after(at, READ_POSITIONS)?;
             let follows = batch.follows(at);
             let store = shared.store;
-            let events: Vec<_> = batch.events.iter().map(|event| Arc::new(EncodedEvent::new(event, store))).collect();
+            let events: Vec<_> = batch
+                .events
+                .iter()
+                .map(|event| Arc::new(EncodedEvent::new(event, store)))
+                .collect();
             Ok(follows.then_some((events, batch.end)))
         });
         let read = read.await;
@@ -432,7 +475,9 @@ impl Subscription {
                 Ok(())
             }
             Ok(Err(source)) => {
-                self.shared.read_failed_count.fetch_add(1, Ordering::Relaxed);
+                self.shared
+                    .read_failed_count
+                    .fetch_add(1, Ordering::Relaxed);
                 Err(StreamError::Read { at, source })
             }
             Ok(Ok(None)) | Err(_) => Err(StreamError::Internal { at }),
@@ -441,20 +486,25 @@ impl Subscription {
 
     /// Buffers the matching events of a batch that covers the stream up to `end`.
     fn buffer_events(&mut self, events: Vec<Arc<EncodedEvent>>, end: Position) {
-        debug_assert!(self.buffer.is_empty(), "the buffer must be drained before it is refilled");
+        debug_assert!(
+            self.buffer.is_empty(),
+            "the buffer must be drained before it is refilled"
+        );
         self.scanned_to = self.undelivered.skip_from(end);
         self.needs_replacement_check = self.dedup.is_some();
         let mut bytes = 0;
         for event in events {
-            if !self.undelivered.contains(event.position()) || self.was_delivered_early(event.position()) {
+            if !self.undelivered.contains(event.position())
+                || self.was_delivered_early(event.position())
+            {
                 continue;
             }
-            let Some(event) = self.interest.select(event) else { continue };
-            if self
-                .dedup
-                .as_mut()
-                .is_some_and(|items| !items.should_deliver(event.visible_record(), event.summary(), event.has_left()))
-            {
+            let Some(event) = self.interest.select(event) else {
+                continue;
+            };
+            if self.dedup.as_mut().is_some_and(|items| {
+                !items.should_deliver(event.visible_record(), event.summary(), event.has_left())
+            }) {
                 continue;
             }
             bytes += event.bytes();
@@ -475,21 +525,33 @@ impl Subscription {
     async fn insert_replacements(&mut self) {
         let mut index = 0;
         while let (Some(event), Some(dedup)) = (self.buffer.get(index), &mut self.dedup) {
-            let item = event.summary().and_then(|summary| summary.item).filter(|item| dedup.has_ended(item));
+            let item = event
+                .summary()
+                .and_then(|summary| summary.item)
+                .filter(|item| dedup.has_ended(item));
             if let Some(item) = item {
-                let (shared, at) = (Arc::clone(&self.shared), Position(event.position().0.saturating_sub(1)));
+                let (shared, at) = (
+                    Arc::clone(&self.shared),
+                    Position(event.position().0.saturating_sub(1)),
+                );
                 let read = tokio::task::spawn_blocking(move || {
                     let events = shared.source.active_alerts(item, at)?;
                     Ok::<_, ReadError>(
-                        events.iter().map(|event| Arc::new(EncodedEvent::new(event, shared.store))).collect(),
+                        events
+                            .iter()
+                            .map(|event| Arc::new(EncodedEvent::new(event, shared.store)))
+                            .collect(),
                     )
                 });
                 // If the read fails, the replacement is delivered with its next change.
-                let others: Vec<Arc<EncodedEvent>> = read.await.ok().and_then(Result::ok).unwrap_or_default();
-                let next = others.into_iter().find_map(|event| self.interest.select(event));
-                if let Some(next) =
-                    next.filter(|next| dedup.should_deliver(next.visible_record(), next.summary(), false))
-                {
+                let others: Vec<Arc<EncodedEvent>> =
+                    read.await.ok().and_then(Result::ok).unwrap_or_default();
+                let next = others
+                    .into_iter()
+                    .find_map(|event| self.interest.select(event));
+                if let Some(next) = next.filter(|next| {
+                    dedup.should_deliver(next.visible_record(), next.summary(), false)
+                }) {
                     self.buffer.insert(index, next);
                     index += 1;
                 }
@@ -516,12 +578,17 @@ impl Drop for Subscription {
 
 impl fmt::Debug for Subscription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Subscription").field("at", &self.at).field("interest", &self.interest).finish_non_exhaustive()
+        f.debug_struct("Subscription")
+            .field("at", &self.at)
+            .field("interest", &self.interest)
+            .finish_non_exhaustive()
     }
 }
 
 fn now() -> WallMs {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
     WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 

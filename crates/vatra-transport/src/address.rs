@@ -86,7 +86,11 @@ impl DialAddress {
 
 impl From<SocketAddr> for DialAddress {
     fn from(address: SocketAddr) -> DialAddress {
-        DialAddress { host: Host::Ip(address.ip()), port: address.port(), scheme: Scheme::QuicOrTcp }
+        DialAddress {
+            host: Host::Ip(address.ip()),
+            port: address.port(),
+            scheme: Scheme::QuicOrTcp,
+        }
     }
 }
 
@@ -103,10 +107,19 @@ impl fmt::Display for DialAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.scheme {
             Scheme::QuicOrTcp => f.write_str(&self.authority()),
-            Scheme::Quic => self.host_multiaddr().with(Protocol::Udp(self.port)).with(Protocol::QuicV1).fmt(f),
+            Scheme::Quic => self
+                .host_multiaddr()
+                .with(Protocol::Udp(self.port))
+                .with(Protocol::QuicV1)
+                .fmt(f),
             Scheme::Tcp => self.tcp_multiaddr().fmt(f),
             Scheme::WebSocket { has_tls, path } => {
-                write!(f, "{}://{}{path}", if *has_tls { "wss" } else { "ws" }, self.authority())
+                write!(
+                    f,
+                    "{}://{}{path}",
+                    if *has_tls { "wss" } else { "ws" },
+                    self.authority()
+                )
             }
         }
     }
@@ -129,10 +142,14 @@ pub enum ParseAddressError {
     #[error("{0} is a wildcard address and cannot be dialled")]
     Unspecified(SocketAddr),
     /// The URL is not a plain WebSocket URL.
-    #[error("expected a WebSocket URL without credentials, query or fragment, such as wss://node.example.org/mesh")]
+    #[error(
+        "expected a WebSocket URL without credentials, query or fragment, such as wss://node.example.org/mesh"
+    )]
     Url,
     /// The multiaddr is invalid or names an unsupported protocol.
-    #[error("expected a multiaddr of /ip4, /ip6 or /dns, followed by /udp/PORT/quic-v1, /tcp/PORT or /tcp/PORT/tls/ws")]
+    #[error(
+        "expected a multiaddr of /ip4, /ip6 or /dns, followed by /udp/PORT/quic-v1, /tcp/PORT or /tcp/PORT/tls/ws"
+    )]
     Multiaddr,
     /// The host is neither an IP address nor a valid host name.
     #[error("{host:?} is not a valid IP address or host name: {reason}")]
@@ -160,12 +177,23 @@ impl FromStr for DialAddress {
 fn parse_url(text: &str) -> Result<DialAddress, ParseAddressError> {
     let url = Url::parse(text).ok().filter(|url| {
         let has_credentials = !url.username().is_empty() || url.password().is_some();
-        matches!(url.scheme(), "ws" | "wss") && !has_credentials && url.query().or(url.fragment()).is_none()
+        matches!(url.scheme(), "ws" | "wss")
+            && !has_credentials
+            && url.query().or(url.fragment()).is_none()
     });
     let url = url.ok_or(ParseAddressError::Url)?;
-    let (host, port) = url.host_str().zip(url.port_or_known_default()).ok_or(ParseAddressError::Url)?;
-    let scheme = Scheme::WebSocket { has_tls: url.scheme() == "wss", path: url.path().to_owned() };
-    Ok(DialAddress { scheme, ..parse_authority(&format!("{host}:{port}"))? })
+    let (host, port) = url
+        .host_str()
+        .zip(url.port_or_known_default())
+        .ok_or(ParseAddressError::Url)?;
+    let scheme = Scheme::WebSocket {
+        has_tls: url.scheme() == "wss",
+        path: url.path().to_owned(),
+    };
+    Ok(DialAddress {
+        scheme,
+        ..parse_authority(&format!("{host}:{port}"))?
+    })
 }
 
 fn parse_multiaddr(text: &str) -> Result<DialAddress, ParseAddressError> {
@@ -180,11 +208,21 @@ fn parse_multiaddr(text: &str) -> Result<DialAddress, ParseAddressError> {
     };
     // Parsing the equivalent URL encodes the path, which is later sent in an HTTP request.
     let websocket = |scheme: &str, port, path: &str| {
-        parse_url(&format!("{scheme}://{}/{}", at_port(port)?.authority(), path.trim_start_matches('/')))
+        parse_url(&format!(
+            "{scheme}://{}/{}",
+            at_port(port)?.authority(),
+            path.trim_start_matches('/')
+        ))
     };
     match protocols.get(1..).unwrap_or_default() {
-        [Udp(port), QuicV1] => Ok(DialAddress { scheme: Scheme::Quic, ..at_port(port)? }),
-        [Tcp(port)] => Ok(DialAddress { scheme: Scheme::Tcp, ..at_port(port)? }),
+        [Udp(port), QuicV1] => Ok(DialAddress {
+            scheme: Scheme::Quic,
+            ..at_port(port)?
+        }),
+        [Tcp(port)] => Ok(DialAddress {
+            scheme: Scheme::Tcp,
+            ..at_port(port)?
+        }),
         [Tcp(port), Ws(path)] => websocket("ws", port, path),
         [Tcp(port), Wss(path)] | [Tcp(port), Tls, Ws(path)] => websocket("wss", port, path),
         _ => Err(ParseAddressError::Multiaddr),
@@ -205,10 +243,20 @@ fn parse_authority(text: &str) -> Result<DialAddress, ParseAddressError> {
     }
     // Integer parsing accepts a leading `+`, which is not valid in a port.
     let port = Some(port).filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
-    let port = port.and_then(|port| port.parse().ok()).filter(|port| *port != 0).ok_or(ParseAddressError::Port)?;
+    let port = port
+        .and_then(|port| port.parse().ok())
+        .filter(|port| *port != 0)
+        .ok_or(ParseAddressError::Port)?;
     match host_name_error(host) {
-        None => Ok(DialAddress { host: Host::Name(host.to_owned()), port, scheme: Scheme::QuicOrTcp }),
-        Some(reason) => Err(ParseAddressError::Host { host: host.chars().take(NAME_CHARS_MAX).collect(), reason }),
+        None => Ok(DialAddress {
+            host: Host::Name(host.to_owned()),
+            port,
+            scheme: Scheme::QuicOrTcp,
+        }),
+        Some(reason) => Err(ParseAddressError::Host {
+            host: host.chars().take(NAME_CHARS_MAX).collect(),
+            reason,
+        }),
     }
 }
 
@@ -216,7 +264,9 @@ fn parse_authority(text: &str) -> Result<DialAddress, ParseAddressError> {
 fn host_name_error(host: &str) -> Option<&'static str> {
     let name = host.strip_suffix('.').unwrap_or(host);
     let is_label = |label: &str| {
-        let is_plain = label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_');
+        let is_plain = label
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_');
         !label.is_empty()
             && label.len() <= LABEL_CHARS_MAX
             && is_plain
@@ -226,15 +276,18 @@ fn host_name_error(host: &str) -> Option<&'static str> {
     // Resolvers treat a name whose last label is numeric as an IP address in a legacy notation.
     let last = name.rsplit('.').next().unwrap_or_default();
     let digits = last.strip_prefix("0x").or_else(|| last.strip_prefix("0X"));
-    let is_number = digits.map_or(!last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()), |digits| {
-        digits.bytes().all(|byte| byte.is_ascii_hexdigit())
-    });
+    let is_number = digits.map_or(
+        !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()),
+        |digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()),
+    );
     if !name.is_ascii() {
         Some("use its ASCII (Punycode) form, which begins with xn--")
     } else if name.len() > NAME_CHARS_MAX {
         Some("it has more than 253 characters")
     } else if !name.split('.').all(is_label) {
-        Some("each label between dots must be 1 to 63 letters, digits or hyphens, with no hyphen at either end")
+        Some(
+            "each label between dots must be 1 to 63 letters, digits or hyphens, with no hyphen at either end",
+        )
     } else if is_number {
         Some("it ends in a number but is not a complete IP address")
     } else {
@@ -249,13 +302,22 @@ mod tests {
     #[test]
     fn ip_addresses_and_host_names_round_trip() {
         for text in ["192.0.2.7:4100", "[2001:db8::7]:4100", "[::1]:1"] {
-            let address: DialAddress = text.parse().unwrap_or_else(|error| panic!("{text}: {error}"));
+            let address: DialAddress = text
+                .parse()
+                .unwrap_or_else(|error| panic!("{text}: {error}"));
             assert!(address.ip().is_some(), "{text}");
             assert_eq!(address.to_string(), text);
         }
-        for text in ["node.example.org:4100", "localhost:4100", "a-b.example.:65535", "node_1:4100", "xn--kyv-noa.ua:1"]
-        {
-            let address: DialAddress = text.parse().unwrap_or_else(|error| panic!("{text}: {error}"));
+        for text in [
+            "node.example.org:4100",
+            "localhost:4100",
+            "a-b.example.:65535",
+            "node_1:4100",
+            "xn--kyv-noa.ua:1",
+        ] {
+            let address: DialAddress = text
+                .parse()
+                .unwrap_or_else(|error| panic!("{text}: {error}"));
             assert!(address.ip().is_none(), "{text}");
             assert_eq!(address.to_string(), text);
         }
@@ -264,15 +326,29 @@ mod tests {
     #[test]
     fn urls_and_multiaddrs_have_canonical_form() {
         for (text, canonical) in [
-            ("/dns4/node.example.org/udp/4100/quic-v1", "/dns/node.example.org/udp/4100/quic-v1"),
+            (
+                "/dns4/node.example.org/udp/4100/quic-v1",
+                "/dns/node.example.org/udp/4100/quic-v1",
+            ),
             ("/ip6/2001:db8::7/tcp/4100", "/ip6/2001:db8::7/tcp/4100"),
             ("wss://node.example.org", "wss://node.example.org:443/"),
-            ("/dns/node.example.org/tcp/443/wss", "wss://node.example.org:443/"),
-            ("/dns/node.example.org/tcp/443/tls/x-parity-ws/%2Fa%20b%2Fmesh", "wss://node.example.org:443/a%20b/mesh"),
+            (
+                "/dns/node.example.org/tcp/443/wss",
+                "wss://node.example.org:443/",
+            ),
+            (
+                "/dns/node.example.org/tcp/443/tls/x-parity-ws/%2Fa%20b%2Fmesh",
+                "wss://node.example.org:443/a%20b/mesh",
+            ),
             ("/ip6/2001:db8::7/tcp/4100/ws", "ws://[2001:db8::7]:4100/"),
         ] {
-            let address: DialAddress = text.parse().unwrap_or_else(|error| panic!("{text}: {error}"));
-            assert_eq!((address.to_string(), canonical.parse()), (canonical.to_owned(), Ok(address)));
+            let address: DialAddress = text
+                .parse()
+                .unwrap_or_else(|error| panic!("{text}: {error}"));
+            assert_eq!(
+                (address.to_string(), canonical.parse()),
+                (canonical.to_owned(), Ok(address))
+            );
         }
     }
 

@@ -62,7 +62,12 @@ impl Default for FallbackConfig {
     /// Returns a configuration without proxies, which trusts no certificate authority.
     fn default() -> FallbackConfig {
         let roots = Arc::new(RootCertStore::empty());
-        FallbackConfig { proxy: None, roots, tls_listener: None, reverse_proxies: Vec::new() }
+        FallbackConfig {
+            proxy: None,
+            roots,
+            tls_listener: None,
+            reverse_proxies: Vec::new(),
+        }
     }
 }
 

@@ -115,13 +115,20 @@ pub(crate) struct Introduction {
 impl Introduction {
     /// Encodes the introduction as a host name in a reserved domain (RFC 2606), so that it fits in the TLS handshake.
     pub(crate) fn encode(self) -> String {
-        format!("{:016x}.{}.invalid", self.process.0, if self.is_migration { "m" } else { "n" })
+        format!(
+            "{:016x}.{}.invalid",
+            self.process.0,
+            if self.is_migration { "m" } else { "n" }
+        )
     }
 
     pub(crate) fn decode(text: &str) -> Option<Introduction> {
         let (process, purpose) = text.strip_suffix(".invalid")?.split_once('.')?;
         let process = ProcessId(u64::from_str_radix(process, 16).ok()?);
-        Some(Introduction { process, is_migration: purpose == "m" })
+        Some(Introduction {
+            process,
+            is_migration: purpose == "m",
+        })
     }
 }
 
@@ -152,9 +159,16 @@ pub(crate) enum CloseCode {
 impl CloseCode {
     /// Decodes a code received from the peer. Unknown codes are treated as a normal close.
     pub(crate) fn decode(code: u64) -> CloseCode {
-        use CloseCode::{Cut, Done, Duplicate, Full, Migrated, NotAllowed, Protocol, Silent, Stalled};
-        let known = [NotAllowed, Cut, Full, Protocol, Silent, Duplicate, Stalled, Migrated];
-        known.into_iter().find(|known| *known as u64 == code).unwrap_or(Done)
+        use CloseCode::{
+            Cut, Done, Duplicate, Full, Migrated, NotAllowed, Protocol, Silent, Stalled,
+        };
+        let known = [
+            NotAllowed, Cut, Full, Protocol, Silent, Duplicate, Stalled, Migrated,
+        ];
+        known
+            .into_iter()
+            .find(|known| *known as u64 == code)
+            .unwrap_or(Done)
     }
 }
 
@@ -176,7 +190,9 @@ pub(crate) enum DialError {
     Timeout,
     #[error("connection refused")]
     Refused,
-    #[error("small packets arrive but large ones do not (packet size: QUIC needs a path MTU of 1,228 bytes)")]
+    #[error(
+        "small packets arrive but large ones do not (packet size: QUIC needs a path MTU of 1,228 bytes)"
+    )]
     PacketSize,
     #[error("the handshake timed out")]
     HandshakeTimeout,
@@ -208,9 +224,15 @@ mod tests {
 
     #[test]
     fn introduction_matches_golden_text() {
-        let introduction = Introduction { process: ProcessId(0xab), is_migration: true };
+        let introduction = Introduction {
+            process: ProcessId(0xab),
+            is_migration: true,
+        };
         assert_eq!(introduction.encode(), "00000000000000ab.m.invalid");
-        assert_eq!(Introduction::decode(&introduction.encode()), Some(introduction));
+        assert_eq!(
+            Introduction::decode(&introduction.encode()),
+            Some(introduction)
+        );
         assert_eq!(Introduction::decode("node.example.org"), None);
     }
 }

@@ -148,9 +148,17 @@ impl Dialer {
         plan: BTreeMap<Destination, Vec<DialAddress>>,
         connected: &BTreeMap<NodeKey, usize>,
     ) {
-        let gone: Vec<Destination> = self.targets.keys().filter(|to| !plan.contains_key(to)).cloned().collect();
+        let gone: Vec<Destination> = self
+            .targets
+            .keys()
+            .filter(|to| !plan.contains_key(to))
+            .cloned()
+            .collect();
         for to in gone {
-            let in_flight = self.targets.remove(&to).map_or(0, |target| target.in_flight);
+            let in_flight = self
+                .targets
+                .remove(&to)
+                .map_or(0, |target| target.in_flight);
             if in_flight > 0 {
                 *self.orphans.entry(to).or_default() += in_flight;
             }
@@ -165,14 +173,28 @@ impl Dialer {
                 None => {
                     let (lag, connections) = match &to {
                         Destination::Node(node) => {
-                            let lag = if self.own < *node { Duration::ZERO } else { QUICK_INTERVAL / 2 };
+                            let lag = if self.own < *node {
+                                Duration::ZERO
+                            } else {
+                                QUICK_INTERVAL / 2
+                            };
                             (lag, connected.get(node).copied().unwrap_or(0))
                         }
                         Destination::Address(_) => (Duration::ZERO, 0),
                     };
                     let backoff = Backoff::start(now, lag, &mut self.rng);
                     let in_flight = self.orphans.remove(&to).unwrap_or(0);
-                    self.targets.insert(to, Target { addresses, connections, in_flight, lag, backoff, timeouts: 0 });
+                    self.targets.insert(
+                        to,
+                        Target {
+                            addresses,
+                            connections,
+                            in_flight,
+                            lag,
+                            backoff,
+                            timeouts: 0,
+                        },
+                    );
                 }
             }
         }
@@ -190,7 +212,9 @@ impl Dialer {
     /// If it was `healthy` (it carried a link), the schedule restarts. Otherwise the peer may be rejecting this node,
     /// so the backoff continues.
     pub(crate) fn disconnected(&mut self, now: Instant, node: NodeKey, healthy: bool) {
-        let Some(target) = self.targets.get_mut(&Destination::Node(node)) else { return };
+        let Some(target) = self.targets.get_mut(&Destination::Node(node)) else {
+            return;
+        };
         target.connections = target.connections.saturating_sub(1);
         if healthy {
             target.backoff = Backoff::start(now, target.lag, &mut self.rng);
@@ -204,7 +228,9 @@ impl Dialer {
 
     /// Returns whether `to` is a target that has no connection.
     pub(crate) fn needs_connection(&self, to: &Destination) -> bool {
-        self.targets.get(to).is_some_and(|target| target.connections == 0)
+        self.targets
+            .get(to)
+            .is_some_and(|target| target.connections == 0)
     }
 
     /// Returns the addresses of `to`, in order of preference.
@@ -217,12 +243,18 @@ impl Dialer {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.in_flight_allowed = match outcome {
             Outcome::Connected => (self.in_flight_allowed + 1).min(self.in_flight_max),
-            Outcome::TimedOut => (self.in_flight_allowed - 1).max(IN_FLIGHT_MIN.min(self.in_flight_max)),
+            Outcome::TimedOut => {
+                (self.in_flight_allowed - 1).max(IN_FLIGHT_MIN.min(self.in_flight_max))
+            }
             Outcome::Failed => self.in_flight_allowed,
         };
         if let Some(target) = self.targets.get_mut(to) {
             target.in_flight = target.in_flight.saturating_sub(1);
-            target.timeouts = if outcome == Outcome::TimedOut { target.timeouts.saturating_add(1) } else { 0 };
+            target.timeouts = if outcome == Outcome::TimedOut {
+                target.timeouts.saturating_add(1)
+            } else {
+                0
+            };
         } else if let Some(count) = self.orphans.get_mut(to) {
             *count -= 1;
             if *count == 0 {
@@ -235,9 +267,14 @@ impl Dialer {
     /// after another peer was reached. Only the first attempt of each is exempt from the budget.
     pub(crate) fn reset_backoff(&mut self, now: Instant) {
         for target in self.targets.values_mut() {
-            if target.connections == 0 && now.saturating_duration_since(target.backoff.since) >= BACKOFF_AGE_MIN {
+            if target.connections == 0
+                && now.saturating_duration_since(target.backoff.since) >= BACKOFF_AGE_MIN
+            {
                 let restarted = Backoff::start(now, target.lag, &mut self.rng);
-                target.backoff = Backoff { exempt_until: restarted.next.max(target.backoff.exempt_until), ..restarted };
+                target.backoff = Backoff {
+                    exempt_until: restarted.next.max(target.backoff.exempt_until),
+                    ..restarted
+                };
             }
         }
     }
@@ -267,21 +304,41 @@ impl Dialer {
                 break;
             }
             let spent_until = self.spent_until;
-            let Some(target) = self.targets.get_mut(&to).filter(|target| target.ready_at(spent_until) <= now) else {
+            let Some(target) = self
+                .targets
+                .get_mut(&to)
+                .filter(|target| target.ready_at(spent_until) <= now)
+            else {
                 continue;
             };
             let is_exempt = target.backoff.is_exempt();
-            let mut effort = Effort::new(target.backoff.attempts, is_exempt, target.timeouts, &target.addresses);
+            let mut effort = Effort::new(
+                target.backoff.attempts,
+                is_exempt,
+                target.timeouts,
+                &target.addresses,
+            );
             if !is_exempt {
-                let cost = Duration::from_secs(effort.cost_bytes(&target.addresses).into()) / BUDGET_BYTES_PER_SECOND;
+                let cost = Duration::from_secs(effort.cost_bytes(&target.addresses).into())
+                    / BUDGET_BYTES_PER_SECOND;
                 self.spent_until = Some(spent_until.map_or(now, |until| until.max(now)) + cost);
-                effort.skips_probe = self.unprobed_at.is_none_or(|at| now >= at + UNPROBED_INTERVAL);
-                self.unprobed_at = if effort.skips_probe { Some(now) } else { self.unprobed_at };
+                effort.skips_probe = self
+                    .unprobed_at
+                    .is_none_or(|at| now >= at + UNPROBED_INTERVAL);
+                self.unprobed_at = if effort.skips_probe {
+                    Some(now)
+                } else {
+                    self.unprobed_at
+                };
             }
             target.in_flight += 1;
             target.backoff.attempted(now, &mut self.rng);
             self.in_flight += 1;
-            attempts.push(Attempt { to, addresses: target.addresses.clone(), effort });
+            attempts.push(Attempt {
+                to,
+                addresses: target.addresses.clone(),
+                effort,
+            });
         }
         attempts
     }
@@ -298,7 +355,11 @@ impl Dialer {
     /// Returns whether another attempt may start. An attempt that overlaps another to the same peer may use only half
     /// of the limit.
     fn has_capacity(&self, overlaps: bool) -> bool {
-        let allowed = if overlaps { self.in_flight_allowed / 2 } else { self.in_flight_allowed };
+        let allowed = if overlaps {
+            self.in_flight_allowed / 2
+        } else {
+            self.in_flight_allowed
+        };
         self.in_flight < allowed
     }
 }
@@ -306,13 +367,20 @@ impl Dialer {
 impl Target {
     fn may_dial(&self) -> bool {
         // On a slow path, overlapping handshakes would delay each other.
-        self.connections == 0 && self.in_flight < if self.timeouts == 0 { ATTEMPTS_PER_PEER_MAX } else { 1 }
+        self.connections == 0
+            && self.in_flight
+                < if self.timeouts == 0 {
+                    ATTEMPTS_PER_PEER_MAX
+                } else {
+                    1
+                }
     }
 
     /// Returns the time at which both the schedule and the budget allow the next attempt.
     fn ready_at(&self, spent_until: Option<Instant>) -> Instant {
-        let affordable =
-            spent_until.filter(|_| !self.backoff.is_exempt()).and_then(|until| until.checked_sub(BUDGET_BURST));
+        let affordable = spent_until
+            .filter(|_| !self.backoff.is_exempt())
+            .and_then(|until| until.checked_sub(BUDGET_BURST));
         affordable.map_or(self.backoff.next, |at| at.max(self.backoff.next))
     }
 }
@@ -320,7 +388,13 @@ impl Target {
 impl Backoff {
     fn start(now: Instant, lag: Duration, rng: &mut SmallRng) -> Backoff {
         let next = now + lag + START_JITTER.mul_f64(rng.random_range(0.0..1.0));
-        Backoff { since: next, attempts: 0, interval: STEADY_INTERVAL, next, exempt_until: next + EXEMPT_PERIOD }
+        Backoff {
+            since: next,
+            attempts: 0,
+            interval: STEADY_INTERVAL,
+            next,
+            exempt_until: next + EXEMPT_PERIOD,
+        }
     }
 
     fn is_exempt(&self) -> bool {

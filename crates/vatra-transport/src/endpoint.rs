@@ -30,7 +30,10 @@ const PORT_ATTEMPTS: usize = 16;
 pub enum StartError {
     /// The UDP address could not be bound, because it is in use, is not local or requires privileges.
     #[error("failed to bind UDP address {address}")]
-    Bind { address: SocketAddr, source: io::Error },
+    Bind {
+        address: SocketAddr,
+        source: io::Error,
+    },
 }
 
 /// Binds the sockets and starts the transport on the current tokio runtime.
@@ -41,9 +44,21 @@ pub enum StartError {
 /// Fails if the UDP address cannot be bound. If a TCP port is unavailable, the transport starts without it; see
 /// [`Mesh::tcp_listen_error`].
 pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError> {
-    let MeshConfig { identity, listen: address, limits, fallback } = config;
-    let (totals, failed) = (Arc::<Counters>::default(), |source| StartError::Bind { address, source });
-    let mut attempts = if address.port() == 0 { PORT_ATTEMPTS } else { 1 };
+    let MeshConfig {
+        identity,
+        listen: address,
+        limits,
+        fallback,
+    } = config;
+    let (totals, failed) = (Arc::<Counters>::default(), |source| StartError::Bind {
+        address,
+        source,
+    });
+    let mut attempts = if address.port() == 0 {
+        PORT_ATTEMPTS
+    } else {
+        1
+    };
     let (listener, listen, plain) = loop {
         let listener = QuicEndpoint::listen(address, &identity, totals.clone()).map_err(failed)?;
         let listen = listener.endpoint.local_addr().map_err(failed)?;
@@ -54,22 +69,55 @@ pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError>
         }
     };
     let mut errors = Vec::new();
-    let mut report = |address, error| errors.push(format!("failed to bind TCP address {address}: {error}"));
+    let mut report =
+        |address, error| errors.push(format!("failed to bind TCP address {address}: {error}"));
     let plain = plain.map_err(|error| report(listen, error)).ok().flatten();
-    let tls = fallback.as_ref().and_then(|fallback| fallback.tls_listener.clone());
+    let tls = fallback
+        .as_ref()
+        .and_then(|fallback| fallback.tls_listener.clone());
     let tls = tls.and_then(|TlsListener { address, config }| {
-        Some((tcp::listen(address).map_err(|error| report(address, error)).ok()?, config))
+        Some((
+            tcp::listen(address)
+                .map_err(|error| report(address, error))
+                .ok()?,
+            config,
+        ))
     });
-    let (listeners, tcp_listen_error) = (TcpListeners { plain, tls }, (!errors.is_empty()).then(|| errors.join("; ")));
-    let upgrader = fallback.as_ref().map(|fallback| Arc::new(Upgrader::new(&identity, fallback.roots.clone())));
-    let (proxy, reverse_proxies) =
-        fallback.map(|fallback| (fallback.proxy, fallback.reverse_proxies)).unwrap_or_default();
+    let (listeners, tcp_listen_error) = (
+        TcpListeners { plain, tls },
+        (!errors.is_empty()).then(|| errors.join("; ")),
+    );
+    let upgrader = fallback
+        .as_ref()
+        .map(|fallback| Arc::new(Upgrader::new(&identity, fallback.roots.clone())));
+    let (proxy, reverse_proxies) = fallback
+        .map(|fallback| (fallback.proxy, fallback.reverse_proxies))
+        .unwrap_or_default();
     let process = ProcessId(rand::random());
-    let network = Arc::new(Network { listener, listen, upgrader, proxy, resolver: Arc::default(), process });
+    let network = Arc::new(Network {
+        listener,
+        listen,
+        upgrader,
+        proxy,
+        resolver: Arc::default(),
+        process,
+    });
     let (senders, receivers) = channels(&limits);
-    let shared = Arc::new(MeshState::new(identity.node(), &network, tcp_listen_error, totals));
+    let shared = Arc::new(MeshState::new(
+        identity.node(),
+        &network,
+        tcp_listen_error,
+        totals,
+    ));
     tracing::info!(node = %identity.node(), local_address = %listen, tcp = listeners.plain.is_some(), "listening for peers");
-    let driver = Driver::new(network, listeners, reverse_proxies, shared.clone(), limits, senders);
+    let driver = Driver::new(
+        network,
+        listeners,
+        reverse_proxies,
+        shared.clone(),
+        limits,
+        senders,
+    );
     let task = tokio::spawn(driver.run()).abort_handle();
     Ok((Mesh::new(shared, task), receivers))
 }

@@ -54,7 +54,11 @@ pub enum LinkEvent {
         rtt: Duration,
     },
     /// A link has gone down. Frames queued on it in either direction are lost.
-    Down { node: NodeKey, link: LinkId, reason: DownReason },
+    Down {
+        node: NodeKey,
+        link: LinkId,
+        reason: DownReason,
+    },
     /// Connections with a key were rejected. Emitted at most once per key every ten seconds.
     Rejected {
         /// The key that the peer proved in the handshake.
@@ -107,8 +111,14 @@ pub enum DownReason {
     #[error("the peer reconnected on a new connection")]
     Replaced,
     /// The peer announced a frame larger than the limit.
-    #[error("the peer announced a frame of {length_bytes} bytes on lane {lane}, exceeding the limit of {bytes_max}")]
-    FrameTooLarge { lane: Lane, length_bytes: usize, bytes_max: usize },
+    #[error(
+        "the peer announced a frame of {length_bytes} bytes on lane {lane}, exceeding the limit of {bytes_max}"
+    )]
+    FrameTooLarge {
+        lane: Lane,
+        length_bytes: usize,
+        bytes_max: usize,
+    },
     /// The peer violated the lane protocol or uses a different version of it.
     #[error("link protocol violation by the peer: {detail}")]
     Protocol { detail: String },
@@ -120,7 +130,12 @@ pub enum DownReason {
 impl DownReason {
     /// Returns whether the peer is at fault, in which case an immediate reconnect would fail again.
     pub(crate) fn is_misbehaviour(&self) -> bool {
-        matches!(self, DownReason::FrameTooLarge { .. } | DownReason::Protocol { .. } | DownReason::NotAdmitted)
+        matches!(
+            self,
+            DownReason::FrameTooLarge { .. }
+                | DownReason::Protocol { .. }
+                | DownReason::NotAdmitted
+        )
     }
 }
 
@@ -170,7 +185,14 @@ impl Frame {
 
 impl fmt::Debug for Frame {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Frame({} bytes on {} of {}, link {})", self.bytes.len(), self.lane, self.node.short(), self.link)
+        write!(
+            f,
+            "Frame({} bytes on {} of {}, link {})",
+            self.bytes.len(),
+            self.lane,
+            self.node.short(),
+            self.link
+        )
     }
 }
 
@@ -335,13 +357,34 @@ impl EventSenders {
 /// Creates the event and frame channels.
 pub(crate) fn channels(limits: &MeshLimits) -> (EventSenders, MeshEvents) {
     // The budget must fit a maximum-size frame, or that frame's lane would block forever.
-    let budget = limits.received_bytes_max.max(limits.frame_bytes_max).min(Semaphore::MAX_PERMITS);
+    let budget = limits
+        .received_bytes_max
+        .max(limits.frame_bytes_max)
+        .min(Semaphore::MAX_PERMITS);
     let inlet = || {
         let (frames, receiver) = mpsc::channel(limits.received_frames_max.max(1));
-        (FrameSender { frames, budget: Arc::new(Semaphore::new(budget)) }, Frames { receiver })
+        (
+            FrameSender {
+                frames,
+                budget: Arc::new(Semaphore::new(budget)),
+            },
+            Frames { receiver },
+        )
     };
     let (links, receiver) = mpsc::channel(LINK_EVENTS_MAX);
     let [(control_in, control), (urgent_in, urgent), (bulk_in, bulk)] = [inlet(), inlet(), inlet()];
-    let senders = EventSenders { links, inlets: [control_in, urgent_in, bulk_in] };
-    (senders, MeshEvents { links: LinkEvents { receiver }, control, urgent, bulk, consecutive_frames: 0 })
+    let senders = EventSenders {
+        links,
+        inlets: [control_in, urgent_in, bulk_in],
+    };
+    (
+        senders,
+        MeshEvents {
+            links: LinkEvents { receiver },
+            control,
+            urgent,
+            bulk,
+            consecutive_frames: 0,
+        },
+    )
 }

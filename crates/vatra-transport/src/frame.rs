@@ -32,7 +32,10 @@ pub(crate) const MESH_VERSION: u16 = 1;
 #[derive(Debug, Error)]
 pub(crate) enum FrameError {
     #[error("frame of {length_bytes} bytes exceeds the limit of {bytes_max}")]
-    TooLarge { length_bytes: usize, bytes_max: usize },
+    TooLarge {
+        length_bytes: usize,
+        bytes_max: usize,
+    },
     #[error("stream ended in the middle of a frame")]
     Truncated,
     #[error("stream I/O failed: {0}")]
@@ -49,14 +52,24 @@ pub(crate) struct FrameReader<S> {
 
 impl<S: AsyncRead + Unpin> FrameReader<S> {
     pub(crate) fn new(stream: S, bytes_max: usize) -> FrameReader<S> {
-        FrameReader { stream, bytes_max, buffer: vec![0; READ_BYTES].into_boxed_slice(), filled: 0..0 }
+        FrameReader {
+            stream,
+            bytes_max,
+            buffer: vec![0; READ_BYTES].into_boxed_slice(),
+            filled: 0..0,
+        }
     }
 
     /// Reads the next frame's payload. Returns `None` if the stream ended at a frame boundary.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
-        let Some(length_bytes) = self.length().await? else { return Ok(None) };
+        let Some(length_bytes) = self.length().await? else {
+            return Ok(None);
+        };
         if length_bytes > self.bytes_max {
-            return Err(FrameError::TooLarge { length_bytes, bytes_max: self.bytes_max });
+            return Err(FrameError::TooLarge {
+                length_bytes,
+                bytes_max: self.bytes_max,
+            });
         }
         // Allocate as data arrives, because the announced length is untrusted.
         let mut payload = Vec::with_capacity(length_bytes.min(READ_BYTES));
@@ -80,14 +93,21 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         let mut have = 0;
         while have < FRAME_HEADER_BYTES {
             if self.filled.is_empty() && self.fill().await? == 0 {
-                return if have == 0 { Ok(None) } else { Err(FrameError::Truncated) };
+                return if have == 0 {
+                    Ok(None)
+                } else {
+                    Err(FrameError::Truncated)
+                };
             }
             let take = self.filled.len().min(FRAME_HEADER_BYTES - have);
-            header[have..have + take].copy_from_slice(&self.buffer[self.filled.start..self.filled.start + take]);
+            header[have..have + take]
+                .copy_from_slice(&self.buffer[self.filled.start..self.filled.start + take]);
             self.filled.start += take;
             have += take;
         }
-        Ok(Some(usize::try_from(u32::from_le_bytes(header)).unwrap_or(usize::MAX)))
+        Ok(Some(
+            usize::try_from(u32::from_le_bytes(header)).unwrap_or(usize::MAX),
+        ))
     }
 
     async fn fill(&mut self) -> Result<usize, FrameError> {
@@ -101,7 +121,12 @@ impl<S: AsyncWrite + Unpin> FrameReader<S> {
     /// Writes one frame in the reverse direction of the stream.
     pub(crate) async fn reply(&mut self, payload: &[u8]) -> Result<(), FrameError> {
         let mut scratch = Vec::new();
-        write_frames(&mut self.stream, &mut scratch, &[Bytes::copy_from_slice(payload)]).await
+        write_frames(
+            &mut self.stream,
+            &mut scratch,
+            &[Bytes::copy_from_slice(payload)],
+        )
+        .await
     }
 }
 
@@ -142,7 +167,9 @@ pub(crate) fn encode_hello_from(process: ProcessId, lane: Lane) -> Vec<u8> {
 
 /// Returns the process id that follows a hello, if there is one.
 pub(crate) fn decode_process(hello: &[u8]) -> Option<ProcessId> {
-    Some(ProcessId(u64::from_le_bytes(*hello.get(4..)?.first_chunk()?)))
+    Some(ProcessId(u64::from_le_bytes(
+        *hello.get(4..)?.first_chunk()?,
+    )))
 }
 
 /// Encodes a hello: `version u16 LE | lane u8 | 0 u8`.
@@ -206,9 +233,16 @@ pub(crate) fn check_accept(bytes: &[u8], lane: Lane) -> Result<Option<HelloRespo
     if accepted_lane != lane || bytes[3] != 1 {
         return Err(HelloError::Rejected(lane));
     }
-    let mut addresses = bytes[4..].chunks_exact(ADDRESS_BYTES).map_while(decode_address);
-    let Some(seen_at) = addresses.next() else { return Ok(None) };
-    let holders = addresses.next().zip(addresses.next()).map(|(one, other)| [one, other]);
+    let mut addresses = bytes[4..]
+        .chunks_exact(ADDRESS_BYTES)
+        .map_while(decode_address);
+    let Some(seen_at) = addresses.next() else {
+        return Ok(None);
+    };
+    let holders = addresses
+        .next()
+        .zip(addresses.next())
+        .map(|(one, other)| [one, other]);
     Ok(Some(HelloResponse { seen_at, holders }))
 }
 
@@ -227,7 +261,10 @@ fn encode_address(address: SocketAddr, bytes: &mut Vec<u8>) {
 fn decode_address(bytes: &[u8]) -> Option<SocketAddr> {
     let (ip, port) = bytes.split_last_chunk::<2>()?;
     let ip = Ipv6Addr::from(<[u8; 16]>::try_from(ip).ok()?);
-    Some(SocketAddr::new(ip.to_canonical(), u16::from_le_bytes(*port)))
+    Some(SocketAddr::new(
+        ip.to_canonical(),
+        u16::from_le_bytes(*port),
+    ))
 }
 
 #[cfg(test)]
@@ -239,7 +276,10 @@ mod tests {
     use super::*;
 
     fn block_on<T>(future: impl Future<Output = T>) -> T {
-        tokio::runtime::Builder::new_current_thread().build().expect("runtime should start").block_on(future)
+        tokio::runtime::Builder::new_current_thread()
+            .build()
+            .expect("runtime should start")
+            .block_on(future)
     }
 
     fn read_all(bytes: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, FrameError> {
@@ -255,7 +295,8 @@ mod tests {
 
     fn written(payloads: &[Bytes]) -> Vec<u8> {
         let mut out = Cursor::new(Vec::new());
-        block_on(write_frames(&mut out, &mut Vec::new(), payloads)).expect("writing to memory cannot fail");
+        block_on(write_frames(&mut out, &mut Vec::new(), payloads))
+            .expect("writing to memory cannot fail");
         out.into_inner()
     }
 
@@ -272,20 +313,40 @@ mod tests {
 
     #[test]
     fn wire_format_matches_golden_bytes() {
-        assert_eq!(written(&[Bytes::from_static(b"ab"), Bytes::new()]), b"\x02\0\0\0ab\0\0\0\0");
+        assert_eq!(
+            written(&[Bytes::from_static(b"ab"), Bytes::new()]),
+            b"\x02\0\0\0ab\0\0\0\0"
+        );
         let hello = encode_hello_from(ProcessId(7), Lane::Bulk);
         assert_eq!(
             (&hello[..], decode_process(&hello)),
-            (&[1, 0, 4, 0, 7, 0, 0, 0, 0, 0, 0, 0][..], Some(ProcessId(7)))
+            (
+                &[1, 0, 4, 0, 7, 0, 0, 0, 0, 0, 0, 0][..],
+                Some(ProcessId(7))
+            )
         );
         assert_eq!(encode_accept(Lane::Control, None), [1, 0, 0, 1]);
-        let [seen_at, one, other] =
-            ["10.0.0.3:258", "[2001:db8::7]:4100", "10.0.0.4:1"].map(|text| text.parse().expect("valid address"));
-        let response = HelloResponse { seen_at, holders: Some([one, other]) };
+        let [seen_at, one, other] = ["10.0.0.3:258", "[2001:db8::7]:4100", "10.0.0.4:1"]
+            .map(|text| text.parse().expect("valid address"));
+        let response = HelloResponse {
+            seen_at,
+            holders: Some([one, other]),
+        };
         let bytes = encode_accept(Lane::Control, Some(response));
-        assert_eq!(bytes[..22], [1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 0, 0, 3, 2, 1]);
-        assert_eq!((bytes.len(), check_accept(&bytes, Lane::Control)), (58, Ok(Some(response))));
-        let without = Some(HelloResponse { holders: None, ..response });
+        assert_eq!(
+            bytes[..22],
+            [
+                1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 0, 0, 3, 2, 1
+            ]
+        );
+        assert_eq!(
+            (bytes.len(), check_accept(&bytes, Lane::Control)),
+            (58, Ok(Some(response)))
+        );
+        let without = Some(HelloResponse {
+            holders: None,
+            ..response
+        });
         assert_eq!(
             check_accept(&bytes[..57], Lane::Control),
             Ok(without),
@@ -298,7 +359,10 @@ mod tests {
         let at_limit = written(&[Bytes::from(vec![0; 100])]);
         assert_eq!(read_all(&at_limit, 100).expect("allowed").len(), 1);
         let error = read_all(&u32::MAX.to_le_bytes(), 100).expect_err("too large");
-        assert!(matches!(error, FrameError::TooLarge { bytes_max: 100, .. }), "{error}");
+        assert!(
+            matches!(error, FrameError::TooLarge { bytes_max: 100, .. }),
+            "{error}"
+        );
     }
 
     #[test]
@@ -306,7 +370,10 @@ mod tests {
         let whole = written(&[Bytes::from_static(b"abc")]);
         for cut in 1..whole.len() {
             let error = read_all(&whole[..cut], 100).expect_err("frame is truncated");
-            assert!(matches!(error, FrameError::Truncated), "cut at {cut}: {error}");
+            assert!(
+                matches!(error, FrameError::Truncated),
+                "cut at {cut}: {error}"
+            );
         }
     }
 
@@ -315,7 +382,10 @@ mod tests {
         for lane in Lane::ALL {
             assert_eq!(decode_hello(&encode_hello(lane)), Ok(lane));
             assert_eq!(check_accept(&encode_accept(lane, None), lane), Ok(None));
-            assert_eq!(check_accept(&encode_hello(lane), lane), Err(HelloError::Rejected(lane)));
+            assert_eq!(
+                check_accept(&encode_hello(lane), lane),
+                Err(HelloError::Rejected(lane))
+            );
         }
         assert_eq!(decode_hello(&[1, 0, 0]), Err(HelloError::Length(3)));
         assert_eq!(decode_hello(&[1; 65]), Err(HelloError::Length(65)));

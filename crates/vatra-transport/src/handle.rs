@@ -57,7 +57,9 @@ pub enum PeerSet {
 
 impl Mesh {
     pub(crate) fn new(shared: Arc<MeshState>, task: AbortHandle) -> Mesh {
-        Mesh { inner: Arc::new(Inner { shared, task }) }
+        Mesh {
+            inner: Arc::new(Inner { shared, task }),
+        }
     }
 
     /// Returns this node's key.
@@ -76,9 +78,15 @@ impl Mesh {
     #[must_use]
     pub fn interface_addresses(&self) -> Vec<SocketAddr> {
         let listen = self.local_address();
-        let is_bound =
-            |ip: &IpAddr| *ip == listen.ip() || (listen.ip().is_unspecified() && (listen.is_ipv6() || ip.is_ipv4()));
-        interface_addresses().into_iter().filter(is_bound).map(|ip| SocketAddr::new(ip, listen.port())).collect()
+        let is_bound = |ip: &IpAddr| {
+            *ip == listen.ip()
+                || (listen.ip().is_unspecified() && (listen.is_ipv6() || ip.is_ipv4()))
+        };
+        interface_addresses()
+            .into_iter()
+            .filter(is_bound)
+            .map(|ip| SocketAddr::new(ip, listen.port()))
+            .collect()
     }
 
     /// Returns why a TCP port could not be bound. Peers then cannot dial this node on that port.
@@ -91,8 +99,15 @@ impl Mesh {
     #[must_use]
     pub fn resolved_names(&self) -> ResolvedNames {
         let shared = &self.inner.shared;
-        let hosts = shared.desired().peers.iter().map(|peer| peer.address.host.clone()).collect::<BTreeSet<_>>();
-        shared.resolver.export(|host| hosts.contains(host) || shared.proxy_host.as_ref() == Some(host))
+        let hosts = shared
+            .desired()
+            .peers
+            .iter()
+            .map(|peer| peer.address.host.clone())
+            .collect::<BTreeSet<_>>();
+        shared
+            .resolver
+            .export(|host| hosts.contains(host) || shared.proxy_host.as_ref() == Some(host))
     }
 
     /// Supplies addresses from an earlier run, which are dialled for as long as their names fail to resolve.
@@ -105,12 +120,17 @@ impl Mesh {
     /// Links of keys that are no longer allowed are closed immediately. Connections from keys that may not link are
     /// rejected before any stream is accepted.
     pub fn set_admission(&self, admission: Admission) {
-        self.inner.shared.change(|desired| desired.admission = admission);
+        self.inner
+            .shared
+            .change(|desired| desired.admission = admission);
     }
 
     /// Allows exactly these keys. Shorthand for [`Mesh::set_admission`].
     pub fn set_allowed(&self, allowed: BTreeSet<NodeKey>) {
-        self.set_admission(Admission { allowed, ..Admission::default() });
+        self.set_admission(Admission {
+            allowed,
+            ..Admission::default()
+        });
     }
 
     /// Replaces the list of peer addresses. Peers that may not link are not dialled.
@@ -121,18 +141,24 @@ impl Mesh {
     /// Cuts peers off for a drill: closes their links and rejects new connections in both directions until they are
     /// healed.
     pub fn cut(&self, affected: PeerSet) {
-        self.inner.shared.change(|desired| desired.cut.cut(affected));
+        self.inner
+            .shared
+            .change(|desired| desired.cut.cut(affected));
     }
 
     /// Reverses [`Mesh::cut`] and dials the restored peers immediately.
     pub fn heal(&self, affected: PeerSet) {
-        self.inner.shared.change(|desired| desired.cut.heal(affected));
+        self.inner
+            .shared
+            .change(|desired| desired.cut.heal(affected));
     }
 
     /// Atomically replaces the set of cut peers, so that a peer in both the old and new sets cannot connect in between.
     /// `None` ends all cuts.
     pub fn set_cut(&self, affected: Option<PeerSet>) {
-        self.inner.shared.change(|desired| desired.cut = Cut::new(affected));
+        self.inner
+            .shared
+            .change(|desired| desired.cut = Cut::new(affected));
     }
 
     /// Returns whether a drill has cut this peer off.
@@ -163,8 +189,12 @@ impl Mesh {
     pub fn links(&self) -> Vec<LinkInfo> {
         let mut links = Vec::from_iter(self.inner.shared.links().values().map(|link| link.info()));
         // An outgoing TCP connection comes from an ephemeral port.
-        let seen_over_tcp = links.iter_mut().filter(|link| link.transport != Transport::Quic);
-        seen_over_tcp.flat_map(|link| &mut link.seen_at).for_each(|seen| seen.set_port(self.local_address().port()));
+        let seen_over_tcp = links
+            .iter_mut()
+            .filter(|link| link.transport != Transport::Quic);
+        seen_over_tcp
+            .flat_map(|link| &mut link.seen_at)
+            .for_each(|seen| seen.set_port(self.local_address().port()));
         links
     }
 
@@ -172,13 +202,21 @@ impl Mesh {
     /// the peer is connected or has not been dialled.
     #[must_use]
     pub fn failed_dial(&self, node: NodeKey) -> Option<String> {
-        self.inner.shared.failed_dials().get(&Destination::Node(node)).cloned()
+        self.inner
+            .shared
+            .failed_dials()
+            .get(&Destination::Node(node))
+            .cloned()
     }
 
     /// Like [`Mesh::failed_dial`], for an address whose key is unknown.
     #[must_use]
     pub fn failed_dial_to(&self, address: &DialAddress) -> Option<String> {
-        self.inner.shared.failed_dials().get(&Destination::Address(address.clone())).cloned()
+        self.inner
+            .shared
+            .failed_dials()
+            .get(&Destination::Address(address.clone()))
+            .cloned()
     }
 
     /// Returns the keys that two processes are using concurrently. Includes this node's key if a peer has reported it.
@@ -256,11 +294,27 @@ impl MeshState {
     }
 
     /// Records that two processes share a key. Returns `true` if this was not already known.
-    pub(crate) fn record_shared_key(&self, node: NodeKey, holders: Holders, reported_by: Option<NodeKey>) -> bool {
+    pub(crate) fn record_shared_key(
+        &self,
+        node: NodeKey,
+        holders: Holders,
+        reported_by: Option<NodeKey>,
+    ) -> bool {
         let mut keys = self.shared_keys();
-        let previous = keys.iter().position(|key| key.node == node).map(|index| keys.swap_remove(index));
-        let since = previous.as_ref().map_or_else(SystemTime::now, |previous| previous.since);
-        keys.push(SharedKey { node, holders, reported_by, since, last_seen: Instant::now() });
+        let previous = keys
+            .iter()
+            .position(|key| key.node == node)
+            .map(|index| keys.swap_remove(index));
+        let since = previous
+            .as_ref()
+            .map_or_else(SystemTime::now, |previous| previous.since);
+        keys.push(SharedKey {
+            node,
+            holders,
+            reported_by,
+            since,
+            last_seen: Instant::now(),
+        });
         previous.is_none()
     }
 
@@ -323,7 +377,10 @@ impl MeshState {
     /// Removes the link, unless a newer link to the same peer has replaced it.
     pub(crate) fn remove_link(&self, link: &Link) {
         let mut links = self.links.write();
-        if links.get(&link.node).is_some_and(|current| current.id == link.id) {
+        if links
+            .get(&link.node)
+            .is_some_and(|current| current.id == link.id)
+        {
             links.remove(&link.node);
         }
     }
@@ -361,7 +418,12 @@ impl Cut {
 
     fn cut(&mut self, affected: PeerSet) {
         match affected {
-            PeerSet::All => *self = Cut { all: true, nodes: BTreeSet::new() },
+            PeerSet::All => {
+                *self = Cut {
+                    all: true,
+                    nodes: BTreeSet::new(),
+                }
+            }
             PeerSet::Nodes(nodes) => self.set(nodes, true),
         }
     }
@@ -399,7 +461,11 @@ mod tests {
     #[test]
     fn cut_peer_set_tracks_successive_link_cuts_and_heals() {
         let mut cut = Cut::default();
-        let cut_keys = |cut: &Cut| (1..=4).filter(|&n| cut.contains(key(n))).collect::<Vec<u8>>();
+        let cut_keys = |cut: &Cut| {
+            (1..=4)
+                .filter(|&n| cut.contains(key(n)))
+                .collect::<Vec<u8>>()
+        };
         cut.cut(nodes(&[1, 2]));
         assert_eq!(cut_keys(&cut), [1, 2]);
         cut.heal(nodes(&[2, 3]));
@@ -410,7 +476,11 @@ mod tests {
         assert_eq!(cut_keys(&cut), [2, 3]);
         cut.cut(nodes(&[4]));
         assert_eq!(cut_keys(&cut), [2, 3, 4]);
-        assert_eq!(cut_keys(&Cut::new(Some(nodes(&[3])))), [3], "a new cut must not inherit earlier state");
+        assert_eq!(
+            cut_keys(&Cut::new(Some(nodes(&[3])))),
+            [3],
+            "a new cut must not inherit earlier state"
+        );
         cut.heal(PeerSet::All);
         assert_eq!((&cut, &Cut::new(None)), (&Cut::default(), &Cut::default()));
     }

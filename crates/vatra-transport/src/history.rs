@@ -46,7 +46,11 @@ impl PathHistory {
 
     /// Returns the maximum TCP segment size for the next connection, in bytes.
     pub(crate) fn segment_bytes(self) -> u32 {
-        if self.has_tcp_timed_out { SMALL_SEGMENT_BYTES } else { SEGMENT_BYTES }
+        if self.has_tcp_timed_out {
+            SMALL_SEGMENT_BYTES
+        } else {
+            SEGMENT_BYTES
+        }
     }
 
     /// Returns the time to wait before trying a better route, after `attempts` tries on the current link.
@@ -55,7 +59,9 @@ impl PathHistory {
     pub(crate) fn migration_delay(self, attempts: u32, dialed_by_us: bool) -> Duration {
         match self.quic_failures.checked_sub(QUIC_FAILURES_MAX) {
             Some(excess) => MIGRATION_INTERVAL * (2 << excess.min(PENALTY_DOUBLINGS_MAX - 1)),
-            None if dialed_by_us => (MIGRATION_DELAY * (1 << attempts.min(8))).min(MIGRATION_INTERVAL),
+            None if dialed_by_us => {
+                (MIGRATION_DELAY * (1 << attempts.min(8))).min(MIGRATION_INTERVAL)
+            }
             None if attempts == 0 => MIGRATION_INTERVAL - MIGRATION_DELAY,
             None => MIGRATION_INTERVAL,
         }
@@ -77,9 +83,23 @@ mod tests {
         );
         let delays = [(); 7].map(|()| {
             history.record(Transport::Quic, 5 * SECOND, true);
-            (history.prefers_tcp(), history.migration_delay(0, true).as_secs())
+            (
+                history.prefers_tcp(),
+                history.migration_delay(0, true).as_secs(),
+            )
         });
-        assert_eq!(delays, [(false, 5), (false, 5), (true, 60), (true, 120), (true, 240), (true, 480), (true, 480)]);
+        assert_eq!(
+            delays,
+            [
+                (false, 5),
+                (false, 5),
+                (true, 60),
+                (true, 120),
+                (true, 240),
+                (true, 480),
+                (true, 480)
+            ]
+        );
         history.record(Transport::Quic, STABLE_AFTER, true);
         assert!(!history.prefers_tcp());
     }

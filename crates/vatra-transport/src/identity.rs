@@ -12,11 +12,14 @@ use vatra_model::keys::{Public, Secret};
 use zeroize::{Zeroize as _, Zeroizing};
 
 /// DER prefix of an Ed25519 seed in PKCS #8 (RFC 8410, section 7).
-const SEED_PREFIX: [u8; 16] =
-    [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
+const SEED_PREFIX: [u8; 16] = [
+    0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
+];
 
 /// DER prefix of an Ed25519 public key in a `SubjectPublicKeyInfo` (RFC 8410, section 4).
-const KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
+const KEY_PREFIX: [u8; 12] = [
+    0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
+];
 
 /// A node's Ed25519 key pair, which authenticates it on every link. The secret key is never exposed.
 #[derive(Clone)]
@@ -32,11 +35,17 @@ impl Identity {
     pub fn from_seed(seed: &mut [u8; 32]) -> Identity {
         let node = Secret::from_seed(seed).node_key();
         let pkcs8 = Zeroizing::new([&SEED_PREFIX[..], &seed[..]].concat());
-        let keypair = Arc::new(Keypair::ed25519_from_bytes(&mut *seed).expect("any 32 bytes are a valid Ed25519 seed"));
+        let keypair = Arc::new(
+            Keypair::ed25519_from_bytes(&mut *seed).expect("any 32 bytes are a valid Ed25519 seed"),
+        );
         seed.zeroize();
-        let signer =
-            any_eddsa_type(&PrivatePkcs8KeyDer::from(&pkcs8[..])).expect("any 32 bytes are a valid Ed25519 seed");
-        Identity { node, key: Arc::new(CertifiedKey::new(vec![encode_raw_key(node)], signer)), keypair }
+        let signer = any_eddsa_type(&PrivatePkcs8KeyDer::from(&pkcs8[..]))
+            .expect("any 32 bytes are a valid Ed25519 seed");
+        Identity {
+            node,
+            key: Arc::new(CertifiedKey::new(vec![encode_raw_key(node)], signer)),
+            keypair,
+        }
     }
 
     /// Returns the public key, which identifies the node.
@@ -83,8 +92,9 @@ mod tests {
     fn seed_is_zeroised_and_matches_rfc_8032_vector() {
         // RFC 8032, section 7.1, test 1.
         let mut seed = [
-            0x9d, 0x61, 0xb1, 0x9d, 0xef, 0xfd, 0x5a, 0x60, 0xba, 0x84, 0x4a, 0xf4, 0x92, 0xec, 0x2c, 0xc4, 0x44, 0x49,
-            0xc5, 0x69, 0x7b, 0x32, 0x69, 0x19, 0x70, 0x3b, 0xac, 0x03, 0x1c, 0xae, 0x7f, 0x60,
+            0x9d, 0x61, 0xb1, 0x9d, 0xef, 0xfd, 0x5a, 0x60, 0xba, 0x84, 0x4a, 0xf4, 0x92, 0xec,
+            0x2c, 0xc4, 0x44, 0x49, 0xc5, 0x69, 0x7b, 0x32, 0x69, 0x19, 0x70, 0x3b, 0xac, 0x03,
+            0x1c, 0xae, 0x7f, 0x60,
         ];
         let identity = Identity::from_seed(&mut seed);
         assert_eq!(seed, [0; 32]);
@@ -105,9 +115,17 @@ mod tests {
         let presented = encode_raw_key(node);
         assert_eq!(decode_raw_key(&presented), Some(node));
         assert_eq!(decode_raw_key(&presented[..43].into()), None);
-        assert_eq!(decode_raw_key(&encode_raw_key(NodeKey([0; 32]))), None, "small-order keys must be rejected");
+        assert_eq!(
+            decode_raw_key(&encode_raw_key(NodeKey([0; 32]))),
+            None,
+            "small-order keys must be rejected"
+        );
         let mut other = presented.to_vec();
         other[8] += 1;
-        assert_eq!(decode_raw_key(&other.into()), None, "other algorithms must be rejected");
+        assert_eq!(
+            decode_raw_key(&other.into()),
+            None,
+            "other algorithms must be rejected"
+        );
     }
 }

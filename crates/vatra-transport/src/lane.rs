@@ -26,7 +26,13 @@ impl Lane {
     pub const COUNT: usize = 5;
 
     /// All lanes in numerical order, from most to least urgent.
-    pub const ALL: [Lane; Lane::COUNT] = [Lane::Control, Lane::Flash, Lane::Priority, Lane::Routine, Lane::Bulk];
+    pub const ALL: [Lane; Lane::COUNT] = [
+        Lane::Control,
+        Lane::Flash,
+        Lane::Priority,
+        Lane::Routine,
+        Lane::Bulk,
+    ];
 
     /// Returns the lane's index in [`Lane::ALL`].
     #[must_use]
@@ -75,13 +81,19 @@ mod tests {
     #[test]
     fn lane_numbers_match_indexes() {
         for (index, lane) in Lane::ALL.into_iter().enumerate() {
-            assert_eq!((lane.index(), Lane::from_number(index as u8)), (index, Some(lane)));
+            assert_eq!(
+                (lane.index(), Lane::from_number(index as u8)),
+                (index, Some(lane))
+            );
         }
         assert_eq!(Lane::from_number(5), None);
     }
 
     #[test]
     fn each_class_maps_to_its_lane() {
-        assert_eq!(Class::ALL.map(Lane::from), [Lane::Flash, Lane::Priority, Lane::Routine, Lane::Bulk]);
+        assert_eq!(
+            Class::ALL.map(Lane::from),
+            [Lane::Flash, Lane::Priority, Lane::Routine, Lane::Bulk]
+        );
     }
 }

@@ -93,13 +93,15 @@ mod lane;
 
 pub use address::{DialAddress, ParseAddressError};
 pub use config::{
-    Admission, FallbackConfig, MeshConfig, MeshLimits, PROVISIONAL_LINK_TIMEOUT, PeerAddress, ServerConfigSource,
-    TlsListener,
+    Admission, FallbackConfig, MeshConfig, MeshLimits, PROVISIONAL_LINK_TIMEOUT, PeerAddress,
+    ServerConfigSource, TlsListener,
 };
 pub use connection::Transport;
 pub use counters::{LaneCounters, MeshTotals};
 pub use endpoint::{StartError, start};
-pub use events::{DownReason, Frame, Frames, LinkEvent, LinkEvents, LinkId, MeshEvent, MeshEvents, RejectReason};
+pub use events::{
+    DownReason, Frame, Frames, LinkEvent, LinkEvents, LinkId, MeshEvent, MeshEvents, RejectReason,
+};
 pub use handle::{Mesh, PeerSet, SharedKey};
 pub use identity::Identity;
 pub use lane::Lane;

@@ -130,7 +130,12 @@ pub(crate) type LaneReceivers = [Option<mpsc::Receiver<Bytes>>; Lane::COUNT];
 impl Link {
     pub(crate) fn new(
         id: LinkId,
-        LinkRoute { node, remote, transport, source }: LinkRoute,
+        LinkRoute {
+            node,
+            remote,
+            transport,
+            source,
+        }: LinkRoute,
         limits: &MeshLimits,
         totals: Arc<Counters>,
     ) -> (Link, LaneReceivers) {
@@ -139,7 +144,12 @@ impl Link {
             let (frames, receiver) = mpsc::channel(limits.lane_queue_frames.max(1));
             receivers[index] = Some(receiver);
             let (bytes, count) = (AtomicUsize::new(0), AtomicUsize::new(0));
-            LaneQueue { frames, bytes, bytes_max: limits.lane_queue_bytes, count }
+            LaneQueue {
+                frames,
+                bytes,
+                bytes_max: limits.lane_queue_bytes,
+                count,
+            }
         });
         let link = Link {
             id,
@@ -167,12 +177,16 @@ impl Link {
     pub(crate) fn send(&self, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let length_bytes = frame.len();
         if length_bytes > self.frame_bytes_max {
-            return Err(SendError::TooLarge { length_bytes, bytes_max: self.frame_bytes_max });
+            return Err(SendError::TooLarge {
+                length_bytes,
+                bytes_max: self.frame_bytes_max,
+            });
         }
         let queue = &self.queues[lane.index()];
         let cost = length_bytes + FRAME_HEADER_BYTES;
         // Reserve the bytes first and roll back on failure. An empty queue always accepts one frame, however large.
-        let fits = queue.bytes.fetch_add(cost, Ordering::Relaxed) + cost <= queue.bytes_max.max(cost);
+        let fits =
+            queue.bytes.fetch_add(cost, Ordering::Relaxed) + cost <= queue.bytes_max.max(cost);
         let send_error = if fits {
             queue.count.fetch_add(1, Ordering::Relaxed);
             match queue.frames.try_send(frame) {
@@ -197,7 +211,10 @@ impl Link {
 
     /// Releases the queue space of frames that have been written, and counts them as sent.
     fn written(&self, lane: Lane, frames: &[Bytes]) {
-        let bytes: usize = frames.iter().map(|frame| frame.len() + FRAME_HEADER_BYTES).sum();
+        let bytes: usize = frames
+            .iter()
+            .map(|frame| frame.len() + FRAME_HEADER_BYTES)
+            .sum();
         let queue = &self.queues[lane.index()];
         queue.bytes.fetch_sub(bytes, Ordering::Relaxed);
         queue.count.fetch_sub(frames.len(), Ordering::Relaxed);
@@ -218,7 +235,10 @@ impl Link {
 
     /// Updates the smoothed round-trip time.
     pub(crate) fn set_rtt(&self, rtt: Duration) {
-        self.rtt_us.store(u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.rtt_us.store(
+            u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX),
+            Ordering::Relaxed,
+        );
     }
 
     /// Records this node's address as observed by the peer. Only the first report is kept.
@@ -226,8 +246,8 @@ impl Link {
     /// The address of a UDP socket other than the listening one is ignored, because it cannot be dialled. Of a direct TCP
     /// connection from this node, only the IP address is useful.
     pub(crate) fn set_seen_at(&self, address: SocketAddr) {
-        if let (Transport::Quic, None | Some(RouteSource::Listener)) | (Transport::Tcp, Some(RouteSource::NewPort)) =
-            (self.transport, self.source)
+        if let (Transport::Quic, None | Some(RouteSource::Listener))
+        | (Transport::Tcp, Some(RouteSource::NewPort)) = (self.transport, self.source)
         {
             self.seen_at.get_or_init(|| address);
         }
@@ -267,12 +287,17 @@ impl Link {
 
     /// Returns whether every queued frame has been handed to the transport.
     pub(crate) fn is_drained(&self) -> bool {
-        self.queues.iter().all(|queue| queue.count.load(Ordering::Relaxed) == 0)
+        self.queues
+            .iter()
+            .all(|queue| queue.count.load(Ordering::Relaxed) == 0)
     }
 
     pub(crate) fn queued(&self, lane: Lane) -> QueueDepth {
         let queue = &self.queues[lane.index()];
-        QueueDepth { frames: queue.count.load(Ordering::Relaxed), bytes: queue.bytes.load(Ordering::Relaxed) }
+        QueueDepth {
+            frames: queue.count.load(Ordering::Relaxed),
+            bytes: queue.bytes.load(Ordering::Relaxed),
+        }
     }
 
     pub(crate) fn info(&self) -> LinkInfo {
@@ -300,30 +325,62 @@ mod tests {
 
     fn link(limits: &MeshLimits) -> (Arc<Link>, LaneReceivers) {
         let remote = SocketAddr::from(([127, 0, 0, 1], 9));
-        let route = LinkRoute { node: NodeKey([2; 32]), remote, transport: Transport::Quic, source: None };
+        let route = LinkRoute {
+            node: NodeKey([2; 32]),
+            remote,
+            transport: Transport::Quic,
+            source: None,
+        };
         let (link, outlets) = Link::new(LinkId(1), route, limits, Arc::default());
         (Arc::new(link), outlets)
     }
 
     #[test]
     fn queue_limits_frames_and_bytes_and_counts_shed_frames() {
-        let limits = MeshLimits { lane_queue_frames: 3, lane_queue_bytes: 100, ..MeshLimits::default() };
+        let limits = MeshLimits {
+            lane_queue_frames: 3,
+            lane_queue_bytes: 100,
+            ..MeshLimits::default()
+        };
         let (link, mut outlets) = link(&limits);
         let full = Err(SendError::QueueFull { lane: Lane::Bulk });
         for _ in 0..3 {
             assert_eq!(link.send(Lane::Bulk, Bytes::from_static(b"x")), Ok(()));
         }
-        assert_eq!(link.send(Lane::Bulk, Bytes::from_static(b"x")), full, "frame limit");
-        assert_eq!(link.send(Lane::Flash, Bytes::from(vec![0; 60])), Ok(()), "lanes must be independent");
-        assert!(link.send(Lane::Flash, Bytes::from(vec![0; 60])).is_err(), "byte limit");
-        assert_eq!(link.send(Lane::Flash, Bytes::from(vec![0; 30])), Ok(()), "a smaller frame must still fit");
+        assert_eq!(
+            link.send(Lane::Bulk, Bytes::from_static(b"x")),
+            full,
+            "frame limit"
+        );
+        assert_eq!(
+            link.send(Lane::Flash, Bytes::from(vec![0; 60])),
+            Ok(()),
+            "lanes must be independent"
+        );
+        assert!(
+            link.send(Lane::Flash, Bytes::from(vec![0; 60])).is_err(),
+            "byte limit"
+        );
+        assert_eq!(
+            link.send(Lane::Flash, Bytes::from(vec![0; 30])),
+            Ok(()),
+            "a smaller frame must still fit"
+        );
         let info = link.info();
-        assert_eq!((info.lanes[Lane::Bulk.index()].shed, info.lanes[Lane::Flash.index()].shed), (1, 1));
+        assert_eq!(
+            (
+                info.lanes[Lane::Bulk.index()].shed,
+                info.lanes[Lane::Flash.index()].shed
+            ),
+            (1, 1)
+        );
         assert_eq!(info.queued.map(|queued| queued.frames), [0, 2, 0, 0, 3]);
         assert_eq!(info.queued.map(|queued| queued.bytes), [0, 98, 0, 0, 15]);
         assert!(!link.is_drained());
 
-        let outlet = outlets[Lane::Bulk.index()].as_mut().expect("lane should have a receiver");
+        let outlet = outlets[Lane::Bulk.index()]
+            .as_mut()
+            .expect("lane should have a receiver");
         let frame = outlet.try_recv().expect("queued");
         link.written(Lane::Bulk, &[frame]);
         assert_eq!(link.send(Lane::Bulk, Bytes::from_static(b"x")), Ok(()));
@@ -333,12 +390,24 @@ mod tests {
 
     #[test]
     fn oversized_frame_and_closed_lane_are_rejected() {
-        let limits = MeshLimits { frame_bytes_max: 10, ..MeshLimits::default() };
+        let limits = MeshLimits {
+            frame_bytes_max: 10,
+            ..MeshLimits::default()
+        };
         let (link, outlets) = link(&limits);
         let result = link.send(Lane::Control, Bytes::from(vec![0; 11]));
-        assert_eq!(result, Err(SendError::TooLarge { length_bytes: 11, bytes_max: 10 }));
+        assert_eq!(
+            result,
+            Err(SendError::TooLarge {
+                length_bytes: 11,
+                bytes_max: 10
+            })
+        );
         drop(outlets);
-        assert_eq!(link.send(Lane::Control, Bytes::new()), Err(SendError::NoLink));
+        assert_eq!(
+            link.send(Lane::Control, Bytes::new()),
+            Err(SendError::NoLink)
+        );
         assert!(link.is_drained());
     }
 }

@@ -64,7 +64,11 @@ pub(crate) struct LivenessMonitor {
 
 impl LivenessMonitor {
     pub(crate) fn new(dialed_by_us: bool, transport: Transport) -> LivenessMonitor {
-        let timeout_min = if transport == Transport::Quic { TIMEOUT_MIN } else { TIMEOUT_MIN_TCP };
+        let timeout_min = if transport == Transport::Quic {
+            TIMEOUT_MIN
+        } else {
+            TIMEOUT_MIN_TCP
+        };
         LivenessMonitor {
             dialed_by_us,
             packets: 0,
@@ -87,8 +91,10 @@ impl LivenessMonitor {
     /// This aligns a node's probes, so that it wakes up once for all of its links. Low-bandwidth links keep their own
     /// schedule.
     pub(crate) fn probe_early(&mut self) -> bool {
-        let should_probe =
-            self.dialed_by_us && !self.is_low_bandwidth && !self.has_probed && self.silence >= PROBE_AFTER / 2;
+        let should_probe = self.dialed_by_us
+            && !self.is_low_bandwidth
+            && !self.has_probed
+            && self.silence >= PROBE_AFTER / 2;
         self.has_probed |= should_probe;
         should_probe
     }
@@ -97,17 +103,29 @@ impl LivenessMonitor {
     ///
     /// The minimum RTT classifies the link, and the current RTT determines how long an acknowledgement may take.
     pub(crate) fn check(&mut self, elapsed: Duration, stats: PathStats) -> LivenessAction {
-        let PathStats { received: packets, rtt, min_rtt, retransmitting_since } = stats;
+        let PathStats {
+            received: packets,
+            rtt,
+            min_rtt,
+            retransmitting_since,
+        } = stats;
         // Cap the elapsed time, so that suspension or CPU starvation of this process is not mistaken for a failure.
         let elapsed = elapsed.min(CHECK_INTERVAL * 2);
         self.is_low_bandwidth = min_rtt >= LOW_BANDWIDTH_RTT;
-        let probe_after = if self.is_low_bandwidth { PROBE_AFTER_LOW_BANDWIDTH } else { PROBE_AFTER };
+        let probe_after = if self.is_low_bandwidth {
+            PROBE_AFTER_LOW_BANDWIDTH
+        } else {
+            PROBE_AFTER
+        };
         self.timeout = self.timeout_min.max(probe_after + 4 * rtt + TIMEOUT_MARGIN);
         self.stall = retransmitting_since.map(|since| match self.stall {
             Some((known, observed)) if known == since => (since, observed + elapsed),
             _ => (since, Duration::ZERO),
         });
-        if self.stall.is_some_and(|(_, observed)| observed >= self.timeout + STALL_MARGIN) {
+        if self
+            .stall
+            .is_some_and(|(_, observed)| observed >= self.timeout + STALL_MARGIN)
+        {
             return LivenessAction::Stalled;
         }
         if packets != self.packets {
@@ -118,7 +136,11 @@ impl LivenessMonitor {
         if self.silence >= self.timeout {
             return LivenessAction::TimedOut(self.silence);
         }
-        let probe_delay = if self.dialed_by_us { probe_after } else { probe_after + probe_after / 2 };
+        let probe_delay = if self.dialed_by_us {
+            probe_after
+        } else {
+            probe_after + probe_after / 2
+        };
         if self.has_probed || self.silence < probe_delay {
             return LivenessAction::Wait;
         }
@@ -134,14 +156,22 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     fn stats(received: u64, rtt: Duration) -> PathStats {
-        PathStats { received, rtt, min_rtt: rtt, retransmitting_since: None }
+        PathStats {
+            received,
+            rtt,
+            min_rtt: rtt,
+            retransmitting_since: None,
+        }
     }
 
     /// Simulates a dead link. Returns the probe times and the timeout, in milliseconds since the last packet.
     fn simulate_dead_link(dialed_by_us: bool, rtt_ms: u32) -> (Vec<u128>, u128) {
         let mut silence = LivenessMonitor::new(dialed_by_us, Transport::Quic);
         let (mut at, mut probes) = (Duration::ZERO, Vec::new());
-        assert_eq!(silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)), LivenessAction::Wait);
+        assert_eq!(
+            silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)),
+            LivenessAction::Wait
+        );
         loop {
             at += CHECK_INTERVAL;
             match silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)) {
@@ -188,8 +218,12 @@ mod tests {
     fn early_probe_is_sent_once_by_dialler_except_on_low_bandwidth_link() {
         let probes_early = |dialed_by_us, rtt_ms: u32, checks| {
             let mut silence = LivenessMonitor::new(dialed_by_us, Transport::Quic);
-            (0..=checks)
-                .for_each(|_| assert_eq!(silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)), LivenessAction::Wait));
+            (0..=checks).for_each(|_| {
+                assert_eq!(
+                    silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)),
+                    LivenessAction::Wait
+                )
+            });
             [silence.probe_early(), silence.probe_early()]
         };
         assert_eq!(probes_early(true, 1, 3), [true, false]);
@@ -204,19 +238,35 @@ mod tests {
         let stalls_after = |since: &dyn Fn(u32) -> Instant| {
             let mut monitor = LivenessMonitor::new(true, Transport::Quic);
             (0..100).find(|check| {
-                let stats = PathStats { retransmitting_since: Some(since(*check)), ..stats((*check).into(), MS) };
+                let stats = PathStats {
+                    retransmitting_since: Some(since(*check)),
+                    ..stats((*check).into(), MS)
+                };
                 monitor.check(CHECK_INTERVAL, stats) == LivenessAction::Stalled
             })
         };
-        assert_eq!(stalls_after(&|_| start).map(|checks| checks * CHECK_INTERVAL), Some(3_200 * MS));
-        assert_eq!(stalls_after(&|check| start + check * MS), None, "a busy link always has packets in flight");
+        assert_eq!(
+            stalls_after(&|_| start).map(|checks| checks * CHECK_INTERVAL),
+            Some(3_200 * MS)
+        );
+        assert_eq!(
+            stalls_after(&|check| start + check * MS),
+            None,
+            "a busy link always has packets in flight"
+        );
     }
 
     #[test]
     fn local_suspension_does_not_count_as_peer_silence() {
         let mut silence = LivenessMonitor::new(true, Transport::Quic);
         silence.check(CHECK_INTERVAL, stats(1, MS));
-        assert_eq!(silence.check(Duration::from_secs(60), stats(1, MS)), LivenessAction::Wait);
-        assert_eq!(silence.check(CHECK_INTERVAL, stats(2, MS)), LivenessAction::Wait);
+        assert_eq!(
+            silence.check(Duration::from_secs(60), stats(1, MS)),
+            LivenessAction::Wait
+        );
+        assert_eq!(
+            silence.check(CHECK_INTERVAL, stats(2, MS)),
+            LivenessAction::Wait
+        );
     }
 }

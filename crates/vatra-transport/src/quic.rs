@@ -10,14 +10,15 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{
-    ClientConfig, ConnectionError, EndpointConfig, Incoming, RecvStream, Runtime as _, SendStream, ServerConfig,
-    TokioRuntime, TransportConfig, VarInt,
+    ClientConfig, ConnectionError, EndpointConfig, Incoming, RecvStream, Runtime as _, SendStream,
+    ServerConfig, TokioRuntime, TransportConfig, VarInt,
 };
 use tokio::io::{Join, join};
 use vatra_model::NodeKey;
 
 use crate::connection::{
-    Authenticated, CloseCause, CloseCode, Connection, DialError, Introduction, PathStats, Stream, Transport, canonical,
+    Authenticated, CloseCause, CloseCode, Connection, DialError, Introduction, PathStats, Stream,
+    Transport, canonical,
 };
 use crate::counters::Counters;
 use crate::identity::Identity;
@@ -53,7 +54,11 @@ pub(crate) struct QuicEndpoint {
 
 impl QuicEndpoint {
     /// Binds an endpoint for both incoming and outgoing connections.
-    pub(crate) fn listen(address: SocketAddr, identity: &Identity, totals: Arc<Counters>) -> io::Result<QuicEndpoint> {
+    pub(crate) fn listen(
+        address: SocketAddr,
+        identity: &Identity,
+        totals: Arc<Counters>,
+    ) -> io::Result<QuicEndpoint> {
         let mut server = ServerConfig::with_crypto(tls::server_config(identity));
         server.transport_config(transport_config()).migration(false);
         QuicEndpoint::bind(address, Some(server), identity, totals)
@@ -70,10 +75,18 @@ impl QuicEndpoint {
         identity: &Identity,
         totals: Arc<Counters>,
     ) -> io::Result<QuicEndpoint> {
-        let socket = Arc::new(ProbingSocket::new(TokioRuntime.wrap_udp_socket(UdpSocket::bind(address)?)?, totals));
+        let socket = Arc::new(ProbingSocket::new(
+            TokioRuntime.wrap_udp_socket(UdpSocket::bind(address)?)?,
+            totals,
+        ));
         let (config, runtime) = (EndpointConfig::default(), Arc::new(TokioRuntime));
-        let endpoint = quinn::Endpoint::new_with_abstract_socket(config, server, socket.clone(), runtime)?;
-        Ok(QuicEndpoint { endpoint, socket, identity: identity.clone() })
+        let endpoint =
+            quinn::Endpoint::new_with_abstract_socket(config, server, socket.clone(), runtime)?;
+        Ok(QuicEndpoint {
+            endpoint,
+            socket,
+            identity: identity.clone(),
+        })
     }
 
     /// Performs the handshake with the node at `remote`, which must have the key `expected` if that is given.
@@ -87,8 +100,15 @@ impl QuicEndpoint {
         let mut config = ClientConfig::new(tls::client_config(&self.identity, expectation.clone()));
         config.transport_config(transport_config());
         let sender = self.socket.expect(remote);
-        let connecting = self.endpoint.connect_with(config, remote, &introduction.encode());
-        match (connecting.map_err(|error| DialError::Failed(error.to_string()))?.await, expectation.proven_key()) {
+        let connecting = self
+            .endpoint
+            .connect_with(config, remote, &introduction.encode());
+        match (
+            connecting
+                .map_err(|error| DialError::Failed(error.to_string()))?
+                .await,
+            expectation.proven_key(),
+        ) {
             (Ok(connection), Some(node)) => Ok(self.authenticated(connection, sender, node)),
             (Ok(_), None) => Err(DialError::Failed("the peer presented no key".to_owned())),
             (Err(ConnectionError::TimedOut), _) => Err(DialError::HandshakeTimeout),
@@ -109,17 +129,38 @@ impl QuicEndpoint {
     pub(crate) async fn accept(self, incoming: Incoming) -> io::Result<Authenticated> {
         let sender = self.socket.expect(incoming.remote_address());
         let connection = incoming.accept()?.await?;
-        let node = tls::peer_key(&connection).ok_or_else(|| io::Error::other("the peer presented no key"))?;
-        let handshake = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
+        let node = tls::peer_key(&connection)
+            .ok_or_else(|| io::Error::other("the peer presented no key"))?;
+        let handshake = connection
+            .handshake_data()
+            .and_then(|data| data.downcast::<HandshakeData>().ok());
         let introduction = handshake.and_then(|data| Introduction::decode(&data.server_name?));
-        Ok(Authenticated { introduction, ..self.authenticated(connection, sender, node) })
+        Ok(Authenticated {
+            introduction,
+            ..self.authenticated(connection, sender, node)
+        })
     }
 
-    fn authenticated(&self, connection: quinn::Connection, sender: ExpectedSender, node: NodeKey) -> Authenticated {
+    fn authenticated(
+        &self,
+        connection: quinn::Connection,
+        sender: ExpectedSender,
+        node: NodeKey,
+    ) -> Authenticated {
         congestion::mark_established(&connection);
         let remote = canonical(connection.remote_address());
-        let connection = Arc::new(QuicConnection { connection, endpoint: self.endpoint.clone(), _sender: sender });
-        Authenticated { connection, node, remote, transport: Transport::Quic, introduction: None }
+        let connection = Arc::new(QuicConnection {
+            connection,
+            endpoint: self.endpoint.clone(),
+            _sender: sender,
+        });
+        Authenticated {
+            connection,
+            node,
+            remote,
+            transport: Transport::Quic,
+            introduction: None,
+        }
     }
 }
 
@@ -128,7 +169,11 @@ fn transport_config() -> Arc<TransportConfig> {
     // Allow one stream more than there are lanes, so that a peer that opens it gets a protocol error instead of
     // blocking.
     transport
-        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("the idle timeout fits in a QUIC varint")))
+        .max_idle_timeout(Some(
+            IDLE_TIMEOUT
+                .try_into()
+                .expect("the idle timeout fits in a QUIC varint"),
+        ))
         .max_concurrent_bidi_streams(VarInt::from_u32(Lane::COUNT as u32 + 1))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
@@ -180,14 +225,18 @@ impl Connection for QuicConnection {
             ConnectionError::ApplicationClosed(closed) => {
                 CloseCause::ByPeer(CloseCode::decode(closed.error_code.into()))
             }
-            ConnectionError::TimedOut => CloseCause::Failed("timed out waiting for the peer".to_owned()),
+            ConnectionError::TimedOut => {
+                CloseCause::Failed("timed out waiting for the peer".to_owned())
+            }
             ConnectionError::LocallyClosed => CloseCause::Local,
             error => CloseCause::Failed(error.to_string()),
         })
     }
 }
 
-fn boxed_stream(opened: Result<(SendStream, RecvStream), ConnectionError>) -> io::Result<Box<dyn Stream>> {
+fn boxed_stream(
+    opened: Result<(SendStream, RecvStream), ConnectionError>,
+) -> io::Result<Box<dyn Stream>> {
     let (send, receive) = opened?;
     Ok(Box::new(join(receive, send)))
 }

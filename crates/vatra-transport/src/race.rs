@@ -131,7 +131,13 @@ impl Preferred {
     async fn yield_to(&self, rtt: Duration) {
         self.retry.notify_one();
         let mut responded = self.rtt.subscribe();
-        if timeout(2 * rtt + PROBE_MARGIN, responded.wait_for(Option::is_some).map(drop)).await.is_ok() {
+        if timeout(
+            2 * rtt + PROBE_MARGIN,
+            responded.wait_for(Option::is_some).map(drop),
+        )
+        .await
+        .is_ok()
+        {
             let rtt = responded.borrow().unwrap_or(rtt);
             sleep(HANDSHAKE_HEAD_START + 4 * rtt).await;
         }
@@ -141,7 +147,10 @@ impl Preferred {
 impl Race {
     /// Returns whether any route is better than that of the current link.
     pub(crate) fn has_routes(&self) -> bool {
-        self.addresses.iter().enumerate().any(|(index, to)| self.tries_quic(index, to) || self.tries_tcp(index, to))
+        self.addresses
+            .iter()
+            .enumerate()
+            .any(|(index, to)| self.tries_quic(index, to) || self.tries_tcp(index, to))
     }
 
     pub(crate) async fn run(self) -> RaceResult {
@@ -150,14 +159,24 @@ impl Race {
             let delay = ATTEMPT_DELAY * index.min(DELAYS_MAX) as u32;
             if self.tries_quic(index, address) || self.tries_tcp(index, address) {
                 let race = &self;
-                routes.push(sleep(delay).then(move |()| race.dial_address(index, address)).boxed());
+                routes.push(
+                    sleep(delay)
+                        .then(move |()| race.dial_address(index, address))
+                        .boxed(),
+                );
             }
         }
         first_success(routes, |_| false).await
     }
 
     fn is_better(&self, index: usize, is_fallback: bool) -> bool {
-        self.current.is_none_or(|current| Rank { is_fallback, is_indirect: false, address: index } < current)
+        self.current.is_none_or(|current| {
+            Rank {
+                is_fallback,
+                is_indirect: false,
+                address: index,
+            } < current
+        })
     }
 
     fn tries_quic(&self, index: usize, address: &DialAddress) -> bool {
@@ -175,25 +194,59 @@ impl Race {
         let routes = FuturesUnordered::new();
         routes.push(self.dial_directly(index, address, &preferred).boxed());
         let is_loopback = matches!(address.host, Host::Ip(ip) if ip.is_loopback());
-        let proxy = self.network.proxy.as_ref().filter(|_| self.current.is_none() && !is_loopback);
-        if let Some(proxy) =
-            proxy.filter(|_| self.tries_tcp(index, address)).and_then(|proxy| proxy.server_for(address))
+        let proxy = self
+            .network
+            .proxy
+            .as_ref()
+            .filter(|_| self.current.is_none() && !is_loopback);
+        if let Some(proxy) = proxy
+            .filter(|_| self.tries_tcp(index, address))
+            .and_then(|proxy| proxy.server_for(address))
         {
             let route = format!("{address} through the proxy {}", proxy.address);
-            let failed = |cause| vec![DialFailure { route, address: address.clone(), remote: None, cause }];
-            let won = |peer| (peer, Route { address: address.clone(), source: RouteSource::Proxy });
-            routes.push(self.dial_proxy(proxy, address, &preferred).map_ok(won).map_err(failed).boxed());
+            let failed = |cause| {
+                vec![DialFailure {
+                    route,
+                    address: address.clone(),
+                    remote: None,
+                    cause,
+                }]
+            };
+            let won = |peer| {
+                (
+                    peer,
+                    Route {
+                        address: address.clone(),
+                        source: RouteSource::Proxy,
+                    },
+                )
+            };
+            routes.push(
+                self.dial_proxy(proxy, address, &preferred)
+                    .map_ok(won)
+                    .map_err(failed)
+                    .boxed(),
+            );
         }
         first_success(routes, |_| false).await
     }
 
-    async fn dial_directly(&self, index: usize, address: &DialAddress, preferred: &Preferred) -> RaceResult {
+    async fn dial_directly(
+        &self,
+        index: usize,
+        address: &DialAddress,
+        preferred: &Preferred,
+    ) -> RaceResult {
         let resolved = self.network.resolver.resolve(&address.host).await;
         let hosts = FuturesUnordered::new();
         if let Some(error) = resolved.error {
             let route = format!("failed to resolve {} (DNS)", address.host);
-            let failure =
-                DialFailure { route, address: address.clone(), remote: None, cause: DialError::Failed(error) };
+            let failure = DialFailure {
+                route,
+                address: address.clone(),
+                remote: None,
+                cause: DialError::Failed(error),
+            };
             hosts.push(std::future::ready(Err(vec![failure])).boxed());
         }
         for (nth, ip) in (0..).zip(resolved.addresses) {
@@ -214,9 +267,17 @@ impl Race {
     ) -> RaceResult {
         let label = |transport: Transport, source: RouteSource| {
             move |result: Result<Authenticated, DialError>| match result {
-                Ok(peer) => Ok((peer, Route { address: address.clone(), source })),
+                Ok(peer) => Ok((
+                    peer,
+                    Route {
+                        address: address.clone(),
+                        source,
+                    },
+                )),
                 // Most other local addresses lead nowhere, so their failures would only obscure the cause.
-                Err(_) if source != RouteSource::Listener && transport == Transport::Quic => Err(Vec::new()),
+                Err(_) if source != RouteSource::Listener && transport == Transport::Quic => {
+                    Err(Vec::new())
+                }
                 Err(_) if source.is_indirect() => Err(Vec::new()),
                 Err(cause) => {
                     let ip = if address.host == Host::Ip(remote.ip()) {
@@ -225,39 +286,78 @@ impl Race {
                         format!(" ({})", remote.ip())
                     };
                     let route = format!("{address}{ip} over {transport}");
-                    Err(vec![DialFailure { route, address: address.clone(), remote: Some(remote), cause }])
+                    Err(vec![DialFailure {
+                        route,
+                        address: address.clone(),
+                        remote: Some(remote),
+                        cause,
+                    }])
                 }
             }
         };
         let routes = FuturesUnordered::new();
         if self.tries_quic(index, address) {
-            routes
-                .push(self.dial_listener(remote, preferred).map(label(Transport::Quic, RouteSource::Listener)).boxed());
+            routes.push(
+                self.dial_listener(remote, preferred)
+                    .map(label(Transport::Quic, RouteSource::Listener))
+                    .boxed(),
+            );
             if let Some(source) = self.effort.udp_source.map(|nth| self.source(remote, nth)) {
-                routes.push(self.dial_new_port(remote, source, preferred).map(label(Transport::Quic, source)).boxed());
+                routes.push(
+                    self.dial_new_port(remote, source, preferred)
+                        .map(label(Transport::Quic, source))
+                        .boxed(),
+                );
             }
         }
-        if let Some(nth) = self.effort.tcp_source.filter(|_| self.tries_tcp(index, address)) {
+        if let Some(nth) = self
+            .effort
+            .tcp_source
+            .filter(|_| self.tries_tcp(index, address))
+        {
             let source = self.source(remote, nth);
-            let transport =
-                if matches!(address.scheme, Scheme::WebSocket { .. }) { Transport::WebSocket } else { Transport::Tcp };
-            routes.push(self.dial_tcp(address, remote, source, preferred).map(label(transport, source)).boxed());
+            let transport = if matches!(address.scheme, Scheme::WebSocket { .. }) {
+                Transport::WebSocket
+            } else {
+                Transport::Tcp
+            };
+            routes.push(
+                self.dial_tcp(address, remote, source, preferred)
+                    .map(label(transport, source))
+                    .boxed(),
+            );
         }
         // All routes lead to the same process.
-        first_success(routes, |failure| matches!(failure.cause, DialError::WrongKey(_))).await
+        first_success(routes, |failure| {
+            matches!(failure.cause, DialError::WrongKey(_))
+        })
+        .await
     }
 
     /// Dials over QUIC from the listening socket, or from a new one if that has the wrong address family.
-    async fn dial_listener(&self, remote: SocketAddr, preferred: &Preferred) -> Result<Authenticated, DialError> {
+    async fn dial_listener(
+        &self,
+        remote: SocketAddr,
+        preferred: &Preferred,
+    ) -> Result<Authenticated, DialError> {
         if self.prefers_tcp {
             sleep(TCP_HEAD_START).await;
         }
-        let Network { listener, listen, .. } = &*self.network;
-        let is_reachable = listen.is_ipv4() == remote.is_ipv4() || listen.ip() == Ipv6Addr::UNSPECIFIED;
-        let endpoint = if is_reachable { listener.clone() } else { self.bind(remote, RouteSource::NewPort)? };
+        let Network {
+            listener, listen, ..
+        } = &*self.network;
+        let is_reachable =
+            listen.is_ipv4() == remote.is_ipv4() || listen.ip() == Ipv6Addr::UNSPECIFIED;
+        let endpoint = if is_reachable {
+            listener.clone()
+        } else {
+            self.bind(remote, RouteSource::NewPort)?
+        };
         if self.effort.skips_probe {
             let handshake = endpoint.connect(remote, self.expected, self.introduction());
-            return timeout(self.effort.response_timeout, handshake).await.unwrap_or(Err(DialError::Timeout));
+            return timeout(self.effort.response_timeout, handshake)
+                .await
+                .unwrap_or(Err(DialError::Timeout));
         }
         let probe = || endpoint.socket.probe(remote, ProbeSize::Small);
         let response = async {
@@ -266,7 +366,9 @@ impl Race {
                 rtt = preferred.retry.notified().then(|()| probe()) => rtt,
             }
         };
-        let rtt = timeout(self.effort.response_timeout, response).await.map_err(|_| DialError::Timeout)??;
+        let rtt = timeout(self.effort.response_timeout, response)
+            .await
+            .map_err(|_| DialError::Timeout)??;
         if !self.prefers_tcp {
             preferred.rtt.send_replace(Some(rtt));
         }
@@ -280,9 +382,19 @@ impl Race {
         source: RouteSource,
         preferred: &Preferred,
     ) -> Result<Authenticated, DialError> {
-        sleep(if self.prefers_tcp { TCP_HEAD_START } else { Duration::ZERO } + ATTEMPT_DELAY).await;
+        sleep(
+            if self.prefers_tcp {
+                TCP_HEAD_START
+            } else {
+                Duration::ZERO
+            } + ATTEMPT_DELAY,
+        )
+        .await;
         let endpoint = self.bind(remote, source)?;
-        let probe = timeout(self.effort.response_timeout, endpoint.socket.probe(remote, ProbeSize::Small));
+        let probe = timeout(
+            self.effort.response_timeout,
+            endpoint.socket.probe(remote, ProbeSize::Small),
+        );
         let rtt = probe.await.map_err(|_| DialError::Timeout)??;
         preferred.yield_to(rtt).await;
         self.quic_handshake(&endpoint, remote, rtt).await
@@ -295,14 +407,27 @@ impl Race {
         rtt: Duration,
     ) -> Result<Authenticated, DialError> {
         let drops_large_packets = async || {
-            let probe = |size| timeout(HANDSHAKE_HEAD_START + 2 * rtt, endpoint.socket.probe(remote, size));
-            matches!(tokio::join!(probe(ProbeSize::Small), probe(ProbeSize::Full)), (Ok(_), Err(_)))
+            let probe = |size| {
+                timeout(
+                    HANDSHAKE_HEAD_START + 2 * rtt,
+                    endpoint.socket.probe(remote, size),
+                )
+            };
+            matches!(
+                tokio::join!(probe(ProbeSize::Small), probe(ProbeSize::Full)),
+                (Ok(_), Err(_))
+            )
         };
         // Attempts to leave a fallback are repeated indefinitely, and one large probe costs less than a handshake.
         if self.current.is_some() && drops_large_packets().await {
             return Err(DialError::PacketSize);
         }
-        match timeout(self.handshake_timeout(rtt), endpoint.connect(remote, self.expected, self.introduction())).await {
+        match timeout(
+            self.handshake_timeout(rtt),
+            endpoint.connect(remote, self.expected, self.introduction()),
+        )
+        .await
+        {
             Ok(result) => result,
             Err(_) if drops_large_packets().await => Err(DialError::PacketSize),
             Err(_) => Err(DialError::HandshakeTimeout),
@@ -321,13 +446,20 @@ impl Race {
             sleep(ATTEMPT_DELAY).await;
         }
         let started = Instant::now();
-        let connecting = tcp::connect(remote, self.source_address(remote, source), self.segment_bytes);
-        let stream = timeout(self.effort.response_timeout, connecting).await.map_err(|_| DialError::Timeout)??;
+        let connecting = tcp::connect(
+            remote,
+            self.source_address(remote, source),
+            self.segment_bytes,
+        );
+        let stream = timeout(self.effort.response_timeout, connecting)
+            .await
+            .map_err(|_| DialError::Timeout)??;
         let rtt = started.elapsed();
         if has_quic {
             preferred.yield_to(rtt).await;
         }
-        self.tcp_handshake(Box::new(stream), remote, address, rtt).await
+        self.tcp_handshake(Box::new(stream), remote, address, rtt)
+            .await
     }
 
     async fn dial_proxy(
@@ -338,7 +470,10 @@ impl Race {
     ) -> Result<Authenticated, DialError> {
         sleep(2 * ATTEMPT_DELAY).await;
         let started = Instant::now();
-        let tunnel = timeout(self.effort.response_timeout, self.open_tunnel(proxy, address));
+        let tunnel = timeout(
+            self.effort.response_timeout,
+            self.open_tunnel(proxy, address),
+        );
         let (stream, remote) = tunnel.await.map_err(|_| DialError::Timeout)??;
         let rtt = started.elapsed();
         if address.has_quic() && !self.prefers_tcp {
@@ -348,7 +483,11 @@ impl Race {
     }
 
     /// Connects to the first address of the proxy that accepts, and requests a tunnel to `target`.
-    async fn open_tunnel(&self, proxy: &ProxyServer, target: &DialAddress) -> io::Result<(Box<dyn Io>, SocketAddr)> {
+    async fn open_tunnel(
+        &self,
+        proxy: &ProxyServer,
+        target: &DialAddress,
+    ) -> io::Result<(Box<dyn Io>, SocketAddr)> {
         let resolved = self.network.resolver.resolve(&proxy.address.host).await;
         if resolved.addresses.is_empty() {
             return Err(io::Error::other(format!(
@@ -358,13 +497,18 @@ impl Race {
         }
         let connect = |(nth, ip)| {
             let remote = SocketAddr::new(ip, proxy.address.port);
-            let connecting = sleep(ATTEMPT_DELAY * nth).then(move |()| tcp::connect(remote, None, self.segment_bytes));
+            let connecting = sleep(ATTEMPT_DELAY * nth)
+                .then(move |()| tcp::connect(remote, None, self.segment_bytes));
             connecting.map_ok(move |stream| (stream, remote)).boxed()
         };
-        let ((stream, remote), _) = futures::future::select_ok((0..).zip(resolved.addresses).map(connect)).await?;
+        let ((stream, remote), _) =
+            futures::future::select_ok((0..).zip(resolved.addresses).map(connect)).await?;
         let mut stream: Box<dyn Io> = Box::new(stream);
         if proxy.has_tls {
-            stream = self.upgrader().start_tls(stream, &proxy.address.host).await?;
+            stream = self
+                .upgrader()
+                .start_tls(stream, &proxy.address.host)
+                .await?;
         }
         proxy.tunnel(&mut stream, target).await?;
         Ok((stream, remote))
@@ -377,12 +521,19 @@ impl Race {
         address: &DialAddress,
         rtt: Duration,
     ) -> Result<Authenticated, DialError> {
-        let handshake = self.upgrader().dial(stream, remote, address, self.expected, self.introduction());
-        timeout(self.handshake_timeout(rtt), handshake).await.unwrap_or(Err(DialError::HandshakeTimeout))
+        let handshake =
+            self.upgrader()
+                .dial(stream, remote, address, self.expected, self.introduction());
+        timeout(self.handshake_timeout(rtt), handshake)
+            .await
+            .unwrap_or(Err(DialError::HandshakeTimeout))
     }
 
     fn upgrader(&self) -> &Upgrader {
-        self.network.upgrader.as_ref().expect("TCP routes are tried only if the fallback is enabled")
+        self.network
+            .upgrader
+            .as_ref()
+            .expect("TCP routes are tried only if the fallback is enabled")
     }
 
     /// Returns the handshake timeout on a path with the given RTT. It allows for retransmissions.
@@ -391,7 +542,10 @@ impl Race {
     }
 
     fn introduction(&self) -> Introduction {
-        Introduction { process: self.network.process, is_migration: self.current.is_some() }
+        Introduction {
+            process: self.network.process,
+            is_migration: self.current.is_some(),
+        }
     }
 
     /// Returns the `nth` source for `remote`, cycling through the default route and each other local address.
@@ -400,14 +554,16 @@ impl Race {
             return RouteSource::NewPort;
         }
         // Connecting a UDP socket selects a route without sending anything.
-        let routed =
-            UdpSocket::bind(wildcard(remote)).and_then(|socket| socket.connect(remote).and(socket.local_addr()));
+        let routed = UdpSocket::bind(wildcard(remote))
+            .and_then(|socket| socket.connect(remote).and(socket.local_addr()));
         let default = routed.ok().map(|local| local.ip());
         let mut others = interface_addresses();
         others.retain(|ip| ip.is_ipv4() == remote.is_ipv4() && Some(*ip) != default);
         (nth % (others.len() + 1))
             .checked_sub(1)
-            .map_or(RouteSource::NewPort, |index| RouteSource::Uplink(others[index]))
+            .map_or(RouteSource::NewPort, |index| {
+                RouteSource::Uplink(others[index])
+            })
     }
 
     /// Returns the local address to bind, or `None` to let the routing table choose.
@@ -424,7 +580,9 @@ impl Race {
     }
 
     fn bind(&self, remote: SocketAddr, source: RouteSource) -> io::Result<QuicEndpoint> {
-        let local = self.source_address(remote, source).map_or(wildcard(remote), |ip| SocketAddr::new(ip, 0));
+        let local = self
+            .source_address(remote, source)
+            .map_or(wildcard(remote), |ip| SocketAddr::new(ip, 0));
         self.network.listener.rebind(local)
     }
 }
@@ -449,7 +607,14 @@ async fn first_success(
 
 /// Returns the wildcard address of the family of `remote`, with a port that the kernel selects.
 fn wildcard(remote: SocketAddr) -> SocketAddr {
-    SocketAddr::new(if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }, 0)
+    SocketAddr::new(
+        if remote.is_ipv4() {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        },
+        0,
+    )
 }
 
 /// Returns the addresses of this host's network interfaces, without loopback and link-local addresses.
@@ -458,12 +623,25 @@ fn wildcard(remote: SocketAddr) -> SocketAddr {
 pub(crate) fn interface_addresses() -> Vec<IpAddr> {
     const BRIDGES: [&str; 6] = ["docker", "br-", "virbr", "podman", "cni", "lxcbr"];
     // Connecting a UDP socket selects a route, and sends nothing.
-    let socket =
-        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok().filter(|socket| socket.connect("192.88.99.1:9").is_ok());
-    let default = socket.and_then(|socket| socket.local_addr().ok()).map(|local| local.ip());
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))
+        .ok()
+        .filter(|socket| socket.connect("192.88.99.1:9").is_ok());
+    let default = socket
+        .and_then(|socket| socket.local_addr().ok())
+        .map(|local| local.ip());
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
-    let usable = interfaces.filter(|interface| !interface.is_loopback() && !interface.is_link_local());
+    let usable =
+        interfaces.filter(|interface| !interface.is_loopback() && !interface.is_link_local());
     let is_bridge = |name: &str| BRIDGES.iter().any(|prefix| name.starts_with(prefix));
-    let ranked = usable.map(|interface| (Some(interface.ip()) != default, is_bridge(&interface.name), interface.ip()));
-    std::collections::BTreeSet::from_iter(ranked).into_iter().map(|(_, _, ip)| ip).collect()
+    let ranked = usable.map(|interface| {
+        (
+            Some(interface.ip()) != default,
+            is_bridge(&interface.name),
+            interface.ip(),
+        )
+    });
+    std::collections::BTreeSet::from_iter(ranked)
+        .into_iter()
+        .map(|(_, _, ip)| ip)
+        .collect()
 }

@@ -46,12 +46,20 @@ impl Resolver {
     /// Returns the addresses of `host`, looking them up again unless that was done recently.
     pub(crate) async fn resolve(&self, host: &Host) -> Resolution {
         let name = match host {
-            Host::Ip(ip) => return Resolution { addresses: vec![*ip], ..Resolution::default() },
+            Host::Ip(ip) => {
+                return Resolution {
+                    addresses: vec![*ip],
+                    ..Resolution::default()
+                };
+            }
             Host::Name(name) => name,
         };
         let entry = self.names().entry(name.clone()).or_default().clone();
         let is_started = entry.send_if_modified(|known| {
-            let is_due = !known.is_pending && known.started.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
+            let is_due = !known.is_pending
+                && known
+                    .started
+                    .is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
             if is_due {
                 (known.is_pending, known.started) = (true, Some(Instant::now()));
             }
@@ -60,11 +68,17 @@ impl Resolver {
         if is_started {
             tokio::spawn(look_up(name.clone(), entry.clone()));
         }
-        let wait = if entry.borrow().addresses.is_empty() { FIRST_LOOKUP_TIMEOUT } else { REFRESH_TIMEOUT };
+        let wait = if entry.borrow().addresses.is_empty() {
+            FIRST_LOOKUP_TIMEOUT
+        } else {
+            REFRESH_TIMEOUT
+        };
         let _ = timeout(wait, entry.subscribe().wait_for(|known| !known.is_pending)).await;
         let mut known = entry.borrow().clone();
         if known.addresses.is_empty() {
-            known.error.get_or_insert_with(|| "the name servers did not respond".to_owned());
+            known
+                .error
+                .get_or_insert_with(|| "the name servers did not respond".to_owned());
         }
         known
     }
@@ -72,14 +86,23 @@ impl Resolver {
     /// Returns the last good addresses of the names that `is_used` selects.
     pub(crate) fn export(&self, is_used: impl Fn(&Host) -> bool) -> ResolvedNames {
         let names = self.names();
-        let known = names.iter().map(|(name, entry)| (name.clone(), entry.borrow().addresses.clone()));
-        known.filter(|(name, addresses)| !addresses.is_empty() && is_used(&Host::Name(name.clone()))).collect()
+        let known = names
+            .iter()
+            .map(|(name, entry)| (name.clone(), entry.borrow().addresses.clone()));
+        known
+            .filter(|(name, addresses)| !addresses.is_empty() && is_used(&Host::Name(name.clone())))
+            .collect()
     }
 
     /// Adds addresses from an earlier run, for names that have not been looked up.
     pub(crate) fn restore(&self, saved: ResolvedNames) {
         for (name, addresses) in saved {
-            let entry = || Arc::new(watch::Sender::new(Resolution { addresses, ..Resolution::default() }));
+            let entry = || {
+                Arc::new(watch::Sender::new(Resolution {
+                    addresses,
+                    ..Resolution::default()
+                }))
+            };
             self.names().entry(name).or_insert_with(entry);
         }
     }
@@ -94,7 +117,9 @@ async fn look_up(name: String, entry: Arc<watch::Sender<Resolution>>) {
     entry.send_modify(|known| {
         known.is_pending = false;
         match result {
-            Ok(found) => (known.addresses, known.error) = (select(found.map(|address| address.ip())), None),
+            Ok(found) => {
+                (known.addresses, known.error) = (select(found.map(|address| address.ip())), None)
+            }
             Err(error) => known.error = Some(error.to_string()),
         }
     });
@@ -105,10 +130,19 @@ async fn look_up(name: String, entry: Arc<watch::Sender<Resolution>>) {
 /// Each family is sorted, so that round-robin DNS does not look like a change of address.
 fn select(found: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
     let found = std::collections::BTreeSet::from_iter(found);
-    let family = |is_ipv4: bool| found.iter().filter(move |ip| ip.is_ipv4() == is_ipv4).enumerate();
+    let family = |is_ipv4: bool| {
+        found
+            .iter()
+            .filter(move |ip| ip.is_ipv4() == is_ipv4)
+            .enumerate()
+    };
     let mut ranked = Vec::from_iter(family(false).chain(family(true)));
     ranked.sort_by_key(|(rank, _)| *rank);
-    ranked.into_iter().map(|(_, ip)| *ip).take(ADDRESSES_MAX).collect()
+    ranked
+        .into_iter()
+        .map(|(_, ip)| *ip)
+        .take(ADDRESSES_MAX)
+        .collect()
 }
 
 #[cfg(test)]
@@ -117,8 +151,17 @@ mod tests {
 
     #[test]
     fn selection_keeps_both_address_families() {
-        let parse = |texts: &[&str]| Vec::from_iter(texts.iter().map(|text| text.parse().expect("valid address")));
+        let parse = |texts: &[&str]| {
+            Vec::from_iter(
+                texts
+                    .iter()
+                    .map(|text| text.parse().expect("valid address")),
+            )
+        };
         let found = parse(&["::5", "::4", "::3", "::2", "192.0.2.1"]);
-        assert_eq!(select(found.into_iter()), parse(&["::2", "192.0.2.1", "::3", "::4"]));
+        assert_eq!(
+            select(found.into_iter()),
+            parse(&["::2", "192.0.2.1", "::3", "::4"])
+        );
     }
 }

@@ -65,7 +65,11 @@ struct Connection {
 }
 
 impl ConnectionSelector {
-    pub(crate) fn new(own: NodeKey, setup_timeout: Duration, links_max: usize) -> ConnectionSelector {
+    pub(crate) fn new(
+        own: NodeKey,
+        setup_timeout: Duration,
+        links_max: usize,
+    ) -> ConnectionSelector {
         ConnectionSelector {
             own,
             setup_timeout,
@@ -85,7 +89,11 @@ impl ConnectionSelector {
     fn is_full(&self, node: NodeKey) -> bool {
         let reserved = match self.configured.contains(&node) {
             true => 0,
-            false => self.configured.iter().filter(|peer| !self.selected.contains_key(peer)).count(),
+            false => self
+                .configured
+                .iter()
+                .filter(|peer| !self.selected.contains_key(peer))
+                .count(),
         };
         self.selected.len() + reserved >= self.links_max
     }
@@ -107,7 +115,9 @@ impl ConnectionSelector {
         match self.selected.get(&node) {
             None if self.is_full(node) => self.close(link, CloseReason::TooManyLinks),
             None => self.select(node, link),
-            Some(&current) if !dialed_by_us && !is_protected && self.has_outlived_dial_race(now, current) => {
+            Some(&current)
+                if !dialed_by_us && !is_protected && self.has_outlived_dial_race(now, current) =>
+            {
                 let mut actions = self.close(current, CloseReason::Down(DownReason::Replaced));
                 actions.extend(self.select(node, link));
                 actions
@@ -120,7 +130,9 @@ impl ConnectionSelector {
     ///
     /// If both nodes migrate at once, the second connection finds a new link and is closed.
     pub(crate) fn migrated(&mut self, now: Instant, link: LinkId, node: NodeKey) -> Vec<Action> {
-        let current = self.selected(&node).filter(|current| self.has_outlived_dial_race(now, *current));
+        let current = self
+            .selected(&node)
+            .filter(|current| self.has_outlived_dial_race(now, *current));
         let Some(current) = current.filter(|_| self.is_selector(node)) else {
             return self.established(now, link, node, true, false);
         };
@@ -132,17 +144,30 @@ impl ConnectionSelector {
 
     /// Gives a connection on a slow path more time to become a link.
     pub(crate) fn extend_setup(&mut self, link: LinkId, by: Duration) {
-        self.connections.entry(link).and_modify(|connection| connection.setup_deadline += by);
+        self.connections
+            .entry(link)
+            .and_modify(|connection| connection.setup_deadline += by);
     }
 
     fn insert(&mut self, now: Instant, link: LinkId, node: NodeKey) {
-        self.connections.insert(link, Connection { node, setup_deadline: now + self.setup_timeout, up_since: None });
+        self.connections.insert(
+            link,
+            Connection {
+                node,
+                setup_deadline: now + self.setup_timeout,
+                up_since: None,
+            },
+        );
     }
 
     /// Handles a stream opened by the peer. Returns whether to accept the stream, and the actions to perform.
     ///
     /// If `is_protected`, the connection must not replace a live link to the node.
-    pub(crate) fn stream_arrived(&mut self, link: LinkId, is_protected: bool) -> (bool, Vec<Action>) {
+    pub(crate) fn stream_arrived(
+        &mut self,
+        link: LinkId,
+        is_protected: bool,
+    ) -> (bool, Vec<Action>) {
         let Some(connection) = self.connections.get(&link) else {
             return (false, Vec::new());
         };
@@ -168,7 +193,9 @@ impl ConnectionSelector {
 
     /// Handles the completion of the lane handshakes in both directions, which brings the link up.
     pub(crate) fn ready(&mut self, now: Instant, link: LinkId) -> Vec<Action> {
-        let Some(connection) = self.connections.get_mut(&link) else { return Vec::new() };
+        let Some(connection) = self.connections.get_mut(&link) else {
+            return Vec::new();
+        };
         if connection.up_since.is_some() || self.selected.get(&connection.node) != Some(&link) {
             return Vec::new();
         }
@@ -183,14 +210,26 @@ impl ConnectionSelector {
 
     /// Closes all connections to `node`.
     pub(crate) fn end_node(&mut self, node: NodeKey, reason: &DownReason) -> Vec<Action> {
-        let links: Vec<LinkId> =
-            self.connections.iter().filter(|(_, connection)| connection.node == node).map(|(&link, _)| link).collect();
-        links.into_iter().flat_map(|link| self.end(link, reason.clone())).collect()
+        let links: Vec<LinkId> = self
+            .connections
+            .iter()
+            .filter(|(_, connection)| connection.node == node)
+            .map(|(&link, _)| link)
+            .collect();
+        links
+            .into_iter()
+            .flat_map(|link| self.end(link, reason.clone()))
+            .collect()
     }
 
     /// Handles a connection that either side has already closed.
     pub(crate) fn closed(&mut self, link: LinkId, detail: &str) -> Vec<Action> {
-        let mut actions = self.close(link, CloseReason::Down(DownReason::Lost { detail: detail.to_owned() }));
+        let mut actions = self.close(
+            link,
+            CloseReason::Down(DownReason::Lost {
+                detail: detail.to_owned(),
+            }),
+        );
         actions.retain(|action| !matches!(action, Action::Close(..)));
         actions
     }
@@ -203,7 +242,9 @@ impl ConnectionSelector {
             .filter(|(_, connection)| connection.is_forming() && connection.setup_deadline <= now)
             .map(|(&link, _)| link)
             .collect();
-        late.into_iter().flat_map(|link| self.close(link, CloseReason::SetupTimeout)).collect()
+        late.into_iter()
+            .flat_map(|link| self.close(link, CloseReason::SetupTimeout))
+            .collect()
     }
 
     /// Returns the next time at which [`ConnectionSelector::expire`] must be called.
@@ -234,7 +275,10 @@ impl ConnectionSelector {
     }
 
     fn has_outlived_dial_race(&self, now: Instant, link: LinkId) -> bool {
-        let up_since = self.connections.get(&link).and_then(|connection| connection.up_since);
+        let up_since = self
+            .connections
+            .get(&link)
+            .and_then(|connection| connection.up_since);
         up_since.is_some_and(|since| now.saturating_duration_since(since) >= DIAL_RACE_MAX)
     }
 
@@ -244,15 +288,21 @@ impl ConnectionSelector {
     }
 
     fn close(&mut self, link: LinkId, reason: CloseReason) -> Vec<Action> {
-        let Some(connection) = self.connections.remove(&link) else { return Vec::new() };
+        let Some(connection) = self.connections.remove(&link) else {
+            return Vec::new();
+        };
         if self.selected.get(&connection.node) == Some(&link) {
             self.selected.remove(&connection.node);
         }
         let down = match &reason {
-            CloseReason::Down(reason) if connection.up_since.is_some() => Some(Action::Down(link, reason.clone())),
+            CloseReason::Down(reason) if connection.up_since.is_some() => {
+                Some(Action::Down(link, reason.clone()))
+            }
             _ => None,
         };
-        down.into_iter().chain([Action::Close(link, reason)]).collect()
+        down.into_iter()
+            .chain([Action::Close(link, reason)])
+            .collect()
     }
 }
 

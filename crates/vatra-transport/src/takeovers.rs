@@ -48,26 +48,54 @@ struct Takeover {
 impl Takeovers {
     /// Returns whether the node's live link is currently protected against a takeover from another address.
     pub(crate) fn protects(&self, now: Instant, node: &NodeKey) -> bool {
-        self.keys.get(node).is_some_and(|takeover| now < takeover.last + takeover.protection)
+        self.keys
+            .get(node)
+            .is_some_and(|takeover| now < takeover.last + takeover.protection)
     }
 
     /// Records that a connection from `holders[1]` replaced a live link from `holders[0]`. `favours_lower` selects
     /// which of the two addresses this node favours.
-    pub(crate) fn record(&mut self, now: Instant, node: NodeKey, holders: Holders, favours_lower: bool) {
-        self.keys.retain(|_, takeover| now < takeover.last + TAKEOVER_TTL);
+    pub(crate) fn record(
+        &mut self,
+        now: Instant,
+        node: NodeKey,
+        holders: Holders,
+        favours_lower: bool,
+    ) {
+        self.keys
+            .retain(|_, takeover| now < takeover.last + TAKEOVER_TTL);
         let before = self.keys.get(&node);
         let count = before.map_or(0, |before| before.count).saturating_add(1);
-        let has_returned = before.is_some_and(|before| before.has_returned || before.holders[0] == holders[1]);
+        let has_returned =
+            before.is_some_and(|before| before.has_returned || before.holders[0] == holders[1]);
         let is_favoured = (holders[1] < holders[0]) == favours_lower;
-        let protection_max = if is_favoured { PROTECTION_MAX } else { UNFAVOURED_PROTECTION_MAX };
-        let protection = PROTECTION_MIN.saturating_mul(1 << (count - 1).min(16)).min(protection_max);
-        self.keys.insert(node, Takeover { count, last: now, protection, holders, has_returned });
+        let protection_max = if is_favoured {
+            PROTECTION_MAX
+        } else {
+            UNFAVOURED_PROTECTION_MAX
+        };
+        let protection = PROTECTION_MIN
+            .saturating_mul(1 << (count - 1).min(16))
+            .min(protection_max);
+        self.keys.insert(
+            node,
+            Takeover {
+                count,
+                last: now,
+                protection,
+                holders,
+                has_returned,
+            },
+        );
     }
 
     /// Returns the addresses of the two processes that share a key, once the takeovers rule out a simple address
     /// change.
     pub(crate) fn holders(&self, now: Instant, node: &NodeKey) -> Option<Holders> {
-        let takeover = self.keys.get(node).filter(|takeover| now < takeover.last + TAKEOVER_TTL)?;
+        let takeover = self
+            .keys
+            .get(node)
+            .filter(|takeover| now < takeover.last + TAKEOVER_TTL)?;
         (takeover.has_returned || takeover.count >= REPORT_THRESHOLD).then_some(takeover.holders)
     }
 }
@@ -98,9 +126,19 @@ mod tests {
         }
         assert_eq!(changes, [0, 1, 3, 6, 14, 17, 47, 50, 80, 83, 113, 116]);
         let later = start + Duration::from_secs(116) + TAKEOVER_TTL;
-        assert_eq!((takeovers.protects(later, &NODE), takeovers.holders(later, &NODE)), (false, None));
+        assert_eq!(
+            (
+                takeovers.protects(later, &NODE),
+                takeovers.holders(later, &NODE)
+            ),
+            (false, None)
+        );
         takeovers.record(later, NODE, holders, true);
-        assert_eq!(takeovers.holders(later, &NODE), None, "an expired history must start again");
+        assert_eq!(
+            takeovers.holders(later, &NODE),
+            None,
+            "an expired history must start again"
+        );
     }
 
     #[test]
@@ -108,7 +146,11 @@ mod tests {
         let now = Instant::now();
         let mut takeovers = Takeovers::default();
         takeovers.record(now, NODE, [at(1), at(2)], true);
-        assert_eq!(takeovers.holders(now, &NODE), None, "a single address change is not a shared key");
+        assert_eq!(
+            takeovers.holders(now, &NODE),
+            None,
+            "a single address change is not a shared key"
+        );
         takeovers.record(now, NODE, [at(2), at(1)], true);
         assert_eq!(takeovers.holders(now, &NODE), Some([at(2), at(1)]));
         assert_eq!(takeovers.holders(now, &NodeKey([2; 32])), None);
@@ -117,6 +159,10 @@ mod tests {
             assert_eq!(mapped.holders(now, &NODE), None);
             mapped.record(now, NODE, [at(port), at(port + 1)], true);
         }
-        assert_eq!(mapped.holders(now, &NODE), Some([at(3), at(4)]), "behind NAT, each connection has a new port");
+        assert_eq!(
+            mapped.holders(now, &NODE),
+            Some([at(3), at(4)]),
+            "behind NAT, each connection has a new port"
+        );
     }
 }

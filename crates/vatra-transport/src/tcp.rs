@@ -12,7 +12,9 @@ use std::task::{Context, Poll};
 
 use libp2p_core::multiaddr::Protocol;
 use libp2p_core::muxing::StreamMuxerBox;
-use libp2p_core::transport::{Boxed, DialOpts, ListenerId, PortUse, TransportError, TransportEvent};
+use libp2p_core::transport::{
+    Boxed, DialOpts, ListenerId, PortUse, TransportError, TransportEvent,
+};
 use libp2p_core::upgrade::Version;
 use libp2p_core::{Endpoint, Multiaddr, Transport as _};
 use libp2p_identity::{PeerId, PublicKey};
@@ -71,7 +73,11 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Connects to `remote`, from the address `source` if that is given.
-pub(crate) async fn connect(remote: SocketAddr, source: Option<IpAddr>, segment_bytes: u32) -> io::Result<TcpStream> {
+pub(crate) async fn connect(
+    remote: SocketAddr,
+    source: Option<IpAddr>,
+    segment_bytes: u32,
+) -> io::Result<TcpStream> {
     let socket = new_socket(remote, segment_bytes)?;
     if let Some(source) = source {
         socket.bind(SocketAddr::new(source, 0))?;
@@ -80,7 +86,11 @@ pub(crate) async fn connect(remote: SocketAddr, source: Option<IpAddr>, segment_
 }
 
 fn new_socket(address: SocketAddr, segment_bytes: u32) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
     socket.set_nodelay(true)?;
     SockRef::from(&socket).set_tcp_mss(segment_bytes)?;
     Ok(socket)
@@ -96,13 +106,19 @@ pub(crate) struct Upgrader {
 impl Upgrader {
     /// Creates an upgrader that verifies the certificates of `wss` addresses and of proxies against `roots`.
     pub(crate) fn new(identity: &Identity, roots: Arc<RootCertStore>) -> Upgrader {
-        let noise = libp2p_noise::Config::new(identity.keypair()).expect("signing with an Ed25519 key cannot fail");
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("the ring provider supports the default TLS versions")
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Upgrader { own: identity.node(), noise: noise.with_prologue(PROLOGUE.to_vec()), tls: Arc::new(tls).into() }
+        let noise = libp2p_noise::Config::new(identity.keypair())
+            .expect("signing with an Ed25519 key cannot fail");
+        let tls =
+            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                .with_safe_default_protocol_versions()
+                .expect("the ring provider supports the default TLS versions")
+                .with_root_certificates(roots)
+                .with_no_client_auth();
+        Upgrader {
+            own: identity.node(),
+            noise: noise.with_prologue(PROLOGUE.to_vec()),
+            tls: Arc::new(tls).into(),
+        }
     }
 
     /// Performs the dialling side of the handshakes on `stream`, which leads to `address`.
@@ -126,29 +142,50 @@ impl Upgrader {
             multiaddr.push(Protocol::Ws(path.into()));
             transport = Transport::WebSocket;
         }
-        let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };
-        let handshake = self.stack(stream, transport).dial(multiaddr, options).map_err(io::Error::other)?;
+        let options = DialOpts {
+            role: Endpoint::Dialer,
+            port_use: PortUse::New,
+        };
+        let handshake = self
+            .stack(stream, transport)
+            .dial(multiaddr, options)
+            .map_err(io::Error::other)?;
         let (peer, muxer) = handshake.await.map_err(root_cause)?;
         let node = node_key(peer)?;
         if node == self.own || expected.is_some_and(|expected| expected != node) {
             return Err(DialError::WrongKey(node));
         }
         let connection = session.dial(muxer, introduction).await?;
-        Ok(Authenticated { connection, node, remote, transport, introduction: None })
+        Ok(Authenticated {
+            connection,
+            node,
+            remote,
+            transport,
+            introduction: None,
+        })
     }
 
     /// Performs the listening side of the handshakes, starting with TLS if `tls` is given.
     ///
     /// Without TLS, the first byte distinguishes an HTTP upgrade request from a libp2p handshake.
-    pub(crate) async fn accept(&self, stream: TcpStream, tls: Option<ServerConfigSource>) -> io::Result<Authenticated> {
+    pub(crate) async fn accept(
+        &self,
+        stream: TcpStream,
+        tls: Option<ServerConfigSource>,
+    ) -> io::Result<Authenticated> {
         let (remote, mut first) = (canonical(stream.peer_addr()?), [0]);
         stream.peek(&mut first).await?;
-        let transport = if tls.is_some() || first == *b"G" { Transport::WebSocket } else { Transport::Tcp };
+        let transport = if tls.is_some() || first == *b"G" {
+            Transport::WebSocket
+        } else {
+            Transport::Tcp
+        };
         let session = Session::new();
         let mut stream = count_received(Box::new(stream), &session);
         if let Some(tls) = tls {
             let config = tokio::task::spawn_blocking(move || tls()).await?;
-            let config = config.ok_or_else(|| io::Error::other("the TLS listener has no usable certificate"))?;
+            let config = config
+                .ok_or_else(|| io::Error::other("the TLS listener has no usable certificate"))?;
             stream = Box::new(TlsAcceptor::from(config).accept(stream).await?);
         }
         let mut multiaddr = DialAddress::from(remote).tcp_multiaddr();
@@ -156,37 +193,65 @@ impl Upgrader {
             multiaddr.push(Protocol::Ws("/".into()));
         }
         let mut stack = self.stack(stream, transport);
-        stack.listen_on(ListenerId::next(), multiaddr).map_err(io::Error::other)?;
-        let incoming = poll_fn(|cx| Pin::new(&mut stack).poll(cx)).await.into_incoming();
-        let (handshake, _) = incoming.expect("an established stream is the first event of its transport");
+        stack
+            .listen_on(ListenerId::next(), multiaddr)
+            .map_err(io::Error::other)?;
+        let incoming = poll_fn(|cx| Pin::new(&mut stack).poll(cx))
+            .await
+            .into_incoming();
+        let (handshake, _) =
+            incoming.expect("an established stream is the first event of its transport");
         let (peer, muxer) = handshake.await.map_err(root_cause)?;
         let node = node_key(peer)?;
         let (connection, introduction) = session.accept(muxer).await?;
-        Ok(Authenticated { connection, node, remote, transport, introduction })
+        Ok(Authenticated {
+            connection,
+            node,
+            remote,
+            transport,
+            introduction,
+        })
     }
 
     /// Starts a TLS session in which the server must present a certificate for `host`.
-    pub(crate) async fn start_tls(&self, stream: Box<dyn Io>, host: &Host) -> io::Result<Box<dyn Io>> {
+    pub(crate) async fn start_tls(
+        &self,
+        stream: Box<dyn Io>,
+        host: &Host,
+    ) -> io::Result<Box<dyn Io>> {
         let name = match host {
             Host::Ip(ip) => ServerName::from(*ip),
             Host::Name(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
         };
         let connected = self.tls.connect(name, stream).await;
-        Ok(Box::new(connected.map_err(|error| io::Error::other(format!("TLS handshake failed: {error}")))?))
+        Ok(Box::new(connected.map_err(|error| {
+            io::Error::other(format!("TLS handshake failed: {error}"))
+        })?))
     }
 
     /// Builds the libp2p transport whose only connection is `stream`.
     fn stack(&self, stream: Box<dyn Io>, transport: Transport) -> Boxed<(PeerId, StreamMuxerBox)> {
         let mut yamux = libp2p_yamux::Config::default();
         yamux.set_max_num_streams(YAMUX_STREAMS);
-        let established = Established { stream: Some(stream.compat()), listener: None };
+        let established = Established {
+            stream: Some(stream.compat()),
+            listener: None,
+        };
         // Lazy negotiation saves two round trips.
         if transport == Transport::WebSocket {
             let mut websocket = libp2p_websocket::Config::new(established);
             websocket.set_max_data_size(WEBSOCKET_MESSAGE_BYTES_MAX);
-            websocket.upgrade(Version::V1Lazy).authenticate(self.noise.clone()).multiplex(yamux).boxed()
+            websocket
+                .upgrade(Version::V1Lazy)
+                .authenticate(self.noise.clone())
+                .multiplex(yamux)
+                .boxed()
         } else {
-            established.upgrade(Version::V1Lazy).authenticate(self.noise.clone()).multiplex(yamux).boxed()
+            established
+                .upgrade(Version::V1Lazy)
+                .authenticate(self.noise.clone())
+                .multiplex(yamux)
+                .boxed()
         }
     }
 }
@@ -195,19 +260,29 @@ impl Upgrader {
 /// the peer must not appear silent in the meantime.
 fn count_received(stream: Box<dyn Io>, session: &Arc<Session>) -> Box<dyn Io> {
     let session = session.clone();
-    Box::new(InspectReader::new(stream, move |bytes: &[u8]| session.count_received(bytes.len())))
+    Box::new(InspectReader::new(stream, move |bytes: &[u8]| {
+        session.count_received(bytes.len())
+    }))
 }
 
 /// Extracts the node key from a peer id, which contains an Ed25519 key verbatim.
 fn node_key(peer: PeerId) -> io::Result<NodeKey> {
-    let key = PublicKey::try_decode_protobuf(peer.as_ref().digest()).ok().and_then(|key| key.try_into_ed25519().ok());
-    key.and_then(|key| valid_node_key(key.to_bytes())).ok_or_else(|| io::Error::other("the peer has no valid node key"))
+    let key = PublicKey::try_decode_protobuf(peer.as_ref().digest())
+        .ok()
+        .and_then(|key| key.try_into_ed25519().ok());
+    key.and_then(|key| valid_node_key(key.to_bytes()))
+        .ok_or_else(|| io::Error::other("the peer has no valid node key"))
 }
 
 /// Replaces libp2p's nested error with its innermost cause, which is the only informative one.
 fn root_cause(error: io::Error) -> io::Error {
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-    io::Error::other(format!("libp2p handshake failed: {}", causes.last().unwrap_or(&error)))
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| {
+        error.source()
+    });
+    io::Error::other(format!(
+        "libp2p handshake failed: {}",
+        causes.last().unwrap_or(&error)
+    ))
 }
 
 /// A libp2p transport that yields one stream that is already connected, either when dialled or as an incoming
@@ -219,7 +294,11 @@ struct Established {
 
 impl Established {
     fn take(&mut self) -> Ready<io::Result<Compat<Box<dyn Io>>>> {
-        ready(self.stream.take().ok_or_else(|| io::ErrorKind::NotConnected.into()))
+        ready(
+            self.stream
+                .take()
+                .ok_or_else(|| io::ErrorKind::NotConnected.into()),
+        )
     }
 }
 
@@ -229,7 +308,11 @@ impl libp2p_core::Transport for Established {
     type ListenerUpgrade = Ready<io::Result<Self::Output>>;
     type Dial = Ready<io::Result<Self::Output>>;
 
-    fn listen_on(&mut self, id: ListenerId, address: Multiaddr) -> Result<(), TransportError<io::Error>> {
+    fn listen_on(
+        &mut self,
+        id: ListenerId,
+        address: Multiaddr,
+    ) -> Result<(), TransportError<io::Error>> {
         self.listener = Some((id, address));
         Ok(())
     }
@@ -242,9 +325,19 @@ impl libp2p_core::Transport for Established {
         Ok(self.take())
     }
 
-    fn poll(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
-        let Some((listener_id, address)) = self.listener.take() else { return Poll::Pending };
+    fn poll(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {
+        let Some((listener_id, address)) = self.listener.take() else {
+            return Poll::Pending;
+        };
         let (local_addr, send_back_addr) = (address.clone(), address);
-        Poll::Ready(TransportEvent::Incoming { listener_id, upgrade: self.take(), local_addr, send_back_addr })
+        Poll::Ready(TransportEvent::Incoming {
+            listener_id,
+            upgrade: self.take(),
+            local_addr,
+            send_back_addr,
+        })
     }
 }

@@ -169,7 +169,9 @@ pub(crate) fn main() -> ExitCode {
         Err(error) => return exit::report(&error).into(),
     };
     let code = run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
-        .unwrap_or_else(|error| exit::report(&hints::name_options(error, &command, &matches)).into());
+        .unwrap_or_else(|error| {
+            exit::report(&hints::name_options(error, &command, &matches)).into()
+        });
     audit::record_command(&matches, code);
     code
 }

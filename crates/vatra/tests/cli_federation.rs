@@ -9,34 +9,57 @@ use serde_json::Value;
 
 fn vatra(home: &Path, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
-    command.args(line.split_whitespace()).current_dir(home).stdin(Stdio::null());
+    command
+        .args(line.split_whitespace())
+        .current_dir(home)
+        .stdin(Stdio::null());
     command.output().expect("failed to run vatra")
 }
 
 fn succeed(home: &Path, line: &str) -> String {
     let output = vatra(home, line);
-    assert_eq!(output.status.code(), Some(0), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(
+        output.status.code(),
+        Some(0),
+        "{line}: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     String::from_utf8(output.stdout).expect("output is UTF-8")
 }
 
 /// Runs a command that must exit with code 1 and returns its standard error.
 fn fail(home: &Path, line: &str) -> String {
     let output = vatra(home, line);
-    assert_eq!(output.status.code(), Some(1), "{line}: {}", String::from_utf8_lossy(&output.stdout));
+    assert_eq!(
+        output.status.code(),
+        Some(1),
+        "{line}: {}",
+        String::from_utf8_lossy(&output.stdout)
+    );
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 fn mode(path: PathBuf) -> u32 {
-    fs::metadata(path).expect("file exists").permissions().mode() & 0o7777
+    fs::metadata(path)
+        .expect("file exists")
+        .permissions()
+        .mode()
+        & 0o7777
 }
 
 /// Creates three members and a charter signed by two of them.
 fn federation(home: &Path) {
     for code in ["UA", "LT", "PL"] {
-        succeed(home, &format!("member new --code {code} --name Centre-{code} --out {code}"));
+        succeed(
+            home,
+            &format!("member new --code {code} --name Centre-{code} --out {code}"),
+        );
     }
     succeed(home, "charter new --federation test --out draft");
-    succeed(home, "charter add draft UA/member.toml LT/member.toml PL/member.toml");
+    succeed(
+        home,
+        "charter add draft UA/member.toml LT/member.toml PL/member.toml",
+    );
     succeed(home, "charter sign draft --member UA");
     succeed(home, "charter sign draft --member PL");
     succeed(home, "charter verify draft --out charter.vatra");
@@ -51,9 +74,18 @@ fn manual_setup_produces_valid_nodes() {
         assert_eq!(mode(home.join(secret)), 0o600, "{secret}");
     }
     assert_eq!(mode(home.join("UA")), 0o700);
-    let charter: Value = serde_json::from_str(&succeed(home, "charter show charter.vatra --json")).unwrap();
-    assert_eq!((&charter["epoch"], &charter["federation"]), (&1.into(), &"test".into()));
-    let codes: Vec<&str> = charter["members"].as_array().unwrap().iter().map(|m| m["code"].as_str().unwrap()).collect();
+    let charter: Value =
+        serde_json::from_str(&succeed(home, "charter show charter.vatra --json")).unwrap();
+    assert_eq!(
+        (&charter["epoch"], &charter["federation"]),
+        (&1.into(), &"test".into())
+    );
+    let codes: Vec<&str> = charter["members"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|m| m["code"].as_str().unwrap())
+        .collect();
     assert_eq!(codes, ["LT", "PL", "UA"]);
 
     for (index, code) in ["UA", "LT"].iter().enumerate() {
@@ -66,22 +98,38 @@ fn manual_setup_produces_valid_nodes() {
             ),
         );
         for secret in ["node.key", "admin.token", "node.toml"] {
-            assert_eq!(mode(home.join(format!("{code}-node/{secret}"))), 0o600, "{secret}");
+            assert_eq!(
+                mode(home.join(format!("{code}-node/{secret}"))),
+                0o600,
+                "{secret}"
+            );
         }
     }
-    fs::write(home.join("lt.cert"), succeed(home, "node show --dir LT-node")).unwrap();
-    succeed(home, "peer add --dir UA-node --certificate lt.cert --address 127.0.0.1:4202 --no-dial");
+    fs::write(
+        home.join("lt.cert"),
+        succeed(home, "node show --dir LT-node"),
+    )
+    .unwrap();
+    succeed(
+        home,
+        "peer add --dir UA-node --certificate lt.cert --address 127.0.0.1:4202 --no-dial",
+    );
     for other in ["charter.vatra", "UA/root.key", "draft"] {
         let line = format!("peer add --dir UA-node --certificate {other} --address 127.0.0.1:4202");
         let error = fail(home, &line);
         assert!(error.contains(&format!("{other} is a ")), "{error}");
         assert!(
-            error.contains("expected a node certificate (printed by `vatra node show` on the other node)"),
+            error.contains(
+                "expected a node certificate (printed by `vatra node show` on the other node)"
+            ),
             "{error}"
         );
     }
     let summary = succeed(home, "node check --dir UA-node");
-    assert!(summary.contains("ok: node main-1 of UA, charter epoch 1 of test with 3 members, 1 peers"), "{summary}");
+    assert!(
+        summary.contains("ok: node main-1 of UA, charter epoch 1 of test with 3 members, 1 peers"),
+        "{summary}"
+    );
 }
 
 #[test]
@@ -89,24 +137,43 @@ fn charter_requires_majority_and_detects_tampering() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     for code in ["UA", "LT", "PL"] {
-        succeed(home, &format!("member new --code {code} --name {code} --out {code}"));
+        succeed(
+            home,
+            &format!("member new --code {code} --name {code} --out {code}"),
+        );
     }
-    succeed(home, "charter new --federation test --member UA --member LT --member PL --out draft");
-    assert!(fail(home, "charter verify draft").contains("0 of 2 required signatures; signed by no members"));
+    succeed(
+        home,
+        "charter new --federation test --member UA --member LT --member PL --out draft",
+    );
+    assert!(
+        fail(home, "charter verify draft")
+            .contains("0 of 2 required signatures; signed by no members")
+    );
     succeed(home, "charter sign draft --member LT");
     let error = fail(home, "charter verify draft --out charter.vatra");
-    assert!(error.contains("1 of 2 required signatures; signed by LT"), "{error}");
+    assert!(
+        error.contains("1 of 2 required signatures; signed by LT"),
+        "{error}"
+    );
     assert!(!home.join("charter.vatra").exists());
     let error = fail(home, "charter new --from draft --out third");
     assert!(
-        error.contains("draft is a draft of epoch 1 of a charter") && error.contains("charter verify DRAFT --out"),
+        error.contains("draft is a draft of epoch 1 of a charter")
+            && error.contains("charter verify DRAFT --out"),
         "{error}"
     );
 
     // Signatures from separate copies are merged.
-    succeed(home, "charter new --federation test --member UA --member LT --member PL --out copy");
+    succeed(
+        home,
+        "charter new --federation test --member UA --member LT --member PL --out copy",
+    );
     succeed(home, "charter sign copy --member PL");
-    assert!(succeed(home, "charter verify draft copy --out charter.vatra").contains("2 of 2 required signatures"));
+    assert!(
+        succeed(home, "charter verify draft copy --out charter.vatra")
+            .contains("2 of 2 required signatures")
+    );
     assert!(succeed(home, "charter verify charter.vatra").contains("is valid"));
 
     let good = fs::read(home.join("charter.vatra")).unwrap();
@@ -121,9 +188,14 @@ fn charter_requires_majority_and_detects_tampering() {
     succeed(home, "member new --code EE --name Estonia --out EE");
     succeed(home, "charter new --from charter.vatra --out second");
     succeed(home, "charter add second EE/member.toml");
-    assert!(fail(home, "charter sign second --member EE").contains("EE is not eligible to sign epoch 2"));
+    assert!(
+        fail(home, "charter sign second --member EE")
+            .contains("EE is not eligible to sign epoch 2")
+    );
     succeed(home, "charter sign second --member UA");
-    assert!(fail(home, "charter add second EE/member.toml").contains("cannot change a signed draft"));
+    assert!(
+        fail(home, "charter add second EE/member.toml").contains("cannot change a signed draft")
+    );
     succeed(home, "charter sign second --member LT");
     succeed(home, "charter verify second --out charter-2.vatra");
     assert!(succeed(home, "charter show charter-2.vatra").contains("epoch 2"));
@@ -143,15 +215,25 @@ fn existing_files_and_readable_keys_are_rejected() {
     let config = fs::read(home.join("node/node.toml")).unwrap();
     assert!(fail(home, init).contains("already exists"));
     assert_eq!(fs::read(home.join("node/node.toml")).unwrap(), config);
-    assert!(fail(home, "node check --dir node").contains("charter.vatra"), "charter has not been installed yet");
+    assert!(
+        fail(home, "node check --dir node").contains("charter.vatra"),
+        "charter has not been installed yet"
+    );
 
     fs::set_permissions(home.join("UA/root.key"), fs::Permissions::from_mode(0o644)).unwrap();
     let error = fail(home, "charter sign draft --member UA");
-    assert!(error.contains("UA/root.key: mode 0644 allows access by other users; expected 0600"), "{error}");
+    assert!(
+        error.contains("UA/root.key: mode 0644 allows access by other users; expected 0600"),
+        "{error}"
+    );
 
     fs::copy(home.join("charter.vatra"), home.join("node/charter.vatra")).unwrap();
     succeed(home, "node check --dir node");
-    fs::set_permissions(home.join("node/node.key"), fs::Permissions::from_mode(0o640)).unwrap();
+    fs::set_permissions(
+        home.join("node/node.key"),
+        fs::Permissions::from_mode(0o640),
+    )
+    .unwrap();
     let error = fail(home, "node check --dir node");
     assert!(error.contains("node/node.key: mode 0640"), "{error}");
 }
@@ -162,9 +244,9 @@ fn plaintext_api_on_non_loopback_address_is_rejected() {
     let home = home.path();
     succeed(home, "member new --code UA --name UA --out UA");
     let init = "node init --member UA --site main --node main-1 --dir node --mesh 0.0.0.0:4200 --api 192.0.2.1:4201";
-    assert!(
-        fail(home, init).contains("--api 192.0.2.1:4201: expected a loopback address, because this port has no TLS")
-    );
+    assert!(fail(home, init).contains(
+        "--api 192.0.2.1:4201: expected a loopback address, because this port has no TLS"
+    ));
     assert!(!home.join("node").exists());
 }
 
@@ -175,10 +257,19 @@ fn config_error_names_file_line_key_and_expected_values() {
     succeed(home, "lab new --members UA --dir lab --base-port 4300");
     let path = home.join("lab/ua-1/node.toml");
     let good = fs::read_to_string(&path).unwrap();
-    fs::write(&path, good.replace("engine = \"redb\"", "engine = \"paper\"")).unwrap();
-    let line = 1 + good.lines().position(|line| line.starts_with("engine")).unwrap();
+    fs::write(
+        &path,
+        good.replace("engine = \"redb\"", "engine = \"paper\""),
+    )
+    .unwrap();
+    let line = 1 + good
+        .lines()
+        .position(|line| line.starts_with("engine"))
+        .unwrap();
     let error = fail(home, "node check --dir lab/ua-1");
-    let expected = format!("lab/ua-1/node.toml:{line}: store.engine = \"paper\": expected one of redb, sled, memory");
+    let expected = format!(
+        "lab/ua-1/node.toml:{line}: store.engine = \"paper\": expected one of redb, sled, memory"
+    );
     assert!(error.contains(&expected), "{error}");
     assert!(fail(home, "node check --dir nowhere").contains("nowhere/node.toml"));
     assert!(fail(home, "node run --dir nowhere").contains("nowhere/node.toml"));
@@ -189,7 +280,10 @@ fn config_error_names_file_line_key_and_expected_values() {
     assert!(fail(home, "fsck --dir lab/ua-1").contains(&expected));
     for broken in ["[node", "\u{0}", "[node]\nname = 5\n"] {
         fs::write(&path, broken).unwrap();
-        assert!(fail(home, "node check --dir lab/ua-1").contains("lab/ua-1/node.toml:"), "{broken:?}");
+        assert!(
+            fail(home, "node check --dir lab/ua-1").contains("lab/ua-1/node.toml:"),
+            "{broken:?}"
+        );
     }
 }
 

@@ -6,7 +6,11 @@ use std::process::{Command, Output, Stdio};
 
 fn vatra(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
-    command.args(arguments).env_remove("VATRA_API").env_remove("VATRA_TOKEN").stdin(Stdio::null());
+    command
+        .args(arguments)
+        .env_remove("VATRA_API")
+        .env_remove("VATRA_TOKEN")
+        .stdin(Stdio::null());
     command.output().expect("failed to run vatra")
 }
 
@@ -17,35 +21,98 @@ fn stderr(output: &Output) -> String {
 #[test]
 fn invalid_arguments_exit_with_2_and_explain_why() {
     let id = "ab".repeat(16);
-    let init = ["node", "init", "--member", "m", "--site", "s", "--node", "n", "--dir", "d", "--mesh", "127.0.0.1:1"];
+    let init = [
+        "node",
+        "init",
+        "--member",
+        "m",
+        "--site",
+        "s",
+        "--node",
+        "n",
+        "--dir",
+        "d",
+        "--mesh",
+        "127.0.0.1:1",
+    ];
     let init = [&init[..], &["--api", "localhost:1"]].concat();
     let cases: [(&[&str], &str); 15] = [
         (&[], "Usage"),
         (&init, "invalid socket address"),
         (&["fly"], "unrecognized subcommand 'fly'"),
-        (&["status"], "no node selected; use --dir DIR, or --api URL --token TOKEN"),
-        (&["status", "--api", "ftp://x"], "expected http://HOST:PORT"),
-        (&["alert", "show", "12", "--api", "http://127.0.0.1:1"], "32 hexadecimal characters"),
-        (&["alert", "publish", "--kind", "rumour"], "possible values: incident, outage"),
         (
-            &["alert", "publish", "--title", "t", "--api", "http://127.0.0.1:1"],
+            &["status"],
+            "no node selected; use --dir DIR, or --api URL --token TOKEN",
+        ),
+        (&["status", "--api", "ftp://x"], "expected http://HOST:PORT"),
+        (
+            &["alert", "show", "12", "--api", "http://127.0.0.1:1"],
+            "32 hexadecimal characters",
+        ),
+        (
+            &["alert", "publish", "--kind", "rumour"],
+            "possible values: incident, outage",
+        ),
+        (
+            &[
+                "alert",
+                "publish",
+                "--title",
+                "t",
+                "--api",
+                "http://127.0.0.1:1",
+            ],
             "missing required options: --kind, --severity",
         ),
-        (&["alert", "update", &id, "--api", "http://127.0.0.1:1"], "specify at least one field"),
-        (&["alert", "update", &id, "--add", "countries"], "expected FIELD=VALUE"),
-        (&["alert", "list", "--limit", "0"], "0 is not in 1..=100000"),
-        (&["link", "cut", "LT", "--for", "soon", "--reason", "r"], "--for"),
         (
-            &["link", "cut", "lt", "--for", "5s", "--reason", "r", "--api", "http://127.0.0.1:1"],
+            &["alert", "update", &id, "--api", "http://127.0.0.1:1"],
+            "specify at least one field",
+        ),
+        (
+            &["alert", "update", &id, "--add", "countries"],
+            "expected FIELD=VALUE",
+        ),
+        (&["alert", "list", "--limit", "0"], "0 is not in 1..=100000"),
+        (
+            &["link", "cut", "LT", "--for", "soon", "--reason", "r"],
+            "--for",
+        ),
+        (
+            &[
+                "link",
+                "cut",
+                "lt",
+                "--for",
+                "5s",
+                "--reason",
+                "r",
+                "--api",
+                "http://127.0.0.1:1",
+            ],
             "a member code must be 2 to 8",
         ),
-        (&["tail", "--from-start", "--cursor", "x"], "cannot be used with"),
-        (&["lab", "new", "--members", "ua", "--dir", "x"], "a member code must be 2 to 8"),
+        (
+            &["tail", "--from-start", "--cursor", "x"],
+            "cannot be used with",
+        ),
+        (
+            &["lab", "new", "--members", "ua", "--dir", "x"],
+            "a member code must be 2 to 8",
+        ),
     ];
     for (arguments, expected) in cases {
         let output = vatra(arguments);
-        assert_eq!(output.status.code(), Some(2), "{arguments:?}: {}", stderr(&output));
-        assert!(stderr(&output).contains(expected), "{arguments:?}: {}", stderr(&output));
+        assert_eq!(
+            output.status.code(),
+            Some(2),
+            "{arguments:?}: {}",
+            stderr(&output)
+        );
+        assert!(
+            stderr(&output).contains(expected),
+            "{arguments:?}: {}",
+            stderr(&output)
+        );
         assert!(output.stdout.is_empty(), "{arguments:?}");
     }
 }
@@ -53,12 +120,31 @@ fn invalid_arguments_exit_with_2_and_explain_why() {
 #[test]
 fn unreachable_node_exits_with_4() {
     // Bind and drop a listener to find a port that refuses connections.
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     let api = format!("http://127.0.0.1:{port}");
-    for arguments in [&["status"][..], &["digest"], &["alert", "list"], &["tail"], &["link", "heal"]] {
+    for arguments in [
+        &["status"][..],
+        &["digest"],
+        &["alert", "list"],
+        &["tail"],
+        &["link", "heal"],
+    ] {
         let output = vatra(&[arguments, &["--api", &api, "--token", "t"]].concat());
-        assert_eq!(output.status.code(), Some(4), "{arguments:?}: {}", stderr(&output));
-        assert!(stderr(&output).contains(&format!("cannot reach the node at {api}")), "{}", stderr(&output));
+        assert_eq!(
+            output.status.code(),
+            Some(4),
+            "{arguments:?}: {}",
+            stderr(&output)
+        );
+        assert!(
+            stderr(&output).contains(&format!("cannot reach the node at {api}")),
+            "{}",
+            stderr(&output)
+        );
     }
 }
 
@@ -70,14 +156,34 @@ fn help_and_man_pages_document_exit_codes() {
 
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("man1");
-    assert_eq!(vatra(&["man", "--out", out.to_str().unwrap()]).status.code(), Some(0));
-    let pages: Vec<_> = fs::read_dir(&out).unwrap().map(|entry| entry.unwrap().path()).collect();
-    for name in ["vatra.1", "vatra-alert-import.1", "vatra-charter-sign.1", "vatra-peer-add.1"] {
-        assert!(pages.iter().any(|page| page.ends_with(name)), "{name} is not in {pages:?}");
+    assert_eq!(
+        vatra(&["man", "--out", out.to_str().unwrap()])
+            .status
+            .code(),
+        Some(0)
+    );
+    let pages: Vec<_> = fs::read_dir(&out)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
+    for name in [
+        "vatra.1",
+        "vatra-alert-import.1",
+        "vatra-charter-sign.1",
+        "vatra-peer-add.1",
+    ] {
+        assert!(
+            pages.iter().any(|page| page.ends_with(name)),
+            "{name} is not in {pages:?}"
+        );
     }
     for page in &pages {
         let text = fs::read_to_string(page).unwrap();
-        assert!(text.contains(".TH ") && text.contains("unreachable"), "{}", page.display());
+        assert!(
+            text.contains(".TH ") && text.contains("unreachable"),
+            "{}",
+            page.display()
+        );
     }
     let first = vatra(&["man"]);
     assert_eq!(first.stdout, fs::read(out.join("vatra.1")).unwrap());
@@ -88,14 +194,23 @@ fn completions_render_for_all_shells() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = vatra(&["completions", shell]);
         assert_eq!(output.status.code(), Some(0), "{shell}");
-        assert!(String::from_utf8_lossy(&output.stdout).contains("vatra"), "{shell}");
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains("vatra"),
+            "{shell}"
+        );
     }
     assert_eq!(vatra(&["completions", "cmd"]).status.code(), Some(2));
 }
 
 #[test]
 fn token_may_start_with_hyphen() {
-    let output = vatra(&["status", "--api", "http://127.0.0.1:1", "--token", "-3token"]);
+    let output = vatra(&[
+        "status",
+        "--api",
+        "http://127.0.0.1:1",
+        "--token",
+        "-3token",
+    ]);
     assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
 }
 

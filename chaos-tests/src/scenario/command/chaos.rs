@@ -93,7 +93,9 @@ pub(super) fn execute(command: ChaosCommand) -> anyhow::Result<u8> {
         ChaosCommand::Run(args) => args.run_all(),
         ChaosCommand::Check { history, output } => {
             let (outcome, scenario) = check_history(&history)?;
-            output.emit(&outcome, &scenario, output.report.as_deref(), false).map(Verdict::exit_code)
+            output
+                .emit(&outcome, &scenario, output.report.as_deref(), false)
+                .map(Verdict::exit_code)
         }
         ChaosCommand::Doctor { json } => doctor(json),
         ChaosCommand::List(args) => describe::list(&args),
@@ -103,8 +105,14 @@ pub(super) fn execute(command: ChaosCommand) -> anyhow::Result<u8> {
 }
 
 fn check_history(path: &Path) -> anyhow::Result<(Outcome, Scenario)> {
-    let file = if path.is_dir() { path.join(history::FILE) } else { path.to_owned() };
-    let checked = fs::read_to_string(&file).map_err(Into::into).and_then(|text| netns::check_history(&text));
+    let file = if path.is_dir() {
+        path.join(history::FILE)
+    } else {
+        path.to_owned()
+    };
+    let checked = fs::read_to_string(&file)
+        .map_err(Into::into)
+        .and_then(|text| netns::check_history(&text));
     checked.with_context(|| {
         format!(
             "{} is not a history of a run on real processes (for the report.json of a simulated run, use `sim \
@@ -115,14 +123,22 @@ fn check_history(path: &Path) -> anyhow::Result<(Outcome, Scenario)> {
 }
 
 fn doctor(is_json: bool) -> anyhow::Result<u8> {
-    let binary = ("the vatra binary is available", crate::lab::binary::find().map(drop));
-    for (faults, probe) in
-        [binary].into_iter().chain(Injector::ALL.map(|injector| (injector.faults(), injector.probe())))
+    let binary = (
+        "the vatra binary is available",
+        crate::lab::binary::find().map(drop),
+    );
+    for (faults, probe) in [binary]
+        .into_iter()
+        .chain(Injector::ALL.map(|injector| (injector.faults(), injector.probe())))
     {
-        let (remedy, [good, odd]) =
-            (probe.err().map(|error| error.to_string()), [Verdict::Pass, Verdict::Void].map(report::style));
+        let (remedy, [good, odd]) = (
+            probe.err().map(|error| error.to_string()),
+            [Verdict::Pass, Verdict::Void].map(report::style),
+        );
         match remedy {
-            _ if is_json => out::line(json!({"description": faults, "able": remedy.is_none(), "remedy": remedy}))?,
+            _ if is_json => out::line(
+                json!({"description": faults, "able": remedy.is_none(), "remedy": remedy}),
+            )?,
             None => out::line(format_args!("{good}yes{good:#}  {faults}"))?,
             Some(remedy) => out::line(format_args!("{odd}no{odd:#}   {faults}\n     {remedy}"))?,
         }
@@ -141,9 +157,17 @@ impl OutputArgs {
         let (scenario, verdict) = (scenario.to_string(), outcome.verdict);
         let document = report::json_report(outcome, &scenario);
         if let Some(dir) = dir {
-            let texts = [report::html(outcome, &scenario), format!("{document:#}\n"), report::junit(outcome)];
-            let written = fs::create_dir_all(dir)
-                .and_then(|()| REPORTS.iter().zip(texts).try_for_each(|(name, text)| fs::write(dir.join(name), text)));
+            let texts = [
+                report::html(outcome, &scenario),
+                format!("{document:#}\n"),
+                report::junit(outcome),
+            ];
+            let written = fs::create_dir_all(dir).and_then(|()| {
+                REPORTS
+                    .iter()
+                    .zip(texts)
+                    .try_for_each(|(name, text)| fs::write(dir.join(name), text))
+            });
             written.with_context(|| format!("--report {}", dir.display()))?;
         }
         out::line(match (self.json, is_brief && verdict == Verdict::Pass) {
@@ -159,21 +183,31 @@ const REPORTS: [&str; 3] = ["report.html", "report.json", "junit.xml"];
 
 impl RunArgs {
     fn check(&self, loaded: &library::LoadedScenario, seed: u64) -> anyhow::Result<()> {
-        let (scenario, in_file) = (&loaded.scenario, |error: crate::scenario::format::error::FileError| {
-            error.in_file(&loaded.name, &loaded.text)
-        });
+        let (scenario, in_file) = (
+            &loaded.scenario,
+            |error: crate::scenario::format::error::FileError| {
+                error.in_file(&loaded.name, &loaded.text)
+            },
+        );
         if self.backend == Backend::Sim {
             return Ok(simulated::check(scenario).map_err(in_file)?);
         }
         for injector in netns::check(scenario, seed).map_err(in_file)? {
-            injector
-                .probe()
-                .map_err(|remedy| anyhow::anyhow!("{}: {remedy}; see `vatra-chaos doctor`", loaded.name))?;
+            injector.probe().map_err(|remedy| {
+                anyhow::anyhow!("{}: {remedy}; see `vatra-chaos doctor`", loaded.name)
+            })?;
         }
-        let upgrades =
-            !scenario.mesh.version.is_empty() || scenario.steps.iter().any(|step| step.action.row().name == "upgrade");
+        let upgrades = !scenario.mesh.version.is_empty()
+            || scenario
+                .steps
+                .iter()
+                .any(|step| step.action.row().name == "upgrade");
         ensure!(
-            !upgrades || self.previous.as_ref().is_some_and(|binary| binary.is_file()),
+            !upgrades
+                || self
+                    .previous
+                    .as_ref()
+                    .is_some_and(|binary| binary.is_file()),
             "{}: this scenario needs the previous version; pass its binary with --previous",
             loaded.name
         );
@@ -196,45 +230,98 @@ impl RunArgs {
         }
         ensure!(!requests.is_empty(), "no scenario was run");
         let interrupted = Arc::new(AtomicBool::new(false));
-        for signal in [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|_| self.backend == Backend::Netns) {
+        for signal in [SIGINT, SIGTERM, SIGHUP]
+            .into_iter()
+            .filter(|_| self.backend == Backend::Netns)
+        {
             signal_hook::flag::register(signal, interrupted.clone())?;
         }
-        let (bars, pending, verdicts) = (MultiProgress::new(), Mutex::new(requests.iter()), Mutex::new(Vec::new()));
+        let (bars, pending, verdicts) = (
+            MultiProgress::new(),
+            Mutex::new(requests.iter()),
+            Mutex::new(Vec::new()),
+        );
         let work = || {
-            for request in std::iter::from_fn(|| pending.lock().next().filter(|_| !interrupted.load(Ordering::Relaxed)))
-            {
-                let verdict = self.run_one(request, &bars, &interrupted).with_context(|| request.scenario().name);
+            for request in std::iter::from_fn(|| {
+                pending
+                    .lock()
+                    .next()
+                    .filter(|_| !interrupted.load(Ordering::Relaxed))
+            }) {
+                let verdict = self
+                    .run_one(request, &bars, &interrupted)
+                    .with_context(|| request.scenario().name);
                 verdicts.lock().push(
-                    verdict.inspect_err(|error| bars.suspend(|| out::note(format_args!("error: {error:#}")))).ok(),
+                    verdict
+                        .inspect_err(|error| {
+                            bars.suspend(|| out::note(format_args!("error: {error:#}")))
+                        })
+                        .ok(),
                 );
             }
         };
         std::thread::scope(|scope| (0..self.jobs).for_each(|_| drop(scope.spawn(work))));
         // A failed run is `None`, which orders before every verdict, so any harness error decides the exit code.
-        let worst = verdicts.lock().iter().copied().min().flatten().filter(|_| !interrupted.load(Ordering::Relaxed));
+        let worst = verdicts
+            .lock()
+            .iter()
+            .copied()
+            .min()
+            .flatten()
+            .filter(|_| !interrupted.load(Ordering::Relaxed));
         Ok(worst.map_or(HARNESS_EXIT_CODE, Verdict::exit_code))
     }
 
-    fn run_one(&self, request: &RunRequest, bars: &MultiProgress, interrupted: &AtomicBool) -> anyhow::Result<Verdict> {
+    fn run_one(
+        &self,
+        request: &RunRequest,
+        bars: &MultiProgress,
+        interrupted: &AtomicBool,
+    ) -> anyhow::Result<Verdict> {
         let (scenario, is_one_of_many) = (request.scenario(), self.files.len() > 1);
-        let name = request.file.as_ref().and_then(|file| Path::new(file).file_stem()).filter(|_| is_one_of_many);
-        let dir = self.output.report.as_ref().map(|dir| dir.join(name.unwrap_or_default()));
+        let name = request
+            .file
+            .as_ref()
+            .and_then(|file| Path::new(file).file_stem())
+            .filter(|_| is_one_of_many);
+        let dir = self
+            .output
+            .report
+            .as_ref()
+            .map(|dir| dir.join(name.unwrap_or_default()));
         // Delete earlier reports, so that they cannot be mistaken for the result of an aborted run.
-        dir.iter().flat_map(|dir| REPORTS.map(|name| dir.join(name))).for_each(|file| drop(fs::remove_file(file)));
+        dir.iter()
+            .flat_map(|dir| REPORTS.map(|name| dir.join(name)))
+            .for_each(|file| drop(fs::remove_file(file)));
         let outcome = if self.backend == Backend::Sim {
             request.run()?
         } else {
-            let style = ProgressStyle::with_template("{prefix:20} {bar:20} {pos:>3}/{len} s  {wide_msg}")?;
+            let style =
+                ProgressStyle::with_template("{prefix:20} {bar:20} {pos:>3}/{len} s  {wide_msg}")?;
             let (bar, scratch) = (
-                bars.add(ProgressBar::new(0).with_style(style).with_prefix(scenario.name.clone())),
+                bars.add(
+                    ProgressBar::new(0)
+                        .with_style(style)
+                        .with_prefix(scenario.name.clone()),
+                ),
                 tempfile::tempdir()?,
             );
             let dir = dir.as_deref().unwrap_or(scratch.path());
-            let previous = self.previous.as_ref().map(std::path::absolute).transpose()?;
+            let previous = self
+                .previous
+                .as_ref()
+                .map(std::path::absolute)
+                .transpose()?;
             let result = netns::run(request, dir, previous.as_deref(), &bar, interrupted);
             bar.finish_and_clear();
-            Outcome { file: request.file.clone(), ..result.and_then(|()| check_history(dir))?.0 }
+            Outcome {
+                file: request.file.clone(),
+                ..result.and_then(|()| check_history(dir))?.0
+            }
         };
-        bars.suspend(|| self.output.emit(&outcome, &scenario, dir.as_deref(), is_one_of_many))
+        bars.suspend(|| {
+            self.output
+                .emit(&outcome, &scenario, dir.as_deref(), is_one_of_many)
+        })
     }
 }

@@ -33,7 +33,9 @@ pub(super) fn explain(args: &Explain) -> anyhow::Result<u8> {
     match load(word) {
         Ok(loaded) => out::text(explain::scenario(&loaded.scenario))?,
         Err(error) if std::path::Path::new(word).exists() => return Err(error.into()),
-        Err(_) => anyhow::bail!("unknown term or scenario \"{word}\"; `vatra-chaos explain` lists all terms"),
+        Err(_) => anyhow::bail!(
+            "unknown term or scenario \"{word}\"; `vatra-chaos explain` lists all terms"
+        ),
     }
     Ok(0)
 }

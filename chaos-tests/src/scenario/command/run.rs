@@ -26,12 +26,20 @@ pub(super) fn run(args: &Run) -> anyhow::Result<u8> {
     for file in &args.files {
         let loaded = load(file)?;
         let seed = args.seed.unwrap_or(loaded.scenario.seed);
-        requests.push(RunRequest { scenario: Some(loaded.scenario), file: Some(loaded.name), seed });
+        requests.push(RunRequest {
+            scenario: Some(loaded.scenario),
+            file: Some(loaded.name),
+            seed,
+        });
     }
     if let (Some(path), [request]) = (&args.history, requests.as_slice()) {
         let (outcome, history) = simulated::run_with_history(&request.scenario(), request.seed)?;
         fs::write(path, history).with_context(|| format!("failed to write {}", path.display()))?;
-        let outcome = Outcome { file: request.file.clone(), reproduce: request.reproduce(), ..outcome };
+        let outcome = Outcome {
+            file: request.file.clone(),
+            reproduce: request.reproduce(),
+            ..outcome
+        };
         return report_run(args, request, &outcome).map(|()| outcome.verdict.exit_code());
     }
     let mut worst = Verdict::Pass;
@@ -57,18 +65,31 @@ fn report_run(args: &Run, request: &RunRequest, outcome: &Outcome) -> anyhow::Re
     Ok(())
 }
 
-fn print_outcome(request: &RunRequest, outcome: &Outcome, json: bool, verbose: bool) -> io::Result<()> {
+fn print_outcome(
+    request: &RunRequest,
+    outcome: &Outcome,
+    json: bool,
+    verbose: bool,
+) -> io::Result<()> {
     if json {
-        out::line(report::json_report(outcome, &request.scenario().to_string()))
+        out::line(report::json_report(
+            outcome,
+            &request.scenario().to_string(),
+        ))
     } else {
         out::line(report::text(outcome, verbose))
     }
 }
 
 /// Writes the JSON report of a run to `path`.
-pub(super) fn write_report(path: &Path, request: &RunRequest, outcome: &Outcome) -> anyhow::Result<()> {
+pub(super) fn write_report(
+    path: &Path,
+    request: &RunRequest,
+    outcome: &Outcome,
+) -> anyhow::Result<()> {
     let report = report::json_report(outcome, &request.scenario().to_string());
-    fs::write(path, format!("{report:#}\n")).with_context(|| format!("failed to write {}", path.display()))
+    fs::write(path, format!("{report:#}\n"))
+        .with_context(|| format!("failed to write {}", path.display()))
 }
 
 /// The fields of a JSON report that are needed to replay its run.
@@ -83,29 +104,50 @@ pub(super) struct SavedReport {
 impl SavedReport {
     fn read(path: &str) -> anyhow::Result<SavedReport> {
         let text = fs::read_to_string(path).with_context(|| format!("failed to read {path}"))?;
-        serde_json::from_str(&text)
-            .with_context(|| format!("{path} is not a report written by `vatra-chaos sim run --report`"))
+        serde_json::from_str(&text).with_context(|| {
+            format!("{path} is not a report written by `vatra-chaos sim run --report`")
+        })
     }
 }
 
 /// Resolves a command-line argument that is a seed, a JSON report or a scenario.
 ///
 /// For a report, also returns the history hash that a replay must reproduce.
-pub(super) fn resolve_input(input: &str, seed: Option<u64>) -> anyhow::Result<(RunRequest, Option<String>)> {
+pub(super) fn resolve_input(
+    input: &str,
+    seed: Option<u64>,
+) -> anyhow::Result<(RunRequest, Option<String>)> {
     if let Ok(seed) = input.parse() {
         return Ok((RunRequest::generated(seed), None));
     }
-    if Path::new(input).extension().is_some_and(|extension| extension == "json") {
+    if Path::new(input)
+        .extension()
+        .is_some_and(|extension| extension == "json")
+    {
         let saved = SavedReport::read(input)?;
         let scenario = Scenario::read(input, &saved.scenario_toml)?;
         simulated::check(&scenario).map_err(|error| error.in_file(input, &saved.scenario_toml))?;
         // A generated scenario has no file of its own, so the report stands in for it.
         let file = Some(saved.file.unwrap_or_else(|| input.to_owned()));
-        return Ok((RunRequest { scenario: Some(scenario), file, seed: saved.seed }, Some(saved.history_hash)));
+        return Ok((
+            RunRequest {
+                scenario: Some(scenario),
+                file,
+                seed: saved.seed,
+            },
+            Some(saved.history_hash),
+        ));
     }
     let loaded = load(input)?;
     let seed = seed.unwrap_or(loaded.scenario.seed);
-    Ok((RunRequest { scenario: Some(loaded.scenario), file: Some(loaded.name), seed }, None))
+    Ok((
+        RunRequest {
+            scenario: Some(loaded.scenario),
+            file: Some(loaded.name),
+            seed,
+        },
+        None,
+    ))
 }
 
 /// Reruns a seed or a report. Fails if the history differs from the one in the report.
@@ -142,29 +184,50 @@ pub(super) fn shrink(args: &Shrink) -> anyhow::Result<u8> {
             drop(write!(io::stderr(), "\r\x1b[K{size}"));
         }
     };
-    let minimal =
-        shrink::shrink(&request.scenario(), request.seed, Duration::from_secs(args.seconds), &mut on_progress)?;
+    let minimal = shrink::shrink(
+        &request.scenario(),
+        request.seed,
+        Duration::from_secs(args.seconds),
+        &mut on_progress,
+    )?;
     if is_terminal {
         out::note("");
     }
-    let Minimised { scenario, outcome, runs, timed_out: is_cut_short } = minimal;
+    let Minimised {
+        scenario,
+        outcome,
+        runs,
+        timed_out: is_cut_short,
+    } = minimal;
     let text = scenario.to_string();
     let name = match &args.out {
         Some(path) => {
-            fs::write(path, &text).with_context(|| format!("failed to write {}", path.display()))?;
+            fs::write(path, &text)
+                .with_context(|| format!("failed to write {}", path.display()))?;
             path.display().to_string()
         }
         None => "FILE".to_owned(),
     };
     out::text(&text)?;
-    let stop_reason =
-        if is_cut_short { "time limit reached; a smaller scenario may exist" } else { "no smaller scenario fails" };
+    let stop_reason = if is_cut_short {
+        "time limit reached; a smaller scenario may exist"
+    } else {
+        "no smaller scenario fails"
+    };
     let (steps, nodes) = (scenario.steps.len(), scenario.node_names().count());
-    out::note(format_args!("# {steps} steps, {nodes} nodes after {runs} runs; {stop_reason}"));
+    out::note(format_args!(
+        "# {steps} steps, {nodes} nodes after {runs} runs; {stop_reason}"
+    ));
     for violation in outcome.violations.iter().take(1) {
-        let message = report::with_node_names(violation.message.lines().next().unwrap_or_default(), &outcome.nodes);
+        let message = report::with_node_names(
+            violation.message.lines().next().unwrap_or_default(),
+            &outcome.nodes,
+        );
         out::note(format_args!("# {}: {message}", violation.invariant));
     }
-    out::note(format_args!("# to reproduce: vatra-chaos sim run {name} --seed {}", request.seed));
+    out::note(format_args!(
+        "# to reproduce: vatra-chaos sim run {name} --seed {}",
+        request.seed
+    ));
     Ok(outcome.verdict.exit_code())
 }

@@ -23,9 +23,13 @@ const CHUNK: u64 = 64;
 
 /// Parses a seed range `A..B`.
 pub(super) fn parse_range(text: &str) -> Result<Range<u64>, String> {
-    let expected = "expected A..B, such as 0..500, for the seeds from A (inclusive) to B (exclusive)";
+    let expected =
+        "expected A..B, such as 0..500, for the seeds from A (inclusive) to B (exclusive)";
     let (from, to) = text.split_once("..").ok_or(expected)?;
-    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("\"{text}\" is not a number; {expected}"));
+    let number = |text: &str| {
+        text.parse::<u64>()
+            .map_err(|_| format!("\"{text}\" is not a number; {expected}"))
+    };
     let (from, to) = (number(from)?, number(to)?);
     if from >= to {
         return Err(format!("{from}..{to} is empty; {expected}"));
@@ -56,8 +60,11 @@ impl<'r> Progress<'r> {
             Some(count) => ProgressBar::new(count),
             None => ProgressBar::new_spinner(),
         };
-        let template =
-            if count.is_some() { "{bar:40} {pos}/{len} seeds, {eta} left {msg}" } else { "{pos} seeds {msg}" };
+        let template = if count.is_some() {
+            "{bar:40} {pos}/{len} seeds, {eta} left {msg}"
+        } else {
+            "{pos} seeds {msg}"
+        };
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }
@@ -93,13 +100,19 @@ impl<'r> Progress<'r> {
         if self.json {
             out::line(report::json_summary(outcome))?;
         } else if outcome.verdict != Verdict::Pass && self.failed + self.void <= SHOWN_MAX {
-            self.bar.suspend(|| out::line(report::text(outcome, false)))?;
+            self.bar
+                .suspend(|| out::line(report::text(outcome, false)))?;
         } else if outcome.verdict != Verdict::Pass {
-            let line = format!("{}: to reproduce: {}", report::headline(outcome.verdict), request.reproduce());
+            let line = format!(
+                "{}: to reproduce: {}",
+                report::headline(outcome.verdict),
+                request.reproduce()
+            );
             self.bar.suspend(|| out::line(line))?;
         }
         if self.json && outcome.verdict != Verdict::Pass {
-            self.bar.suspend(|| out::note(format_args!("to reproduce: {}", request.reproduce())));
+            self.bar
+                .suspend(|| out::note(format_args!("to reproduce: {}", request.reproduce())));
         }
         Ok(())
     }
@@ -144,10 +157,18 @@ pub(super) fn seeds(args: &Seeds) -> anyhow::Result<u8> {
     };
     let loaded = args.scenario.as_deref().map(load).transpose()?;
     requests.extend(args.seeds.clone().map(|seed| match &loaded {
-        Some(loaded) => RunRequest { scenario: Some(loaded.scenario.clone()), file: Some(loaded.name.clone()), seed },
+        Some(loaded) => RunRequest {
+            scenario: Some(loaded.scenario.clone()),
+            file: Some(loaded.name.clone()),
+            seed,
+        },
         None => RunRequest::generated(seed),
     }));
-    let mut progress = Progress::new(args.json, args.report.as_deref(), Some(requests.len() as u64));
+    let mut progress = Progress::new(
+        args.json,
+        args.report.as_deref(),
+        Some(requests.len() as u64),
+    );
     run(&requests, jobs(args.jobs), &mut progress)?;
     progress.finish()
 }
@@ -158,26 +179,46 @@ fn regressions(dir: &Path) -> anyhow::Result<Vec<RunRequest>> {
     let mut requests = Vec::new();
     let seeds_path = dir.join("drawn.txt");
     if seeds_path.is_file() {
-        let text =
-            fs::read_to_string(&seeds_path).with_context(|| format!("failed to read {}", seeds_path.display()))?;
-        for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
-            let seed = line.split_whitespace().next().and_then(|word| word.parse().ok());
-            let seed =
-                seed.with_context(|| format!("{}: \"{line}\" does not start with a seed", seeds_path.display()))?;
+        let text = fs::read_to_string(&seeds_path)
+            .with_context(|| format!("failed to read {}", seeds_path.display()))?;
+        for line in text
+            .lines()
+            .filter(|line| !line.trim().is_empty() && !line.starts_with('#'))
+        {
+            let seed = line
+                .split_whitespace()
+                .next()
+                .and_then(|word| word.parse().ok());
+            let seed = seed.with_context(|| {
+                format!(
+                    "{}: \"{line}\" does not start with a seed",
+                    seeds_path.display()
+                )
+            })?;
             requests.push(RunRequest::generated(seed));
         }
     }
     let files = fs::read_dir(dir).with_context(|| format!("failed to read {}", dir.display()))?;
     let mut paths = Vec::new();
     for file in files {
-        paths.push(file.with_context(|| format!("failed to read {}", dir.display()))?.path());
+        paths.push(
+            file.with_context(|| format!("failed to read {}", dir.display()))?
+                .path(),
+        );
     }
-    paths.retain(|path| path.extension().is_some_and(|extension| extension == "toml"));
+    paths.retain(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "toml")
+    });
     paths.sort();
     for path in paths {
         let loaded = load(&path.display().to_string())?;
         let seed = loaded.scenario.seed;
-        requests.push(RunRequest { scenario: Some(loaded.scenario), file: Some(loaded.name), seed });
+        requests.push(RunRequest {
+            scenario: Some(loaded.scenario),
+            file: Some(loaded.name),
+            seed,
+        });
     }
     Ok(requests)
 }
@@ -185,12 +226,16 @@ fn regressions(dir: &Path) -> anyhow::Result<Vec<RunRequest>> {
 /// Runs random scenarios until the time limit.
 pub(super) fn swarm(args: &Swarm) -> anyhow::Result<u8> {
     let from = args.from.unwrap_or_else(|| rand::random::<u64>() >> 24);
-    out::note(format_args!("starting at seed {from}; pass `--from {from}` to repeat this run"));
+    out::note(format_args!(
+        "starting at seed {from}; pass `--from {from}` to repeat this run"
+    ));
     let until = Instant::now() + Duration::from_secs(args.minutes * 60);
     let mut progress = Progress::new(args.json, args.report.as_deref(), None);
     let mut next = from;
     while Instant::now() < until {
-        let requests: Vec<RunRequest> = (next..next.saturating_add(CHUNK)).map(RunRequest::generated).collect();
+        let requests: Vec<RunRequest> = (next..next.saturating_add(CHUNK))
+            .map(RunRequest::generated)
+            .collect();
         let mut result = Ok(());
         batch::run(&requests, jobs(args.jobs), |request, outcome| {
             result = progress.record(request, &outcome);

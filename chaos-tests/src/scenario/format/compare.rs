@@ -65,20 +65,25 @@ where
 
     fn from_str(text: &str) -> Result<Comparison<T>, ParseError> {
         let text = text.trim();
-        let found =
-            OPERATORS.iter().find_map(|(name, operator)| text.strip_prefix(name).map(|rest| (*operator, rest.trim())));
-        let (operator, value) =
-            found.ok_or_else(|| ParseError::new("the comparison must start with one of <=, >=, ==, !=, <, >"))?;
-        let value =
-            value.parse().map_err(|error: T::Err| ParseError::new(format!("invalid operand \"{value}\": {error}")))?;
+        let found = OPERATORS.iter().find_map(|(name, operator)| {
+            text.strip_prefix(name).map(|rest| (*operator, rest.trim()))
+        });
+        let (operator, value) = found.ok_or_else(|| {
+            ParseError::new("the comparison must start with one of <=, >=, ==, !=, <, >")
+        })?;
+        let value = value.parse().map_err(|error: T::Err| {
+            ParseError::new(format!("invalid operand \"{value}\": {error}"))
+        })?;
         Ok(Comparison { operator, value })
     }
 }
 
 impl<T: fmt::Display> fmt::Display for Comparison<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let operator =
-            OPERATORS.iter().find(|(_, operator)| *operator == self.operator).map_or("==", |(name, _)| *name);
+        let operator = OPERATORS
+            .iter()
+            .find(|(_, operator)| *operator == self.operator)
+            .map_or("==", |(name, _)| *name);
         write!(f, "{operator} {}", self.value)
     }
 }
@@ -108,9 +113,15 @@ impl FromStr for Condition {
         let is_counter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
         let is_node = node.as_deref().is_none_or(is_name);
         if counter.is_empty() || !counter.chars().all(is_counter) || !is_node {
-            return Err(ParseError::new(format!("\"{name}\" is not a valid counter name")));
+            return Err(ParseError::new(format!(
+                "\"{name}\" is not a valid counter name"
+            )));
         }
-        Ok(Condition { node, counter: counter.to_owned(), comparison: rest.parse()? })
+        Ok(Condition {
+            node,
+            counter: counter.to_owned(),
+            comparison: rest.parse()?,
+        })
     }
 }
 

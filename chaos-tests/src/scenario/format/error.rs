@@ -40,20 +40,38 @@ impl fmt::Display for FileError {
 impl FileError {
     /// Creates an error for `key`. Use [`FileError::in_file`] to add the file name and line.
     pub fn at(key: impl Into<String>, message: impl Into<String>) -> FileError {
-        FileError { key: key.into(), message: message.into(), ..FileError::default() }
+        FileError {
+            key: key.into(),
+            message: message.into(),
+            ..FileError::default()
+        }
     }
 
     /// Creates an error for an unknown name, with the closest match and the list of valid names.
     pub fn unknown(key: impl Into<String>, found: &str, kind: &str, known: &[&str]) -> FileError {
         let nearest = did_you_mean(found, known.iter().copied());
-        FileError::at(key, format!("unknown {kind} \"{found}\"{nearest}; valid values: {}", known.join(", ")))
+        FileError::at(
+            key,
+            format!(
+                "unknown {kind} \"{found}\"{nearest}; valid values: {}",
+                known.join(", ")
+            ),
+        )
     }
 
     /// Sets the file name and, if it is not yet known, the line of the key in `text`.
     #[must_use]
     pub fn in_file(self, file: &str, text: &str) -> FileError {
-        let line = if self.line > 0 { self.line } else { line_of(text, &self.key) };
-        FileError { file: file.to_owned(), line, ..self }
+        let line = if self.line > 0 {
+            self.line
+        } else {
+            line_of(text, &self.key)
+        };
+        FileError {
+            file: file.to_owned(),
+            line,
+            ..self
+        }
     }
 }
 
@@ -64,17 +82,23 @@ pub(super) fn line_at(text: &str, at: usize) -> usize {
 
 /// Returns the line of a key such as `step[2].node`, or of the innermost enclosing table if the key is absent.
 fn line_of(text: &str, key: &str) -> usize {
-    let Ok(root) = DeTable::parse(text) else { return 1 };
+    let Ok(root) = DeTable::parse(text) else {
+        return 1;
+    };
     let (mut table, mut rest, mut offset) = (root.get_ref(), key, 0);
     let follows = |rest: &str, name: &str| {
-        rest.strip_prefix(name).is_some_and(|behind| behind.is_empty() || behind.starts_with(['.', '[']))
+        rest.strip_prefix(name)
+            .is_some_and(|behind| behind.is_empty() || behind.starts_with(['.', '[']))
     };
     while let Some((name, value)) = table.iter().find(|(name, _)| follows(rest, name.get_ref())) {
         let mut value = value.get_ref();
         offset = name.span().start;
         rest = &rest[name.get_ref().len()..];
         if let Some((index, behind)) = rest.strip_prefix('[').and_then(|rest| rest.split_once(']'))
-            && let Some(item) = index.parse::<usize>().ok().and_then(|index| value.get(index.checked_sub(1)?))
+            && let Some(item) = index
+                .parse::<usize>()
+                .ok()
+                .and_then(|index| value.get(index.checked_sub(1)?))
         {
             (value, offset, rest) = (item.get_ref(), item.span().start, behind);
         }
@@ -85,16 +109,27 @@ fn line_of(text: &str, key: &str) -> usize {
 }
 
 /// Deserialises the table at key path `at`. Errors name the key, the value found and the value expected.
-pub(super) fn read<T: DeserializeOwned>(at: &str, value: Spanned<DeValue<'_>>) -> Result<T, FileError> {
+pub(super) fn read<T: DeserializeOwned>(
+    at: &str,
+    value: Spanned<DeValue<'_>>,
+) -> Result<T, FileError> {
     let whole = value.clone();
     serde_path_to_error::deserialize(ValueDeserializer::from(value)).map_err(|error| {
         let mut path = keys(error.path());
         let mut message = error.inner().message();
-        if let Some(key) = message.strip_prefix("missing field `").and_then(|rest| rest.strip_suffix('`')) {
-            path.push(Segment::Map { key: key.to_owned() });
+        if let Some(key) = message
+            .strip_prefix("missing field `")
+            .and_then(|rest| rest.strip_suffix('`'))
+        {
+            path.push(Segment::Map {
+                key: key.to_owned(),
+            });
             message = MISSING;
         }
-        FileError::at(key_of(at, &path), extend_message(message, || expected_at::<T>(whole, &path)))
+        FileError::at(
+            key_of(at, &path),
+            extend_message(message, || expected_at::<T>(whole, &path)),
+        )
     })
 }
 
@@ -124,8 +159,15 @@ impl<'t> Keys<'t> {
     /// Creates a reader for the table `value` at key path `at`.
     pub(super) fn of(at: &'t str, value: Spanned<DeValue<'t>>) -> Result<Keys<'t>, FileError> {
         match value.into_inner() {
-            DeValue::Table(table) => Ok(Keys { at, table, known: Vec::new() }),
-            other => Err(FileError::at(at, format!("invalid type: {}, expected a table", other.type_str()))),
+            DeValue::Table(table) => Ok(Keys {
+                at,
+                table,
+                known: Vec::new(),
+            }),
+            other => Err(FileError::at(
+                at,
+                format!("invalid type: {}, expected a table", other.type_str()),
+            )),
         }
     }
 
@@ -135,53 +177,83 @@ impl<'t> Keys<'t> {
         match self.table.remove(key) {
             Some(value) => T::deserialize(ValueDeserializer::from(value)).map_err(|error| {
                 let key = format!("{}.{key}", self.at);
-                FileError::at(key.trim_start_matches('.'), extend_message(error.message(), || Some(expected::<T>())))
+                FileError::at(
+                    key.trim_start_matches('.'),
+                    extend_message(error.message(), || Some(expected::<T>())),
+                )
             }),
-            None => {
-                T::deserialize(UnitDeserializer::<value::Error>::new()).map_err(|_| self.missing(key, &expected::<T>()))
-            }
+            None => T::deserialize(UnitDeserializer::<value::Error>::new())
+                .map_err(|_| self.missing(key, &expected::<T>())),
         }
     }
 
     /// Creates the error for a missing key, and points out a remaining key that may be a misspelling of it.
     pub(super) fn missing(&self, key: &str, expected: &str) -> FileError {
-        let typo = self.table.keys().find(|other| nearest(other.get_ref(), [key]).is_some());
-        let typo = typo.map(|typo| format!("; is \"{typo}\" a misspelling of it?")).unwrap_or_default();
+        let typo = self
+            .table
+            .keys()
+            .find(|other| nearest(other.get_ref(), [key]).is_some());
+        let typo = typo
+            .map(|typo| format!("; is \"{typo}\" a misspelling of it?"))
+            .unwrap_or_default();
         let key = format!("{}.{key}", self.at);
-        FileError::at(key.trim_start_matches('.'), format!("{MISSING}, expected {expected}{typo}"))
+        FileError::at(
+            key.trim_start_matches('.'),
+            format!("{MISSING}, expected {expected}{typo}"),
+        )
     }
 
     /// Removes all remaining keys and deserialises them as one table.
     pub(super) fn take_rest<T: DeserializeOwned>(&mut self) -> Result<T, FileError> {
-        read(self.at, Spanned::new(0..0, DeValue::Table(std::mem::take(&mut self.table))))
+        read(
+            self.at,
+            Spanned::new(0..0, DeValue::Table(std::mem::take(&mut self.table))),
+        )
     }
 
     /// Returns an error if any key has not been taken.
     pub(super) fn finish(self) -> Result<(), FileError> {
-        let Some(unknown_key) = self.table.keys().next() else { return Ok(()) };
-        Err(FileError::unknown(format!("{}.{unknown_key}", self.at), unknown_key.get_ref(), "step key", &self.known))
+        let Some(unknown_key) = self.table.keys().next() else {
+            return Ok(());
+        };
+        Err(FileError::unknown(
+            format!("{}.{unknown_key}", self.at),
+            unknown_key.get_ref(),
+            "step key",
+            &self.known,
+        ))
     }
 }
 
 /// Describes the valid values of `T`, by deserialising an invalid string and extracting the expectation from the error.
 pub(super) fn expected<T: DeserializeOwned>() -> String {
     let error = T::deserialize(ValueDeserializer::from(Spanned::new(0..0, INVALID_VALUE))).err();
-    error.and_then(|error| after_expected(error.message())).unwrap_or_default()
+    error
+        .and_then(|error| after_expected(error.message()))
+        .unwrap_or_default()
 }
 
 fn after_expected(message: &str) -> Option<String> {
-    message.rsplit_once("expected ").map(|(_, expected)| expected.to_owned())
+    message
+        .rsplit_once("expected ")
+        .map(|(_, expected)| expected.to_owned())
 }
 
 const INVALID_VALUE: DeValue<'static> = DeValue::String(Cow::Borrowed("?"));
 
-fn expected_at<T: DeserializeOwned>(mut value: Spanned<DeValue<'_>>, path: &[Segment]) -> Option<String> {
+fn expected_at<T: DeserializeOwned>(
+    mut value: Spanned<DeValue<'_>>,
+    path: &[Segment],
+) -> Option<String> {
     let mut target = value.get_mut();
     for segment in path {
         target = match (segment, target) {
             (Segment::Map { key }, DeValue::Table(table)) => {
                 let key = Spanned::new(0..0, Cow::Owned(key.clone()));
-                table.entry(key).or_insert(Spanned::new(0..0, INVALID_VALUE)).get_mut()
+                table
+                    .entry(key)
+                    .or_insert(Spanned::new(0..0, INVALID_VALUE))
+                    .get_mut()
             }
             (Segment::Seq { index }, DeValue::Array(list)) => list.get_mut(*index)?.get_mut(),
             _ => return None,
@@ -204,21 +276,27 @@ fn keys(path: &Path) -> Vec<Segment> {
 }
 
 fn key_of(at: &str, path: &[Segment]) -> String {
-    path.iter().fold(at.to_owned(), |at, segment| match segment {
-        Segment::Seq { index } => format!("{at}[{}]", index + 1),
-        Segment::Map { key } if at.is_empty() => key.clone(),
-        Segment::Map { key } => format!("{at}.{key}"),
-        Segment::Enum { .. } | Segment::Unknown => at,
-    })
+    path.iter()
+        .fold(at.to_owned(), |at, segment| match segment {
+            Segment::Seq { index } => format!("{at}[{}]", index + 1),
+            Segment::Map { key } if at.is_empty() => key.clone(),
+            Segment::Map { key } => format!("{at}.{key}"),
+            Segment::Enum { .. } | Segment::Unknown => at,
+        })
 }
 
 fn did_you_mean<'w>(word: &str, known: impl IntoIterator<Item = &'w str>) -> String {
-    nearest(word, known).map(|nearest| format!("; did you mean \"{nearest}\"?")).unwrap_or_default()
+    nearest(word, known)
+        .map(|nearest| format!("; did you mean \"{nearest}\"?"))
+        .unwrap_or_default()
 }
 
 /// Returns the entry of `known` with the smallest edit distance to `word`, if it is close enough to be a typo.
 fn nearest<'w>(word: &str, known: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
-    let (steps, best) = known.into_iter().map(|other| (distance(word, other), other)).min()?;
+    let (steps, best) = known
+        .into_iter()
+        .map(|other| (distance(word, other), other))
+        .min()?;
     (steps <= 2.max(word.chars().count() / 3)).then_some(best)
 }
 

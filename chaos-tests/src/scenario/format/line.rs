@@ -9,7 +9,11 @@ use crate::scenario::format::quantity::{BitRate, Bytes, ParseError, Share, Span}
 
 /// A partial set of network conditions. A field that is `None` keeps its previous value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, expecting = "a table such as { delay = \"18ms\" }")]
+#[serde(
+    default,
+    deny_unknown_fields,
+    expecting = "a table such as { delay = \"18ms\" }"
+)]
 pub struct LineChange {
     /// Preset conditions, which the other fields override.
     #[serde(skip_serializing)]
@@ -67,7 +71,11 @@ impl FromStr for Rate {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Rate, ParseError> {
-        if text == "unlimited" { Ok(Rate::Unlimited) } else { text.parse().map(Rate::Limited) }
+        if text == "unlimited" {
+            Ok(Rate::Unlimited)
+        } else {
+            text.parse().map(Rate::Limited)
+        }
     }
 }
 
@@ -107,8 +115,14 @@ pub enum Profile {
 
 impl Profile {
     /// All profiles.
-    pub const ALL: [Profile; 6] =
-        [Profile::Local, Profile::Near, Profile::Far, Profile::Satellite, Profile::Narrow, Profile::Rough];
+    pub const ALL: [Profile; 6] = [
+        Profile::Local,
+        Profile::Near,
+        Profile::Far,
+        Profile::Satellite,
+        Profile::Narrow,
+        Profile::Rough,
+    ];
 
     /// Returns the name and the description of the profile.
     #[must_use]
@@ -119,7 +133,10 @@ impl Profile {
             Profile::Far => ("far", "between continents, 75 ms delay"),
             Profile::Satellite => ("satellite", "600 ms round trip, 256 kbit/s"),
             Profile::Narrow => ("narrow", "1.2 s round trip, 64 kbit/s"),
-            Profile::Rough => ("rough", "a poor link with high jitter, loss and duplication"),
+            Profile::Rough => (
+                "rough",
+                "a poor link with high jitter, loss and duplication",
+            ),
         }
     }
 
@@ -182,13 +199,25 @@ impl LineChange {
     /// Returns the first key with an invalid value, and the error message.
     pub(super) fn invalid_key(&self) -> Option<(&'static str, &'static str)> {
         let is_below = |size: Option<u64>, least: u64| size.is_some_and(|size| size < least);
-        let bits = self.rate.and_then(|rate| if let Rate::Limited(rate) = rate { Some(rate.0) } else { None });
+        let bits = self.rate.and_then(|rate| {
+            if let Rate::Limited(rate) = rate {
+                Some(rate.0)
+            } else {
+                None
+            }
+        });
         if is_below(self.burst_end.map(|end| end.0), 1) {
-            Some(("burst_end", "a burst that never ends blocks the link; use a \"cut\" step instead"))
+            Some((
+                "burst_end",
+                "a burst that never ends blocks the link; use a \"cut\" step instead",
+            ))
         } else if is_below(self.mtu.map(|mtu| mtu.0), 548) {
             Some(("mtu", "IPv4 requires a UDP payload of at least 548B"))
         } else if is_below(bits, 1_000) {
-            Some(("rate", "the rate must be at least 1kbit; use a \"cut\" step to block the link"))
+            Some((
+                "rate",
+                "the rate must be at least 1kbit; use a \"cut\" step to block the link",
+            ))
         } else {
             None
         }

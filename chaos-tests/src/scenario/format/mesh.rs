@@ -19,7 +19,10 @@ pub const NODES_MAX: usize = 64;
 
 /// The nodes of a scenario and their links.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table [mesh] with at least \"nodes\"")]
+#[serde(
+    deny_unknown_fields,
+    expecting = "a table [mesh] with at least \"nodes\""
+)]
 pub struct Mesh {
     /// Members with one node each, in order. A count in the file expands to the names `n1`, `n2` and so on.
     #[serde(deserialize_with = "names_or_count")]
@@ -47,7 +50,10 @@ fn names_or_count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Stri
         type Value = Vec<String>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "a list of names such as [\"ee\", \"lv\"], or a count from 1 to {NODES_MAX}")
+            write!(
+                f,
+                "a list of names such as [\"ee\", \"lv\"], or a count from 1 to {NODES_MAX}"
+            )
         }
 
         fn visit_i64<E: Error>(self, count: i64) -> Result<Vec<String>, E> {
@@ -113,7 +119,10 @@ pub struct Workload {
 
 /// Replay settings for a trace of the times at which real alerts were issued, updated and responded to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table such as { file = \"cnw\", speed = 1000 }")]
+#[serde(
+    deny_unknown_fields,
+    expecting = "a table such as { file = \"cnw\", speed = 1000 }"
+)]
 pub struct Trace {
     /// Path of the trace file, or `cnw` for the built-in trace.
     pub file: String,
@@ -126,11 +135,17 @@ pub struct Trace {
 impl Default for Workload {
     fn default() -> Workload {
         Workload {
-            alerts: Pace { count: 5, per_us: 1_000_000 },
+            alerts: Pace {
+                count: 5,
+                per_us: 1_000_000,
+            },
             updates: Share(200_000),
             retracts: Share(20_000),
             sealed: Share(0),
-            size: SizeDistribution::Uniform(Between { low: Bytes(0), high: Bytes(300) }),
+            size: SizeDistribution::Uniform(Between {
+                low: Bytes(0),
+                high: Bytes(300),
+            }),
             subscribers: Count(0),
             readers: Pace::NEVER,
             trace: None,
@@ -151,7 +166,11 @@ impl SizeDistribution {
     /// Samples a size in bytes.
     pub fn sample(self, rng: &mut SimRng) -> usize {
         let (SizeDistribution::Uniform(range) | SizeDistribution::Zipf(range)) = self;
-        let mut high = if matches!(self, SizeDistribution::Zipf(_)) { range.low.0.max(64) } else { range.high.0 };
+        let mut high = if matches!(self, SizeDistribution::Zipf(_)) {
+            range.low.0.max(64)
+        } else {
+            range.high.0
+        };
         // Each doubling of the upper bound has probability one half.
         while high < range.high.0 && rng.permille(500) {
             high = high.saturating_mul(2);

@@ -19,19 +19,32 @@ type Units = &'static [(&'static str, u64)];
 
 /// Returns the multiplier of the named unit.
 fn factor(unit: &str, units: Units) -> Result<u64, ParseError> {
-    units.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor).ok_or_else(|| {
-        let known = units.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
-        let message =
-            if unit.is_empty() { "the unit is missing".to_owned() } else { format!("unsupported unit \"{unit}\"") };
-        ParseError(format!("{message}; valid units are {known}"))
-    })
+    units
+        .iter()
+        .find(|(name, _)| *name == unit)
+        .map(|(_, factor)| *factor)
+        .ok_or_else(|| {
+            let known = units
+                .iter()
+                .map(|(name, _)| *name)
+                .collect::<Vec<_>>()
+                .join(", ");
+            let message = if unit.is_empty() {
+                "the unit is missing".to_owned()
+            } else {
+                format!("unsupported unit \"{unit}\"")
+            };
+            ParseError(format!("{message}; valid units are {known}"))
+        })
 }
 
 /// Parses a leading decimal number. Returns its digits as an integer, the number of fractional digits, and the
 /// remaining text.
 fn number(text: &str) -> Result<(u128, u32, &str), ParseError> {
     const DIGITS_MAX: usize = 18;
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let end = text
+        .find(|c: char| !c.is_ascii_digit() && c != '.')
+        .unwrap_or(text.len());
     let (digits, rest) = text.split_at(end);
     let (whole, part) = digits.split_once('.').unwrap_or((digits, ""));
     if whole.is_empty() || part.contains('.') || digits.ends_with('.') {
@@ -40,7 +53,9 @@ fn number(text: &str) -> Result<(u128, u32, &str), ParseError> {
     if digits.len() > DIGITS_MAX {
         return Err(ParseError::new("the number has more than 18 digits"));
     }
-    let value = format!("{whole}{part}").parse().map_err(|_| ParseError::new("not a number"))?;
+    let value = format!("{whole}{part}")
+        .parse()
+        .map_err(|_| ParseError::new("not a number"))?;
     Ok((value, u32::try_from(part.len()).unwrap_or(u32::MAX), rest))
 }
 
@@ -51,7 +66,9 @@ fn sum(text: &str, units: Units, finest: &'static str, max: u64) -> Result<u64, 
     loop {
         let (value, scale, tail) = number(rest)?;
         let tail = tail.trim_start();
-        let end = tail.find(|c: char| !c.is_ascii_alphabetic() && c != '%').unwrap_or(tail.len());
+        let end = tail
+            .find(|c: char| !c.is_ascii_alphabetic() && c != '%')
+            .unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(end);
         let factor = u128::from(factor(unit, units)?);
         let tens = 10_u128.pow(scale);
@@ -110,8 +127,14 @@ macro_rules! quantity {
 }
 
 /// Units of time and their lengths in microseconds.
-const TIMES: Units =
-    &[("us", 1), ("ms", 1_000), ("s", 1_000_000), ("m", 60_000_000), ("h", 3_600_000_000), ("d", 86_400_000_000)];
+const TIMES: Units = &[
+    ("us", 1),
+    ("ms", 1_000),
+    ("s", 1_000_000),
+    ("m", 60_000_000),
+    ("h", 3_600_000_000),
+    ("d", 86_400_000_000),
+];
 
 quantity!(
     /// A duration in microseconds.
@@ -195,7 +218,11 @@ impl fmt::Display for Offset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sign = if self.0 < 0 { '-' } else { '+' };
         let size = self.0.unsigned_abs();
-        if size == 0 { f.write_str("+0s") } else { write!(f, "{sign}{}", print(size, TIMES)) }
+        if size == 0 {
+            f.write_str("+0s")
+        } else {
+            write!(f, "{sign}{}", print(size, TIMES))
+        }
     }
 }
 
@@ -213,7 +240,10 @@ const PACES: Units = &[("s", 1_000_000), ("m", 60_000_000), ("h", 3_600_000_000)
 
 impl Pace {
     /// A frequency of zero.
-    pub const NEVER: Pace = Pace { count: 0, per_us: 1_000_000 };
+    pub const NEVER: Pace = Pace {
+        count: 0,
+        per_us: 1_000_000,
+    };
 
     /// Returns the interval between events, or `None` if the frequency is zero.
     #[must_use]
@@ -231,7 +261,9 @@ impl PartialOrd for Pace {
 impl Ord for Pace {
     fn cmp(&self, other: &Pace) -> std::cmp::Ordering {
         let often = |pace: &Pace, other: &Pace| u128::from(pace.count) * u128::from(other.per_us);
-        often(self, other).cmp(&often(other, self)).then(self.per_us.cmp(&other.per_us))
+        often(self, other)
+            .cmp(&often(other, self))
+            .then(self.per_us.cmp(&other.per_us))
     }
 }
 
@@ -243,20 +275,33 @@ impl FromStr for Pace {
         let (count, unit) = text.split_once('/').unwrap_or((text, ""));
         let (count, scale, rest) = number(count.trim())?;
         if !rest.trim().is_empty() {
-            return Err(ParseError(format!("invalid trailing text \"{}\"", rest.trim())));
+            return Err(ParseError(format!(
+                "invalid trailing text \"{}\"",
+                rest.trim()
+            )));
         }
         if scale > 0 {
-            return Err(ParseError::new("the count must be an integer; use /m or /h for lower rates"));
+            return Err(ParseError::new(
+                "the count must be an integer; use /m or /h for lower rates",
+            ));
         }
-        let count = u32::try_from(count).ok().filter(|count| *count <= COUNT_MAX);
+        let count = u32::try_from(count)
+            .ok()
+            .filter(|count| *count <= COUNT_MAX);
         let count = count.ok_or_else(|| ParseError(format!("the maximum is {COUNT_MAX}")))?;
-        Ok(Pace { count, per_us: factor(unit.trim(), PACES)? })
+        Ok(Pace {
+            count,
+            per_us: factor(unit.trim(), PACES)?,
+        })
     }
 }
 
 impl fmt::Display for Pace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let unit = PACES.iter().find(|(_, per)| *per == self.per_us).map_or("s", |(name, _)| *name);
+        let unit = PACES
+            .iter()
+            .find(|(_, per)| *per == self.per_us)
+            .map_or("s", |(name, _)| *name);
         write!(f, "{}/{unit}", self.count)
     }
 }
@@ -274,7 +319,10 @@ impl<T: Copy> Between<T> {
     /// Creates a range that contains only `value`.
     #[must_use]
     pub fn just(value: T) -> Between<T> {
-        Between { low: value, high: value }
+        Between {
+            low: value,
+            high: value,
+        }
     }
 }
 
@@ -282,14 +330,24 @@ impl<T: Copy + Ord + FromStr<Err = ParseError>> FromStr for Between<T> {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Between<T>, ParseError> {
-        let Some((low, high)) = text.split_once("..") else { return Ok(Between::just(text.parse()?)) };
+        let Some((low, high)) = text.split_once("..") else {
+            return Ok(Between::just(text.parse()?));
+        };
         let (low, high) = (low.parse()?, high.parse()?);
-        if high < low { Err(ParseError::new("the range ends before it starts")) } else { Ok(Between { low, high }) }
+        if high < low {
+            Err(ParseError::new("the range ends before it starts"))
+        } else {
+            Ok(Between { low, high })
+        }
     }
 }
 
 impl<T: PartialEq + fmt::Display> fmt::Display for Between<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.low == self.high { write!(f, "{}", self.low) } else { write!(f, "{}..{}", self.low, self.high) }
+        if self.low == self.high {
+            write!(f, "{}", self.low)
+        } else {
+            write!(f, "{}..{}", self.low, self.high)
+        }
     }
 }

@@ -74,7 +74,9 @@ fn name(text: &str) -> Result<String, ParseError> {
         return Ok(text.to_owned());
     }
     let form = "use a lower-case letter followed by up to 15 lower-case letters, digits or hyphens";
-    Err(ParseError::new(format!("\"{text}\" is not a valid name: {form}")))
+    Err(ParseError::new(format!(
+        "\"{text}\" is not a valid name: {form}"
+    )))
 }
 
 impl FromStr for Nodes {
@@ -83,13 +85,22 @@ impl FromStr for Nodes {
     fn from_str(text: &str) -> Result<Nodes, ParseError> {
         let text = text.trim();
         if let Some(rest) = text.strip_prefix("all but ") {
-            return Ok(Nodes::AllBut(rest.split(',').map(name).collect::<Result<_, _>>()?));
+            return Ok(Nodes::AllBut(
+                rest.split(',').map(name).collect::<Result<_, _>>()?,
+            ));
         }
-        if let Some(count) = text.strip_prefix("random(").and_then(|rest| rest.strip_suffix(')')) {
-            let number = count.trim().parse().ok().filter(|number| (1..=64).contains(number));
-            return number
-                .map(Nodes::Random)
-                .ok_or_else(|| ParseError::new(format!("\"{count}\" is not a node count from 1 to 64")));
+        if let Some(count) = text
+            .strip_prefix("random(")
+            .and_then(|rest| rest.strip_suffix(')'))
+        {
+            let number = count
+                .trim()
+                .parse()
+                .ok()
+                .filter(|number| (1..=64).contains(number));
+            return number.map(Nodes::Random).ok_or_else(|| {
+                ParseError::new(format!("\"{count}\" is not a node count from 1 to 64"))
+            });
         }
         match text {
             "" => Err(ParseError::new("the value is empty")),
@@ -132,7 +143,9 @@ impl FromStr for Label {
         if is_word {
             Ok(Label(text.to_owned()))
         } else {
-            Err(ParseError::new("invalid label, or longer than 32 characters"))
+            Err(ParseError::new(
+                "invalid label, or longer than 32 characters",
+            ))
         }
     }
 }
@@ -179,9 +192,16 @@ impl FromStr for Links {
             _ => {}
         }
         let both = text.contains("<->");
-        let (from, to) =
-            text.split_once(if both { "<->" } else { "->" }).ok_or_else(|| ParseError::new("the arrow is missing"))?;
-        let end = |text: &str| if text.trim() == "*" { Ok(None) } else { name(text).map(Some) };
+        let (from, to) = text
+            .split_once(if both { "<->" } else { "->" })
+            .ok_or_else(|| ParseError::new("the arrow is missing"))?;
+        let end = |text: &str| {
+            if text.trim() == "*" {
+                Ok(None)
+            } else {
+                name(text).map(Some)
+            }
+        };
         let (from, to) = (end(from)?, end(to)?);
         if from.is_some() && from == to {
             return Err(ParseError::new("both ends are the same"));
@@ -214,7 +234,8 @@ impl Links {
             Links::Default | Links::All => true,
             Links::Random => false,
             Links::Matching { from, to, both } => {
-                (is(from, sender) && is(to, receiver)) || (*both && is(from, receiver) && is(to, sender))
+                (is(from, sender) && is(to, receiver))
+                    || (*both && is(from, receiver) && is(to, sender))
             }
         }
     }
@@ -223,7 +244,11 @@ impl Links {
     #[must_use]
     pub fn pair(&self) -> Option<(String, String)> {
         match self {
-            Links::Matching { from: Some(from), to: Some(to), both: true } => Some((from.clone(), to.clone())),
+            Links::Matching {
+                from: Some(from),
+                to: Some(to),
+                both: true,
+            } => Some((from.clone(), to.clone())),
             _ => None,
         }
     }

@@ -65,19 +65,30 @@ impl Step {
         let when = When::read(&mut keys)?;
         let lasts = keys.take("for")?;
         let verb: Option<String> = keys.take("do")?;
-        let verb = verb.ok_or_else(|| keys.missing("do", "a verb such as \"partition\" or \"kill\""))?;
+        let verb =
+            verb.ok_or_else(|| keys.missing("do", "a verb such as \"partition\" or \"kill\""))?;
         let action = match verb.as_str() {
             // The link settings are keys of the step itself, not a nested table.
             "set" => {
                 let link = keys.take("link")?;
-                Action::Set { link, line: keys.take_rest::<LineChange>()?.resolved() }
+                Action::Set {
+                    link,
+                    line: keys.take_rest::<LineChange>()?.resolved(),
+                }
             }
             verb => Action::read(verb, &mut keys)?,
         };
         keys.finish()?;
-        let step = Step { when, duration: lasts, action };
+        let step = Step {
+            when,
+            duration: lasts,
+            action,
+        };
         match step.invalid_key() {
-            Some((key, message)) => Err(FileError::at(format!("{at}.{key}").trim_end_matches('.'), message)),
+            Some((key, message)) => Err(FileError::at(
+                format!("{at}.{key}").trim_end_matches('.'),
+                message,
+            )),
             None => Ok(step),
         }
     }
@@ -87,10 +98,19 @@ impl Step {
         let row = self.action.row();
         match (row.lasting, self.duration) {
             (Lasting::No, Some(_)) => {
-                return Some(("for", format!("\"{}\" has no duration and does not accept \"for\"", row.name)));
+                return Some((
+                    "for",
+                    format!(
+                        "\"{}\" has no duration and does not accept \"for\"",
+                        row.name
+                    ),
+                ));
             }
             (Lasting::Must, None) => {
-                return Some(("for", format!("missing key, expected the duration of \"{}\"", row.name)));
+                return Some((
+                    "for",
+                    format!("missing key, expected the duration of \"{}\"", row.name),
+                ));
             }
             _ => {}
         }
@@ -98,22 +118,45 @@ impl Step {
             return Some(("node", "the list is empty".to_owned()));
         }
         let (key, message) = match &self.action {
-            Action::Set { line, .. } if *line == LineChange::default() => {
-                ("", "no setting given; specify at least one [link.*] key, such as delay or loss")
-            }
+            Action::Set { line, .. } if *line == LineChange::default() => (
+                "",
+                "no setting given; specify at least one [link.*] key, such as delay or loss",
+            ),
             Action::Set { line, .. } => line.invalid_key()?,
-            Action::Clock { drift, jump, offset, .. } if [drift, jump, offset].into_iter().flatten().count() != 1 => {
-                ("", "\"clock\" requires exactly one of offset, jump and drift")
-            }
-            Action::Disk { fault: DiskFault::Slow | DiskFault::FsyncDelay, delay: None, .. } => {
-                ("fault", "a slow disk requires \"delay\", the additional latency of a write")
-            }
-            Action::Disk { fault: DiskFault::Eio | DiskFault::Flip, share: None, .. } => {
-                ("fault", "this fault requires \"share\", the fraction of operations affected")
-            }
-            Action::Disk { fault: DiskFault::Full, delay, share, .. } if delay.is_some() || share.is_some() => {
-                ("fault", "a full disk accepts neither \"delay\" nor \"share\"")
-            }
+            Action::Clock {
+                drift,
+                jump,
+                offset,
+                ..
+            } if [drift, jump, offset].into_iter().flatten().count() != 1 => (
+                "",
+                "\"clock\" requires exactly one of offset, jump and drift",
+            ),
+            Action::Disk {
+                fault: DiskFault::Slow | DiskFault::FsyncDelay,
+                delay: None,
+                ..
+            } => (
+                "fault",
+                "a slow disk requires \"delay\", the additional latency of a write",
+            ),
+            Action::Disk {
+                fault: DiskFault::Eio | DiskFault::Flip,
+                share: None,
+                ..
+            } => (
+                "fault",
+                "this fault requires \"share\", the fraction of operations affected",
+            ),
+            Action::Disk {
+                fault: DiskFault::Full,
+                delay,
+                share,
+                ..
+            } if delay.is_some() || share.is_some() => (
+                "fault",
+                "a full disk accepts neither \"delay\" nor \"share\"",
+            ),
             Action::Partition { groups } if groups.0.len() < 2 => {
                 ("groups", "a partition requires at least two groups")
             }
@@ -133,7 +176,8 @@ impl When {
         let every: Option<Between<Span>> = keys.take("every")?;
         let keys: &Keys<'_> = keys;
         let repeats = from.is_some() || to.is_some() || every.is_some();
-        let invalid = |key: &str, message: &str| Err(FileError::at(format!("{}.{key}", keys.at), message));
+        let invalid =
+            |key: &str, message: &str| Err(FileError::at(format!("{}.{key}", keys.at), message));
         match (at, when) {
             (Some(at), None) if !repeats => return Ok(When::At(at)),
             (None, Some(condition)) if !repeats => return Ok(When::Once(condition)),
@@ -145,9 +189,18 @@ impl When {
             }
         }
         let missing = |key, expected| move || keys.missing(key, expected);
-        let from = from.ok_or_else(missing("at", "\"at\", or \"from\", \"to\" and \"every\", or \"when\""))?;
-        let to = to.ok_or_else(missing("to", "the time of the last repetition, such as \"3m\""))?;
-        let every = every.ok_or_else(missing("every", "the interval between repetitions, such as \"5s..9s\""))?;
+        let from = from.ok_or_else(missing(
+            "at",
+            "\"at\", or \"from\", \"to\" and \"every\", or \"when\"",
+        ))?;
+        let to = to.ok_or_else(missing(
+            "to",
+            "the time of the last repetition, such as \"3m\"",
+        ))?;
+        let every = every.ok_or_else(missing(
+            "every",
+            "the interval between repetitions, such as \"5s..9s\"",
+        ))?;
         if to < from {
             return invalid("to", "\"to\" is earlier than \"from\"");
         }
@@ -165,7 +218,9 @@ impl fmt::Display for Action {
             writeln!(f, "{key} = {value}")?;
         }
         match self {
-            Action::Set { line, .. } => f.write_str(&toml::to_string(line).map_err(|_| fmt::Error)?),
+            Action::Set { line, .. } => {
+                f.write_str(&toml::to_string(line).map_err(|_| fmt::Error)?)
+            }
             _ => Ok(()),
         }
     }
@@ -176,22 +231,31 @@ impl Action {
     #[must_use]
     pub fn brief(&self) -> String {
         let text = self.to_string().replace('"', "").replace(" = ", "=");
-        text.trim_start_matches("do=").lines().collect::<Vec<_>>().join(" ")
+        text.trim_start_matches("do=")
+            .lines()
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     /// Returns the node selector of the action, if it has one.
     #[must_use]
     pub fn nodes(&self) -> Option<Nodes> {
-        self.clone()
-            .open()
-            .into_iter()
-            .find_map(|open| if let Open::Nodes(nodes) = open { Some(nodes.clone()) } else { None })
+        self.clone().open().into_iter().find_map(|open| {
+            if let Open::Nodes(nodes) = open {
+                Some(nodes.clone())
+            } else {
+                None
+            }
+        })
     }
 
     /// Returns the `restart_after` argument, if it is present and has been resolved to a single value.
     #[must_use]
     pub fn restart_after(&self) -> Option<Span> {
-        let (_, after) = self.values().into_iter().find(|(key, _)| *key == "restart_after")?;
+        let (_, after) = self
+            .values()
+            .into_iter()
+            .find(|(key, _)| *key == "restart_after")?;
         after.as_str()?.parse().ok()
     }
 

@@ -26,7 +26,9 @@ fn read(text: &str) -> Scenario {
 
 /// Returns the error for the `SMALL` scenario with `more` appended.
 fn error(more: &str) -> String {
-    Scenario::read("x.toml", &format!("{SMALL}{more}")).expect_err("the scenario is invalid").to_string()
+    Scenario::read("x.toml", &format!("{SMALL}{more}"))
+        .expect_err("the scenario is invalid")
+        .to_string()
 }
 
 #[test]
@@ -93,109 +95,286 @@ fn full_example_parses_and_round_trips() {
         kills = ">= 5"
         "#,
     );
-    assert_eq!((scenario.seed, scenario.duration, scenario.settle), (42, Span(300_000_000), Span(15_000_000)));
-    assert_eq!(scenario.backends, [Backend::Sim, Backend::Netns, Backend::Compose]);
+    assert_eq!(
+        (scenario.seed, scenario.duration, scenario.settle),
+        (42, Span(300_000_000), Span(15_000_000))
+    );
+    assert_eq!(
+        scenario.backends,
+        [Backend::Sim, Backend::Netns, Backend::Compose]
+    );
     assert_eq!(scenario.node_names().last(), Some("nato"));
     assert_eq!(scenario.mesh.version["lt"], Version::Previous);
     // The default rule comes first regardless of file order, and an explicit key overrides the profile.
     assert_eq!(scenario.links[0].0, Links::Default);
-    assert_eq!(scenario.links[1].1.rate, Some(line::Rate::Limited(BitRate(64_000))));
+    assert_eq!(
+        scenario.links[1].1.rate,
+        Some(line::Rate::Limited(BitRate(64_000)))
+    );
     assert_eq!(scenario.links[1].1.delay, Some(Span(300_000)));
-    assert_eq!(scenario.workload.size, SizeDistribution::Zipf(Between { low: Bytes(200), high: Bytes(16_384) }));
-    assert!(matches!(&scenario.steps[0].action, Action::Partition { groups } if groups.0[1] == Nodes::All));
-    assert!(matches!(scenario.steps[1].when, When::Every { every: Between { low: Span(5_000_000), .. }, .. }));
-    let When::Once(condition) = &scenario.steps[2].when else { panic!("expected a conditional step") };
+    assert_eq!(
+        scenario.workload.size,
+        SizeDistribution::Zipf(Between {
+            low: Bytes(200),
+            high: Bytes(16_384)
+        })
+    );
+    assert!(
+        matches!(&scenario.steps[0].action, Action::Partition { groups } if groups.0[1] == Nodes::All)
+    );
+    assert!(matches!(
+        scenario.steps[1].when,
+        When::Every {
+            every: Between {
+                low: Span(5_000_000),
+                ..
+            },
+            ..
+        }
+    ));
+    let When::Once(condition) = &scenario.steps[2].when else {
+        panic!("expected a conditional step")
+    };
     assert_eq!(condition.to_string(), "ee.fork_proofs >= 1");
-    assert_eq!(scenario.core.keep_broken, Some(Nodes::Named(vec!["us".to_owned()])));
+    assert_eq!(
+        scenario.core.keep_broken,
+        Some(Nodes::Named(vec!["us".to_owned()]))
+    );
     assert_eq!(scenario.expect.metrics[0].0, "vatra_panics_total");
-    assert_eq!(scenario.must_bite[0], ("dropped_by_cut".to_owned(), ">= 100".parse().expect("valid comparison")));
+    assert_eq!(
+        scenario.must_bite[0],
+        (
+            "dropped_by_cut".to_owned(),
+            ">= 100".parse().expect("valid comparison")
+        )
+    );
     assert_eq!(read(&scenario.to_string()), scenario);
 }
 
 #[test]
 fn errors_name_location_cause_and_alternatives() {
     let cases = [
-        ("sed = 3", "x.toml:7: mesh.sed: unknown field `sed`, expected one of `nodes`", "topology"),
-        ("topolgy = \"full\"", "x.toml:7: mesh.topolgy: unknown field", "did you mean \"topology\"?"),
-        ("[link.default]\ndealy = \"1ms\"", "x.toml:8: link.default.dealy:", "did you mean \"delay\"?"),
-        ("[link.default]\ndelay = \"18\"", "x.toml:8: link.default.delay: \"18\": the unit is missing", "\"250ms\""),
-        ("[link.default]\ndelay = \"18mbit\"", "unsupported unit \"mbit\"; valid units are us, ms, s, m, h, d", ""),
+        (
+            "sed = 3",
+            "x.toml:7: mesh.sed: unknown field `sed`, expected one of `nodes`",
+            "topology",
+        ),
+        (
+            "topolgy = \"full\"",
+            "x.toml:7: mesh.topolgy: unknown field",
+            "did you mean \"topology\"?",
+        ),
+        (
+            "[link.default]\ndealy = \"1ms\"",
+            "x.toml:8: link.default.dealy:",
+            "did you mean \"delay\"?",
+        ),
+        (
+            "[link.default]\ndelay = \"18\"",
+            "x.toml:8: link.default.delay: \"18\": the unit is missing",
+            "\"250ms\"",
+        ),
+        (
+            "[link.default]\ndelay = \"18mbit\"",
+            "unsupported unit \"mbit\"; valid units are us, ms, s, m, h, d",
+            "",
+        ),
         (
             "[link.default]\ndelay = 18",
             "x.toml:8: link.default.delay: invalid type: integer `18`, expected a duration",
             "",
         ),
-        ("[link.default]\nloss = \"120%\"", "the maximum is 100%", "a percentage such as"),
-        ("[link.default]\nrate = \"fast\"", "link.default.rate: \"fast\": not a number", "\"unlimited\""),
-        ("[link.default]\nrate = \"10bit\"", "the rate must be at least 1kbit", ""),
+        (
+            "[link.default]\nloss = \"120%\"",
+            "the maximum is 100%",
+            "a percentage such as",
+        ),
+        (
+            "[link.default]\nrate = \"fast\"",
+            "link.default.rate: \"fast\": not a number",
+            "\"unlimited\"",
+        ),
+        (
+            "[link.default]\nrate = \"10bit\"",
+            "the rate must be at least 1kbit",
+            "",
+        ),
         (
             "[link.default]\nprofile = \"satelite\"",
             "link.default.profile: unknown variant `satelite`",
             "did you mean \"satellite\"?",
         ),
-        ("[link.default]\nmtu = \"100B\"", "IPv4 requires a UDP payload of at least 548B", ""),
-        ("[link.default]\nburst_end = \"0%\"", "a burst that never ends", ""),
-        ("[link.\"ee\"]\ndelay = \"1ms\"", "x.toml:7: link.ee: \"ee\": the arrow is missing", "a<->b"),
-        ("[link.\"ee<->ee\"]\ndelay = \"1ms\"", "both ends are the same", ""),
-        ("[link.\"ee<->xx\"]\ndelay = \"1ms\"", "unknown node \"xx\"", "valid values: ee, lt, lv"),
-        ("[link.random]\ndelay = \"1ms\"", "cannot select a random link", ""),
-        ("[workload]\nalerts = \"20\"", "workload.alerts: \"20\": the unit is missing; valid units are s, m, h", ""),
-        ("[workload]\nalerts = \"0.5/s\"", "the count must be an integer; use /m or /h", ""),
-        ("[workload]\nsize = \"9KiB..1KiB\"", "the range ends before it starts", "zipf"),
-        ("[workload]\nupdates = \"60%\"\nretracts = \"50%\"", "add up to more than 100%", ""),
+        (
+            "[link.default]\nmtu = \"100B\"",
+            "IPv4 requires a UDP payload of at least 548B",
+            "",
+        ),
+        (
+            "[link.default]\nburst_end = \"0%\"",
+            "a burst that never ends",
+            "",
+        ),
+        (
+            "[link.\"ee\"]\ndelay = \"1ms\"",
+            "x.toml:7: link.ee: \"ee\": the arrow is missing",
+            "a<->b",
+        ),
+        (
+            "[link.\"ee<->ee\"]\ndelay = \"1ms\"",
+            "both ends are the same",
+            "",
+        ),
+        (
+            "[link.\"ee<->xx\"]\ndelay = \"1ms\"",
+            "unknown node \"xx\"",
+            "valid values: ee, lt, lv",
+        ),
+        (
+            "[link.random]\ndelay = \"1ms\"",
+            "cannot select a random link",
+            "",
+        ),
+        (
+            "[workload]\nalerts = \"20\"",
+            "workload.alerts: \"20\": the unit is missing; valid units are s, m, h",
+            "",
+        ),
+        (
+            "[workload]\nalerts = \"0.5/s\"",
+            "the count must be an integer; use /m or /h",
+            "",
+        ),
+        (
+            "[workload]\nsize = \"9KiB..1KiB\"",
+            "the range ends before it starts",
+            "zipf",
+        ),
+        (
+            "[workload]\nupdates = \"60%\"\nretracts = \"50%\"",
+            "add up to more than 100%",
+            "",
+        ),
         (
             "[workload]\nsubscribers = 65",
             "workload.subscribers: invalid value: integer `65`, expected an integer from 0",
             "",
         ),
-        ("[[step]]\ndo = \"heal\"", "step[1].at: missing key, expected \"at\", or \"from\"", ""),
+        (
+            "[[step]]\ndo = \"heal\"",
+            "step[1].at: missing key, expected \"at\", or \"from\"",
+            "",
+        ),
         ("[[step]]\nat = \"1s\"", "step[1].do: missing key", ""),
         (
             "[[step]]\nat = \"1s\"\ndo = \"kil\"",
             "unknown verb \"kil\"; did you mean \"kill\"?",
             "valid values: partition",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"kill\"", "step[1].node: missing key", "a node name"),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"kill\"",
+            "step[1].node: missing key",
+            "a node name",
+        ),
         (
             "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnod = \"ee\"",
             "step[1].node: missing key",
             "is \"nod\" a misspelling of it?",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"EE\"", "\"EE\" is not a valid name", ""),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"EE\"",
+            "\"EE\" is not a valid name",
+            "",
+        ),
         (
             "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"ef\"",
             "x.toml:7: step[1]: unknown node \"ef\"",
             "did you mean \"ee\"?",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"random(0)\"", "\"0\" is not a node count", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = []", "the list is empty", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = [\"ee\", \"random\"]", "can select several nodes", ""),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"random(0)\"",
+            "\"0\" is not a node count",
+            "",
+        ),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = []",
+            "the list is empty",
+            "",
+        ),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = [\"ee\", \"random\"]",
+            "can select several nodes",
+            "",
+        ),
         (
             "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"ee\"\nfor = \"1s\"",
             "step[1].for: \"kill\" has no duration",
             "",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"pause\"\nnode = \"ee\"", "step[1].for: missing key", ""),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"pause\"\nnode = \"ee\"",
+            "step[1].for: missing key",
+            "",
+        ),
         (
             "[[step]]\nat = \"1s\"\ndo = \"kill\"\nnode = \"ee\"\nafter = \"1s\"",
             "step[1].after: unknown step key \"after\"; valid values: ",
             "",
         ),
-        ("[[step]]\nat = \"11s\"\ndo = \"heal\"", "step[1]: the step starts after the run ends at 10s", ""),
-        ("[[step]]\nat = \"1s\"\nwhen = \"kills > 1\"\ndo = \"heal\"", "conflicting schedules", ""),
-        ("[[step]]\nfrom = \"3s\"\nto = \"1s\"\nevery = \"1s\"\ndo = \"heal\"", "\"to\" is earlier than \"from\"", ""),
-        ("[[step]]\nfrom = \"3s\"\nevery = \"1s\"\ndo = \"heal\"", "step[1].to: missing key", ""),
+        (
+            "[[step]]\nat = \"11s\"\ndo = \"heal\"",
+            "step[1]: the step starts after the run ends at 10s",
+            "",
+        ),
+        (
+            "[[step]]\nat = \"1s\"\nwhen = \"kills > 1\"\ndo = \"heal\"",
+            "conflicting schedules",
+            "",
+        ),
+        (
+            "[[step]]\nfrom = \"3s\"\nto = \"1s\"\nevery = \"1s\"\ndo = \"heal\"",
+            "\"to\" is earlier than \"from\"",
+            "",
+        ),
+        (
+            "[[step]]\nfrom = \"3s\"\nevery = \"1s\"\ndo = \"heal\"",
+            "step[1].to: missing key",
+            "",
+        ),
         (
             "[[step]]\nfrom = \"1s\"\nto = \"3s\"\nevery = \"1us\"\ndo = \"heal\"",
             "the interval must be at least 1ms",
             "",
         ),
-        ("[[step]]\nwhen = \"kills\"\ndo = \"heal\"", "must start with one of <=", "a condition such as"),
-        ("[[step]]\nwhen = \"a b > 1\"\ndo = \"heal\"", "\"a b\" is not a valid counter name", ""),
-        ("[[step]]\nwhen = \"xx.links > 1\"\ndo = \"heal\"", "unknown node \"xx\"", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"partition\"\ngroups = [[\"ee\"]]", "requires at least two groups", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"partition\"\ngroups = \"ee\"", "expected a list of lists", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"set\"\nlink = \"*\"", "no setting given", ""),
+        (
+            "[[step]]\nwhen = \"kills\"\ndo = \"heal\"",
+            "must start with one of <=",
+            "a condition such as",
+        ),
+        (
+            "[[step]]\nwhen = \"a b > 1\"\ndo = \"heal\"",
+            "\"a b\" is not a valid counter name",
+            "",
+        ),
+        (
+            "[[step]]\nwhen = \"xx.links > 1\"\ndo = \"heal\"",
+            "unknown node \"xx\"",
+            "",
+        ),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"partition\"\ngroups = [[\"ee\"]]",
+            "requires at least two groups",
+            "",
+        ),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"partition\"\ngroups = \"ee\"",
+            "expected a list of lists",
+            "",
+        ),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"set\"\nlink = \"*\"",
+            "no setting given",
+            "",
+        ),
         (
             "[[step]]\nat = \"1s\"\ndo = \"set\"\nlink = \"ee<->lv\"\nlos = \"20%\"",
             "x.toml:11: step[1].los: unknown field `los`",
@@ -206,9 +385,21 @@ fn errors_name_location_cause_and_alternatives() {
             "step[1].ofset: unknown step key \"ofset\"; did you mean \"offset\"?",
             "",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"clock\"\nnode = \"ee\"", "exactly one of offset, jump and drift", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"disk\"\nnode = \"ee\"\nfault = \"slow\"", "requires \"delay\"", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"disk\"\nnode = \"ee\"\nfault = \"eio\"", "requires \"share\"", ""),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"clock\"\nnode = \"ee\"",
+            "exactly one of offset, jump and drift",
+            "",
+        ),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"disk\"\nnode = \"ee\"\nfault = \"slow\"",
+            "requires \"delay\"",
+            "",
+        ),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"disk\"\nnode = \"ee\"\nfault = \"eio\"",
+            "requires \"share\"",
+            "",
+        ),
         (
             "[[step]]\nat = \"1s\"\ndo = \"disk\"\nnode = \"ee\"\nfault = \"broken\"",
             "step[1].fault: unknown variant `broken`, expected",
@@ -219,28 +410,76 @@ fn errors_name_location_cause_and_alternatives() {
             "the flap period must be at least 10ms",
             "",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"byz\"\nnode = \"ee\"\nact = \"flood\"", "must be listed in mesh.byzantine", ""),
-        ("[[step]]\nat = \"1s\"\ndo = \"bundle\"\nnode = \"ee\"\nname = \"A B\"", "invalid label", ""),
-        ("[swarm]\nkinds = []\nperiod = \"1s\"", "the list is empty", ""),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"byz\"\nnode = \"ee\"\nact = \"flood\"",
+            "must be listed in mesh.byzantine",
+            "",
+        ),
+        (
+            "[[step]]\nat = \"1s\"\ndo = \"bundle\"\nnode = \"ee\"\nname = \"A B\"",
+            "invalid label",
+            "",
+        ),
+        (
+            "[swarm]\nkinds = []\nperiod = \"1s\"",
+            "the list is empty",
+            "",
+        ),
         (
             "[swarm]\nkinds = [\"kils\"]\nperiod = \"1s\"",
             "swarm.kinds[1]: unknown variant `kils`",
             "did you mean \"kill\"?",
         ),
-        ("[swarm]\nkinds = [\"kill\"]", "swarm.period: missing key", ""),
-        ("[core]\nkeep_brokn = [\"ee\"]", "core.keep_brokn: unknown field", "did you mean \"keep_broken\"?"),
-        ("[core]\nkeep_broken = [\"xx\"]", "core.keep_broken: unknown node \"xx\"", ""),
+        (
+            "[swarm]\nkinds = [\"kill\"]",
+            "swarm.period: missing key",
+            "",
+        ),
+        (
+            "[core]\nkeep_brokn = [\"ee\"]",
+            "core.keep_brokn: unknown field",
+            "did you mean \"keep_broken\"?",
+        ),
+        (
+            "[core]\nkeep_broken = [\"xx\"]",
+            "core.keep_broken: unknown node \"xx\"",
+            "",
+        ),
         (
             "[core]\nkeep_broken = [\"ee\", \"lv\", \"lt\"]",
             "core.keep_broken: no core remains",
             "keep fewer nodes broken, so that at least two linked nodes",
         ),
-        ("[core]\nkeep_broken = [\"ee\", \"lv\"]", "core.keep_broken: no core remains", ""),
-        ("[core]\nkeep_broken = \"all but ee\"", "core.keep_broken: no core remains", ""),
-        ("[core]\nkeep_broken = \"*\"", "core.keep_broken: no core remains", ""),
-        ("[core]\nkeep_broken = \"random(2)\"", "core.keep_broken: no core remains", ""),
-        ("byzantine = [\"ee\"]\n[core]\nkeep_broken = \"lv\"", "core.keep_broken: no core remains", "mesh.byzantine"),
-        ("topology = \"star\"\n[core]\nkeep_broken = \"ee\"", "core.keep_broken: no core remains", "linked"),
+        (
+            "[core]\nkeep_broken = [\"ee\", \"lv\"]",
+            "core.keep_broken: no core remains",
+            "",
+        ),
+        (
+            "[core]\nkeep_broken = \"all but ee\"",
+            "core.keep_broken: no core remains",
+            "",
+        ),
+        (
+            "[core]\nkeep_broken = \"*\"",
+            "core.keep_broken: no core remains",
+            "",
+        ),
+        (
+            "[core]\nkeep_broken = \"random(2)\"",
+            "core.keep_broken: no core remains",
+            "",
+        ),
+        (
+            "byzantine = [\"ee\"]\n[core]\nkeep_broken = \"lv\"",
+            "core.keep_broken: no core remains",
+            "mesh.byzantine",
+        ),
+        (
+            "topology = \"star\"\n[core]\nkeep_broken = \"ee\"",
+            "core.keep_broken: no core remains",
+            "linked",
+        ),
         (
             "byzantine = [\"ee\", \"lv\", \"lt\"]",
             "mesh.byzantine: all nodes are Byzantine",
@@ -251,18 +490,66 @@ fn errors_name_location_cause_and_alternatives() {
             "swarm.kinds: \"byz\" requires nodes in mesh.byzantine, which is empty",
             "",
         ),
-        ("[expect]\nconverge_after_heal = \"5s\"", "must start with one of <=", "\"<= 5s\""),
-        ("[expect]\nconverge_after_heal = \"<= 5\"", "invalid operand \"5\": the unit is missing", ""),
-        ("[expect.metric]\nx = \"== many\"", "expect.metric.x: \"== many\": invalid operand \"many\"", ""),
-        ("[must_bite]\nkills = 5", "must_bite.kills: invalid type: integer `5`, expected a comparison", ""),
-        ("[must_bite]\nkills = \">= 0.5\"", "invalid operand", "an integer"),
-        ("links = [\"ee-lv\"]", "mesh.links[1]: \"ee-lv\": the arrow is missing", ""),
-        ("links = [\"ee<->xx\"]", "mesh.links: unknown node \"xx\"", ""),
-        ("links = [\"ee<->lv\"]\ntopology = \"ring\"", "specify either \"topology\" or \"links\"", ""),
-        ("observers = [\"ee\"]", "cannot be both a member and an observer", ""),
-        ("byzantine = [\"xx\"]", "mesh.byzantine: unknown node \"xx\"", ""),
-        ("version = { ee = \"next\" }", "mesh.version.ee: unknown variant `next`", "expected `current` or `previous`"),
-        ("version = { xx = \"previous\" }", "mesh.version: unknown node \"xx\"", ""),
+        (
+            "[expect]\nconverge_after_heal = \"5s\"",
+            "must start with one of <=",
+            "\"<= 5s\"",
+        ),
+        (
+            "[expect]\nconverge_after_heal = \"<= 5\"",
+            "invalid operand \"5\": the unit is missing",
+            "",
+        ),
+        (
+            "[expect.metric]\nx = \"== many\"",
+            "expect.metric.x: \"== many\": invalid operand \"many\"",
+            "",
+        ),
+        (
+            "[must_bite]\nkills = 5",
+            "must_bite.kills: invalid type: integer `5`, expected a comparison",
+            "",
+        ),
+        (
+            "[must_bite]\nkills = \">= 0.5\"",
+            "invalid operand",
+            "an integer",
+        ),
+        (
+            "links = [\"ee-lv\"]",
+            "mesh.links[1]: \"ee-lv\": the arrow is missing",
+            "",
+        ),
+        (
+            "links = [\"ee<->xx\"]",
+            "mesh.links: unknown node \"xx\"",
+            "",
+        ),
+        (
+            "links = [\"ee<->lv\"]\ntopology = \"ring\"",
+            "specify either \"topology\" or \"links\"",
+            "",
+        ),
+        (
+            "observers = [\"ee\"]",
+            "cannot be both a member and an observer",
+            "",
+        ),
+        (
+            "byzantine = [\"xx\"]",
+            "mesh.byzantine: unknown node \"xx\"",
+            "",
+        ),
+        (
+            "version = { ee = \"next\" }",
+            "mesh.version.ee: unknown variant `next`",
+            "expected `current` or `previous`",
+        ),
+        (
+            "version = { xx = \"previous\" }",
+            "mesh.version: unknown node \"xx\"",
+            "",
+        ),
     ];
     let mut mismatches = String::new();
     for (more, first, second) in cases {
@@ -276,8 +563,16 @@ fn errors_name_location_cause_and_alternatives() {
 
 #[test]
 fn top_level_errors_are_reported() {
-    let error = |text: &str| Scenario::read("x.toml", text).expect_err("the scenario is invalid").to_string();
-    assert!(error("schema = ").starts_with("x.toml:1: invalid TOML:"), "{}", error("schema = "));
+    let error = |text: &str| {
+        Scenario::read("x.toml", text)
+            .expect_err("the scenario is invalid")
+            .to_string()
+    };
+    assert!(
+        error("schema = ").starts_with("x.toml:1: invalid TOML:"),
+        "{}",
+        error("schema = ")
+    );
     assert_eq!(
         error("name = \"x\""),
         "x.toml:1: schema: missing key, expected 1, the only value that this version supports"
@@ -288,7 +583,10 @@ fn top_level_errors_are_reported() {
     );
     assert!(error("schema = \"1\"").contains("schema: invalid type: string \"1\", expected 1"));
     assert!(error("schema = 1").contains("name: missing key"));
-    assert!(error("schema = 1\nname = \"x\"").contains("duration: missing key, expected a duration such as"));
+    assert!(
+        error("schema = 1\nname = \"x\"")
+            .contains("duration: missing key, expected a duration such as")
+    );
     assert!(error("schema = 1\nname = \"x\"\nduration = \"1s\"").contains("mesh: missing key"));
     let seeded = SMALL.replace("name", "sed = 1\nname");
     assert!(error(&seeded).contains("x.toml:3: sed: unknown field `sed`"));
@@ -306,7 +604,11 @@ fn top_level_errors_are_reported() {
         "backends[1]: unknown variant `simm`, expected one of `sim`, `netns`, `compose`; did you mean \"sim\"?"
     ));
     let twofold = format!("{SMALL}[mesh]\nnodes = 3");
-    assert!(error(&twofold).contains("invalid TOML"), "{}", error(&twofold));
+    assert!(
+        error(&twofold).contains("invalid TOML"),
+        "{}",
+        error(&twofold)
+    );
 }
 
 #[test]
@@ -319,9 +621,14 @@ fn node_count_expands_to_names_and_valid_cores_are_accepted() {
     // Two linked nodes are enough for a core.
     read(&format!("{SMALL}[core]\nkeep_broken = \"ee\""));
     read(&format!("{SMALL}[core]\nkeep_broken = \"random\""));
-    read(&format!("{SMALL}observers = [\"nato\"]\nbyzantine = [\"ee\"]\n[core]\nkeep_broken = \"lv\""));
+    read(&format!(
+        "{SMALL}observers = [\"nato\"]\nbyzantine = [\"ee\"]\n[core]\nkeep_broken = \"lv\""
+    ));
     // `keep_broken` is accepted if the mesh would have no core anyway.
-    read(&SMALL.replace("[\"ee\", \"lv\", \"lt\"]", "1\n[core]\nkeep_broken = \"n1\""));
+    read(&SMALL.replace(
+        "[\"ee\", \"lv\", \"lt\"]",
+        "1\n[core]\nkeep_broken = \"n1\"",
+    ));
 }
 
 #[test]
@@ -329,12 +636,23 @@ fn every_verb_round_trips() {
     for row in ROWS {
         // Verbs that read a bundle, snapshot or backup require a step that creates it.
         let writers = ["bundle", "snapshot_disk", "backup"]
-            .map(|verb| format!("[[step]]\nat = \"1s\"\ndo = \"{verb}\"\nname = \"a-1\"\nnode = \"ee\"\n"))
+            .map(|verb| {
+                format!("[[step]]\nat = \"1s\"\ndo = \"{verb}\"\nname = \"a-1\"\nnode = \"ee\"\n")
+            })
             .concat();
-        let mut text = format!("{SMALL}byzantine = [\"ee\"]\n{writers}[[step]]\nat = \"1s\"\ndo = \"{}\"\n", row.name);
+        let mut text = format!(
+            "{SMALL}byzantine = [\"ee\"]\n{writers}[[step]]\nat = \"1s\"\ndo = \"{}\"\n",
+            row.name
+        );
         for parameter in row.parameters {
-            let value = match parameter.kind.trim_start_matches("Option<").trim_end_matches('>') {
-                _ if row.name == "clock" && ["drift", "offset"].contains(&parameter.key) => continue,
+            let value = match parameter
+                .kind
+                .trim_start_matches("Option<")
+                .trim_end_matches('>')
+            {
+                _ if row.name == "clock" && ["drift", "offset"].contains(&parameter.key) => {
+                    continue;
+                }
                 "LineChange" => "\"1%\"",
                 "Nodes" => "\"ee\"",
                 "Links" => "\"ee->lv\"",
@@ -345,11 +663,17 @@ fn every_verb_round_trips() {
                 "Bytes" => "\"1KiB\"",
                 "Label" => "\"a-1\"",
                 count if count.starts_with("Count") => "2",
-                _ => {
-                    &(parameter.expected)().rsplit('`').nth(1).map(|word| format!("\"{word}\"")).expect("an enum value")
-                }
+                _ => &(parameter.expected)()
+                    .rsplit('`')
+                    .nth(1)
+                    .map(|word| format!("\"{word}\""))
+                    .expect("an enum value"),
             };
-            let key = if parameter.kind == "LineChange" { "loss" } else { parameter.key };
+            let key = if parameter.kind == "LineChange" {
+                "loss"
+            } else {
+                parameter.key
+            };
             text.push_str(&format!("{key} = {value}\n"));
         }
         if row.lasting == Lasting::Must {
@@ -357,9 +681,16 @@ fn every_verb_round_trips() {
         }
         let scenario = read(&text);
         assert_eq!(read(&scenario.to_string()), scenario, "{}", row.name);
-        let keys =
-            row.parameters.iter().filter(|parameter| parameter.kind != "LineChange").map(|parameter| parameter.key);
-        assert!(keys.is_sorted(), "the arguments of {} are not in alphabetical order", row.name);
+        let keys = row
+            .parameters
+            .iter()
+            .filter(|parameter| parameter.kind != "LineChange")
+            .map(|parameter| parameter.key);
+        assert!(
+            keys.is_sorted(),
+            "the arguments of {} are not in alphabetical order",
+            row.name
+        );
     }
 }
 
@@ -376,9 +707,24 @@ fn quantities_parse_common_notations() {
     assert_eq!("0.1%".parse(), Ok(Share(1_000)));
     assert_eq!("256kbit".parse(), Ok(BitRate(256_000)));
     assert_eq!("-400d".parse(), Ok(Offset(-400 * 86_400_000_000)));
-    assert_eq!("20/m".parse::<Pace>().expect("valid frequency").interval(), Some(Span(3_000_000)));
+    assert_eq!(
+        "20/m".parse::<Pace>().expect("valid frequency").interval(),
+        Some(Span(3_000_000))
+    );
     assert_eq!(Span(90_000_000).to_string(), "90s");
-    for invalid in ["", "s", "5", "5x", "-5s", "1.s", ".5s", "1..2", "0.0000001s", "9999999d", "1s 2"] {
+    for invalid in [
+        "",
+        "s",
+        "5",
+        "5x",
+        "-5s",
+        "1.s",
+        ".5s",
+        "1..2",
+        "0.0000001s",
+        "9999999d",
+        "1s 2",
+    ] {
         assert!(invalid.parse::<Span>().is_err(), "{invalid}");
     }
     assert!("5s..1s".parse::<Between<Span>>().is_err());

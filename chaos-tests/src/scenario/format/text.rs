@@ -28,7 +28,8 @@ impl<T: FromStr<Err: Display>> Visitor<'_> for Text<T> {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
-        text.parse().map_err(|error| E::custom(format_args!("\"{text}\": {error}; expected {}", self.0)))
+        text.parse()
+            .map_err(|error| E::custom(format_args!("\"{text}\": {error}; expected {}", self.0)))
     }
 }
 
@@ -67,8 +68,7 @@ written_as_text! {
 
 impl<'de> Deserialize<'de> for Nodes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Nodes, D::Error> {
-        const NODES: &str =
-            "a node name, a list of names, \"*\", \"random\", \"random(2)\", \"minority\" or \"all but NAME\"";
+        const NODES: &str = "a node name, a list of names, \"*\", \"random\", \"random(2)\", \"minority\" or \"all but NAME\"";
 
         struct TextOrList;
 
@@ -84,7 +84,8 @@ impl<'de> Deserialize<'de> for Nodes {
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Nodes, A::Error> {
-                Nodes::from_list(Vec::deserialize(SeqAccessDeserializer::new(items))?).map_err(A::Error::custom)
+                Nodes::from_list(Vec::deserialize(SeqAccessDeserializer::new(items))?)
+                    .map_err(A::Error::custom)
             }
         }
 
@@ -136,7 +137,9 @@ impl<'de> Deserialize<'de> for Act {
         let name = String::deserialize(deserializer)?;
         Act::from_name(&name).ok_or_else(|| {
             let known = Act::ALL.map(Act::name).join("`, `");
-            D::Error::custom(format_args!("unknown variant `{name}`, expected one of `{known}`"))
+            D::Error::custom(format_args!(
+                "unknown variant `{name}`, expected one of `{known}`"
+            ))
         })
     }
 }
@@ -168,8 +171,11 @@ impl<const LEAST: u64, const MOST: u64> Visitor<'_> for Count<LEAST, MOST> {
     }
 
     fn visit_i64<E: Error>(self, number: i64) -> Result<Self, E> {
-        let fits = u64::try_from(number).ok().filter(|number| (LEAST..=MOST).contains(number));
-        fits.map(Count).ok_or_else(|| E::invalid_value(Unexpected::Signed(number), &self))
+        let fits = u64::try_from(number)
+            .ok()
+            .filter(|number| (LEAST..=MOST).contains(number));
+        fits.map(Count)
+            .ok_or_else(|| E::invalid_value(Unexpected::Signed(number), &self))
     }
 }
 
@@ -177,18 +183,27 @@ impl<const LEAST: u64, const MOST: u64> Visitor<'_> for Count<LEAST, MOST> {
 pub(super) mod in_order {
     use super::*;
 
-    pub(in crate::scenario::format) fn deserialize<'de, K, V, D>(deserializer: D) -> Result<Vec<(K, V)>, D::Error>
+    pub(in crate::scenario::format) fn deserialize<'de, K, V, D>(
+        deserializer: D,
+    ) -> Result<Vec<(K, V)>, D::Error>
     where
         K: Deserialize<'de> + Ord,
         V: Deserialize<'de>,
         D: Deserializer<'de>,
     {
-        let mut found: Vec<(K, Spanned<V>)> = BTreeMap::deserialize(deserializer)?.into_iter().collect();
+        let mut found: Vec<(K, Spanned<V>)> =
+            BTreeMap::deserialize(deserializer)?.into_iter().collect();
         found.sort_by_key(|(_, value)| value.span().start);
-        Ok(found.into_iter().map(|(key, value)| (key, value.into_inner())).collect())
+        Ok(found
+            .into_iter()
+            .map(|(key, value)| (key, value.into_inner()))
+            .collect())
     }
 
-    pub(in crate::scenario::format) fn serialize<K, V, S>(pairs: &[(K, V)], serializer: S) -> Result<S::Ok, S::Error>
+    pub(in crate::scenario::format) fn serialize<K, V, S>(
+        pairs: &[(K, V)],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error>
     where
         K: Serialize,
         V: Serialize,

@@ -17,7 +17,11 @@ impl Scenario {
     /// run.
     pub(crate) fn validate(&self) -> Result<(), FileError> {
         self.validate_node_names()?;
-        if let Some((_, key, message)) = self.rules().into_iter().find(|(is_broken, _, _)| *is_broken) {
+        if let Some((_, key, message)) = self
+            .rules()
+            .into_iter()
+            .find(|(is_broken, _, _)| *is_broken)
+        {
             return Err(FileError::at(key, message));
         }
         self.validate_references()?;
@@ -37,7 +41,11 @@ impl Scenario {
 
     fn validate_node_names(&self) -> Result<(), FileError> {
         let mesh = &self.mesh;
-        let lists = [("nodes", &mesh.nodes), ("observers", &mesh.observers), ("byzantine", &mesh.byzantine)];
+        let lists = [
+            ("nodes", &mesh.nodes),
+            ("observers", &mesh.observers),
+            ("byzantine", &mesh.byzantine),
+        ];
         for (key, names) in lists {
             let mut seen = BTreeSet::new();
             for name in names {
@@ -49,7 +57,10 @@ impl Scenario {
                 } else {
                     continue;
                 };
-                return Err(FileError::at(format!("mesh.{key}"), format!("\"{name}\": {message}")));
+                return Err(FileError::at(
+                    format!("mesh.{key}"),
+                    format!("\"{name}\": {message}"),
+                ));
             }
         }
         Ok(())
@@ -62,7 +73,8 @@ impl Scenario {
         let count = mesh.nodes.len() + mesh.observers.len();
         let swarm = self.swarm.as_ref();
         let draws_hostile = swarm.is_some_and(|swarm| swarm.kinds.contains(&SwarmKind::Byz));
-        let has_time = (Span(1_000)..=DURATION_MAX).contains(&self.duration) && self.settle <= DURATION_MAX;
+        let has_time =
+            (Span(1_000)..=DURATION_MAX).contains(&self.duration) && self.settle <= DURATION_MAX;
         let links = mesh.links.as_deref().unwrap_or_default();
         [
             (
@@ -117,10 +129,17 @@ impl Scenario {
         ]
     }
 
-    fn require_nodes<'n>(&self, key: &str, names: impl IntoIterator<Item = &'n String>) -> Result<(), FileError> {
+    fn require_nodes<'n>(
+        &self,
+        key: &str,
+        names: impl IntoIterator<Item = &'n String>,
+    ) -> Result<(), FileError> {
         let mut known: Vec<&str> = self.node_names().collect();
         known.sort_unstable();
-        match names.into_iter().find(|name| !known.contains(&name.as_str())) {
+        match names
+            .into_iter()
+            .find(|name| !known.contains(&name.as_str()))
+        {
             Some(unknown_node) => Err(FileError::unknown(key, unknown_node, "node", &known)),
             None => Ok(()),
         }
@@ -130,11 +149,17 @@ impl Scenario {
     fn validate_references(&self) -> Result<(), FileError> {
         self.require_nodes("mesh.byzantine", &self.mesh.byzantine)?;
         self.require_nodes("mesh.version", self.mesh.version.keys())?;
-        self.require_nodes("mesh.links", self.mesh.links.iter().flatten().flat_map(Links::names))?;
+        self.require_nodes(
+            "mesh.links",
+            self.mesh.links.iter().flatten().flat_map(Links::names),
+        )?;
         for (links, _) in &self.links {
             self.require_nodes(&format!("link.{links}"), links.names())?;
         }
-        self.require_nodes("core.keep_broken", self.core.keep_broken.iter().flat_map(Nodes::names))
+        self.require_nodes(
+            "core.keep_broken",
+            self.core.keep_broken.iter().flat_map(Nodes::names),
+        )
     }
 
     /// Returns whether `core.keep_broken` excludes so many nodes that no core remains.
@@ -145,7 +170,10 @@ impl Scenario {
             Some(Nodes::Named(broken)) => !self.leaves_core(|name| is_among(broken, name)),
             Some(Nodes::AllBut(left)) => !self.leaves_core(|name| !is_among(left, name)),
             Some(Nodes::Random(count)) => {
-                let honest = self.node_names().filter(|name| !is_among(&self.mesh.byzantine, name)).count();
+                let honest = self
+                    .node_names()
+                    .filter(|name| !is_among(&self.mesh.byzantine, name))
+                    .count();
                 honest > 1 && *count as usize + 2 > honest
             }
             // These select fewer than half of the nodes.
@@ -180,12 +208,17 @@ impl Scenario {
                 return Err(FileError::at(key, message));
             }
             if let Some((verb, name)) = self.missing_prerequisite(&step.action) {
-                let named = name.as_ref().map(|name| format!(" with name = \"{name}\"")).unwrap_or_default();
-                let message = format!("this step has no input; add a \"{verb}\" step{named} before it");
+                let named = name
+                    .as_ref()
+                    .map(|name| format!(" with name = \"{name}\""))
+                    .unwrap_or_default();
+                let message =
+                    format!("this step has no input; add a \"{verb}\" step{named} before it");
                 return Err(FileError::at(key, message));
             }
             if let Some(honest) = self.not_byzantine(&step.action) {
-                let message = format!("\"{honest}\" must be listed in mesh.byzantine to behave maliciously");
+                let message =
+                    format!("\"{honest}\" must be listed in mesh.byzantine to behave maliciously");
                 return Err(FileError::at(key, message));
             }
         }
@@ -194,7 +227,10 @@ impl Scenario {
 
     /// Returns the verb and label of the step that must produce the input of `action`, if the scenario has no such
     /// step.
-    fn missing_prerequisite<'a>(&self, action: &'a Action) -> Option<(&'static str, &'a Option<Label>)> {
+    fn missing_prerequisite<'a>(
+        &self,
+        action: &'a Action,
+    ) -> Option<(&'static str, &'a Option<Label>)> {
         let (verb, wanted) = match action {
             Action::Import { name, .. } => ("bundle", name),
             Action::RestoreDisk { name, .. } => ("snapshot_disk", name),
@@ -202,9 +238,9 @@ impl Scenario {
             _ => return None,
         };
         let is_written = self.steps.iter().any(|step| match &step.action {
-            Action::Bundle { name, .. } | Action::SnapshotDisk { name, .. } | Action::Backup { name, .. } => {
-                step.action.row().name == verb && name == wanted
-            }
+            Action::Bundle { name, .. }
+            | Action::SnapshotDisk { name, .. }
+            | Action::Backup { name, .. } => step.action.row().name == verb && name == wanted,
             _ => false,
         });
         (!is_written).then_some((verb, wanted))
@@ -212,9 +248,13 @@ impl Scenario {
 
     fn not_byzantine<'a>(&self, action: &'a Action) -> Option<&'a str> {
         match action {
-            Action::Byz { node: Nodes::Named(names), .. } => {
-                names.iter().find(|name| !self.mesh.byzantine.contains(name)).map(String::as_str)
-            }
+            Action::Byz {
+                node: Nodes::Named(names),
+                ..
+            } => names
+                .iter()
+                .find(|name| !self.mesh.byzantine.contains(name))
+                .map(String::as_str),
             // Random selectors choose only among the Byzantine nodes.
             Action::Byz { .. } if self.mesh.byzantine.is_empty() => Some("*"),
             _ => None,

@@ -67,7 +67,9 @@ impl Parameter {
             ("", "node") => "the affected nodes, in order (default: all)",
             ("", "link") => "the affected links",
             ("", "name") => "a label that distinguishes several of them",
-            ("", "restart_after") => "time until the node restarts; without it, the node stays down",
+            ("", "restart_after") => {
+                "time until the node restarts; without it, the node stays down"
+            }
             (means, _) => means,
         }
     }

@@ -3,7 +3,10 @@
 //! Every write carries a unique number, its *mark*. A new alert has the mark in its title, an update adds it as a
 //! vulnerability, and a response adds it as a sighting. Any view therefore identifies the writes that it contains.
 //! Nodes are identified by index, and times are in microseconds since the start of the run.
-#![expect(missing_docs, reason = "the undocumented fields are described by their names")]
+#![expect(
+    missing_docs,
+    reason = "the undocumented fields are described by their names"
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +31,11 @@ pub struct Record {
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
     /// The start of the run; always the first line.
-    Began { scenario: String, nodes: Vec<String>, reproduce: String },
+    Began {
+        scenario: String,
+        nodes: Vec<String>,
+        reproduce: String,
+    },
     /// A human-readable timeline entry.
     Note { text: String },
     /// A step started.
@@ -36,10 +43,19 @@ pub enum Event {
     /// A write completed or timed out.
     Write(Write),
     /// A reader received an alert in the event `id`.
-    Read { node: usize, reader: Reader, id: String, alert: Alert },
+    Read {
+        node: usize,
+        reader: Reader,
+        id: String,
+        alert: Alert,
+    },
     /// A replication deadline: `nodes` must show the writes whose numeric IDs are in `marks` by `until`. If `marks` is
     /// empty, this applies to all writes that they had acknowledged.
-    Deadline { nodes: Vec<usize>, marks: Vec<u64>, until: u64 },
+    Deadline {
+        nodes: Vec<usize>,
+        marks: Vec<u64>,
+        until: u64,
+    },
     /// A restarted node became ready after `took` microseconds.
     Started { node: usize, took: u64 },
     /// The harness stopped or killed a node.
@@ -49,18 +65,40 @@ pub enum Event {
     /// Data stored only on this node may be lost, because its store was wiped, rolled back, corrupted or not flushed.
     Destroyed { node: usize },
     /// The node's key was revoked between now and `ended`. Only the entries that `witness` had stored remain valid.
-    Revoked { node: usize, witness: usize, ended: u64 },
+    Revoked {
+        node: usize,
+        witness: usize,
+        ended: u64,
+    },
     /// Resource usage of a process. `dials` counts connection attempts since its previous sample.
-    Usage { node: usize, memory: u64, files: u64, dials: u64 },
+    Usage {
+        node: usize,
+        memory: u64,
+        files: u64,
+        dials: u64,
+    },
     /// Healed nodes converged after `took` microseconds, or failed to. `states` has the frontier hash and digest of
     /// each.
-    Agreed { is_core: bool, nodes: Vec<usize>, took: Option<u64>, states: Vec<(String, String)> },
+    Agreed {
+        is_core: bool,
+        nodes: Vec<usize>,
+        took: Option<u64>,
+        states: Vec<(String, String)>,
+    },
     /// The final state of a node: its alerts, its readers and its number of corrupt rows.
-    Holds { node: usize, alerts: Vec<Alert>, readers: Vec<Reader>, damaged: u64 },
+    Holds {
+        node: usize,
+        alerts: Vec<Alert>,
+        readers: Vec<Reader>,
+        damaged: u64,
+    },
     /// A file contains the plaintext of a sealed alert.
     Leak { file: String },
     /// The end of the run, with the counters after the last step (`bitten`) and at the end.
-    Ended { bitten: BTreeMap<String, u64>, counters: BTreeMap<String, u64> },
+    Ended {
+        bitten: BTreeMap<String, u64>,
+        counters: BTreeMap<String, u64>,
+    },
 }
 
 impl Event {
@@ -77,9 +115,11 @@ impl Event {
             | Event::Holds { node, .. }
             | Event::Started { node, .. }
             | Event::Died { node, .. } => vec![*node],
-            Event::Began { .. } | Event::Note { .. } | Event::Step(_) | Event::Leak { .. } | Event::Ended { .. } => {
-                Vec::new()
-            }
+            Event::Began { .. }
+            | Event::Note { .. }
+            | Event::Step(_)
+            | Event::Leak { .. }
+            | Event::Ended { .. } => Vec::new(),
         }
     }
 }
@@ -162,7 +202,10 @@ pub(super) fn mark_in(text: &Value) -> Option<u64> {
 
 impl Alert {
     pub(super) fn of(view: &Value) -> Option<Alert> {
-        let member_responses = view["responses"].as_object().into_iter().flat_map(|responses| responses.values());
+        let member_responses = view["responses"]
+            .as_object()
+            .into_iter()
+            .flat_map(|responses| responses.values());
         let sightings = member_responses
             .filter_map(|response| response["sightings"].as_array())
             .flatten()

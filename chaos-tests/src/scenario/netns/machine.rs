@@ -81,7 +81,10 @@ pub(super) struct State {
 impl State {
     /// Returns the first `Some` that `select` yields for the active steps, newest first.
     pub(super) fn fault<T>(&self, select: impl Fn(&Action) -> Option<T>) -> Option<T> {
-        self.faults.values().rev().find_map(|(_, action)| select(action))
+        self.faults
+            .values()
+            .rev()
+            .find_map(|(_, action)| select(action))
     }
 
     /// Returns a generation number if the node is currently required to respond promptly.
@@ -89,20 +92,42 @@ impl State {
     /// Two equal results show that the node was undisturbed between the calls.
     pub(super) fn undisturbed(&self) -> Option<u64> {
         let is_harmless = |action: &Action| {
-            matches!(action, Action::Clock { .. } | Action::Subscriber { .. } | Action::Webhook { .. })
+            matches!(
+                action,
+                Action::Clock { .. } | Action::Subscriber { .. } | Action::Webhook { .. }
+            )
         };
         let serves = self.is_member
             && self.pid.is_some()
             && !self.is_losing_power
             && self.disk_healed.is_none_or(|at| at.elapsed() > DISK_RETRY);
-        (serves && self.faults.values().all(|(_, action)| is_harmless(action))).then_some(self.starts + self.changes)
+        (serves && self.faults.values().all(|(_, action)| is_harmless(action)))
+            .then_some(self.starts + self.changes)
     }
 
     /// Returns the soft limits on file size and open files that the active steps impose.
     fn limits(&self) -> [(Resource, &'static str, Option<u64>); 2] {
-        let size = self.fault(|action| matches!(action, Action::Disk { fault: DiskFault::Full, .. }).then_some(0));
-        let files = self.fault(|action| if let Action::Fds { limit, .. } = action { Some(limit.0) } else { None });
-        [(Resource::Fsize, "fsize", size), (Resource::Nofile, "nofile", files)]
+        let size = self.fault(|action| {
+            matches!(
+                action,
+                Action::Disk {
+                    fault: DiskFault::Full,
+                    ..
+                }
+            )
+            .then_some(0)
+        });
+        let files = self.fault(|action| {
+            if let Action::Fds { limit, .. } = action {
+                Some(limit.0)
+            } else {
+                None
+            }
+        });
+        [
+            (Resource::Fsize, "fsize", size),
+            (Resource::Nofile, "nofile", files),
+        ]
     }
 }
 
@@ -125,9 +150,16 @@ impl Machine {
         fuse_namespace: &Arc<Namespace>,
         seed: u64,
     ) -> anyhow::Result<Machine> {
-        let MachineIdentity { index, name, original } = identity;
+        let MachineIdentity {
+            index,
+            name,
+            original,
+        } = identity;
         let (network, wan_ip) = (Namespace::new("net")?, public_ip(index));
-        let (gateway, own) = (format!("10.78.{index}.1"), Ipv4Addr::new(10, 78, index as u8, 2));
+        let (gateway, own) = (
+            format!("10.78.{index}.1"),
+            Ipv4Addr::new(10, 78, index as u8, 2),
+        );
         let outside = format!(
             "ip link add n{index} up type veth peer name eth0 netns {}; ip address add {gateway}/24 dev n{index}
              ip route add {wan_ip} via {own}; ip rule add iif n{index} to 10.77.0.0/24 table {ROUTING_TABLE}",
@@ -140,18 +172,45 @@ impl Machine {
         );
         execute(network.command("sh -ec").arg(inside))?;
 
-        let (dir, public) = (federation.work.join("nodes").join(name), public_address(original));
-        let (mesh, api) = (SocketAddr::from((Ipv4Addr::UNSPECIFIED, public.port())), SocketAddr::from((own, 4101)));
-        execute(command("cp -a").arg(federation.work.join("lab").join(federation.node_name(original))).arg(&dir))?;
-        let config = fs::read_to_string(dir.join("node.toml"))?.replace(&public.to_string(), &mesh.to_string());
+        let (dir, public) = (
+            federation.work.join("nodes").join(name),
+            public_address(original),
+        );
+        let (mesh, api) = (
+            SocketAddr::from((Ipv4Addr::UNSPECIFIED, public.port())),
+            SocketAddr::from((own, 4101)),
+        );
+        execute(
+            command("cp -a")
+                .arg(
+                    federation
+                        .work
+                        .join("lab")
+                        .join(federation.node_name(original)),
+                )
+                .arg(&dir),
+        )?;
+        let config = fs::read_to_string(dir.join("node.toml"))?
+            .replace(&public.to_string(), &mesh.to_string());
         fs::write(
             dir.join("node.toml"),
-            config.replace(&format!("{}:{}", public.ip(), public.port() + 1), &api.to_string()),
+            config.replace(
+                &format!("{}:{}", public.ip(), public.port() + 1),
+                &api.to_string(),
+            ),
         )?;
         federation.install_charter(&dir)?;
         let log = logs.join(format!("{name}.log"));
         fs::write(&log, "")?;
-        let node = Node::open(name, &federation.codes[original], &dir, mesh, api, log, false)?;
+        let node = Node::open(
+            name,
+            &federation.codes[original],
+            &dir,
+            mesh,
+            api,
+            log,
+            false,
+        )?;
         let disk = needs
             .contains(&Injector::Disks)
             .then(|| Disk::new(&dir, fuse_namespace.clone(), SimRng::new(seed, name)))
@@ -161,7 +220,9 @@ impl Machine {
             name: name.to_owned(),
             original,
             client: Client::with_timeout(api, node.client().token(), REQUEST_SECONDS_MAX),
-            clock: needs.contains(&Injector::Clocks).then(|| dir.with_extension("clock")),
+            clock: needs
+                .contains(&Injector::Clocks)
+                .then(|| dir.with_extension("clock")),
             dir,
             disk,
             network,
@@ -197,42 +258,77 @@ impl Machine {
         self.set_clock(run.now())?;
         let mut launch = self.network.command("prlimit");
         launch
-            .args(self.state().limits().iter().filter_map(|(_, name, limit)| Some(format!("--{name}={}:", (*limit)?))))
+            .args(
+                self.state()
+                    .limits()
+                    .iter()
+                    .filter_map(|(_, name, limit)| Some(format!("--{name}={}:", (*limit)?))),
+            )
             .arg("env");
         if let Some(clock) = &self.clock {
             launch.args([
                 format!("LD_PRELOAD={}", faketime().display()),
                 format!("FAKETIME_TIMESTAMP_FILE={}", clock.display()),
             ]);
-            launch.args(["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]);
+            launch.args([
+                "FAKETIME_CACHE_DURATION=1",
+                "FAKETIME_DONT_FAKE_MONOTONIC=1",
+            ]);
         }
         launch.env_remove("HTTPS_PROXY").env_remove("https_proxy");
-        launch.arg(run.previous.as_ref().filter(|_| self.state().runs_previous).unwrap_or(&run.federation.binary));
+        launch.arg(
+            run.previous
+                .as_ref()
+                .filter(|_| self.state().runs_previous)
+                .unwrap_or(&run.federation.binary),
+        );
         let (mut node, began) = (self.node.lock(), run.now());
         node.start_with(launch)?;
         let serves = || self.client.get("/livez").is_ok();
-        if poll_until(Duration::from_secs(READY_SECONDS_MAX), || serves() || node.reap().unwrap_or(true))
-            && node.is_running()
+        if poll_until(Duration::from_secs(READY_SECONDS_MAX), || {
+            serves() || node.reap().unwrap_or(true)
+        }) && node.is_running()
         {
             let mut state = self.state();
             run.count("restarts", u64::from(state.starts > 0));
             state.may_not_open = state
-                .fault(|action| matches!(action, Action::Disk { fault: DiskFault::Flip, .. }).then_some(()))
+                .fault(|action| {
+                    matches!(
+                        action,
+                        Action::Disk {
+                            fault: DiskFault::Flip,
+                            ..
+                        }
+                    )
+                    .then_some(())
+                })
                 .is_some();
-            (state.pid, state.starts) = (node.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())), state.starts + 1);
+            (state.pid, state.starts) = (
+                node.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())),
+                state.starts + 1,
+            );
             if state.starts > 1 && state.undisturbed().is_some() {
-                run.record(Event::Started { node: self.index, took: run.now() - began });
+                run.record(Event::Started {
+                    node: self.index,
+                    took: run.now() - began,
+                });
             }
             return Ok(());
         }
         node.kill()?;
-        let how = format!("failed to start: {}", node.log_tail().lines().last().unwrap_or_default());
+        let how = format!(
+            "failed to start: {}",
+            node.log_tail().lines().last().unwrap_or_default()
+        );
         drop(node);
         if !std::mem::take(&mut self.state().may_not_open) {
             self.record_death(run, how);
             return Ok(());
         }
-        run.note(format!("{}: {how}; restarting it with an empty store, as an operator would", self.name));
+        run.note(format!(
+            "{}: {how}; restarting it with an empty store, as an operator would",
+            self.name
+        ));
         self.wipe(run)?;
         self.start(run)
     }
@@ -240,11 +336,24 @@ impl Machine {
     /// Records an unexpected exit as a violation, unless an active disk fault or open-file limit excuses it.
     fn record_death(&self, run: &Run, cause: String) {
         let is_excused = |action: &Action| {
-            matches!(action, Action::Fds { .. } | Action::Disk { fault: DiskFault::Eio | DiskFault::Flip, .. })
+            matches!(
+                action,
+                Action::Fds { .. }
+                    | Action::Disk {
+                        fault: DiskFault::Eio | DiskFault::Flip,
+                        ..
+                    }
+            )
         };
-        match self.state().fault(|action| is_excused(action).then_some(())) {
+        match self
+            .state()
+            .fault(|action| is_excused(action).then_some(()))
+        {
             Some(()) => run.note(format!("{}: {cause}", self.name)),
-            None => run.record(Event::Died { node: self.index, how: cause }),
+            None => run.record(Event::Died {
+                node: self.index,
+                how: cause,
+            }),
         }
     }
 
@@ -277,7 +386,9 @@ impl Machine {
         self.end(run, |node| {
             match node.stop() {
                 Ok((status, _)) if status.success() => {}
-                stopped if is_healthy => self.record_death(run, format!("graceful shutdown failed: {stopped:?}")),
+                stopped if is_healthy => {
+                    self.record_death(run, format!("graceful shutdown failed: {stopped:?}"))
+                }
                 _ => run.note(format!("{} did not stop and was killed", self.name)),
             }
             Ok(())
@@ -299,15 +410,26 @@ impl Machine {
         change: impl FnOnce(&mut BTreeMap<FaultId, (u64, Action)>),
     ) -> anyhow::Result<()> {
         let (mut state, mut faults) = (self.state(), Faults::default());
-        state.disk_healed =
-            state.fault(|action| matches!(action, Action::Disk { .. }).then(Instant::now)).or(state.disk_healed);
+        state.disk_healed = state
+            .fault(|action| matches!(action, Action::Disk { .. }).then(Instant::now))
+            .or(state.disk_healed);
         change(&mut state.faults);
         state.changes += 1;
         for (_, action) in state.faults.values() {
-            let Action::Disk { delay, fault, share, .. } = action else { continue };
+            let Action::Disk {
+                delay,
+                fault,
+                share,
+                ..
+            } = action
+            else {
+                continue;
+            };
             match fault {
                 DiskFault::Slow | DiskFault::FsyncDelay => {
-                    faults.delay = delay.context("a slow disk has a delay after validation")?.low
+                    faults.delay = delay
+                        .context("a slow disk has a delay after validation")?
+                        .low
                 }
                 DiskFault::Eio => faults.errors = share.unwrap_or_default(),
                 DiskFault::Flip => faults.flips = share.unwrap_or_default(),
@@ -319,14 +441,29 @@ impl Machine {
             let default_limit = getrlimit(resource);
             // Ignore errors: the process may have just exited.
             let _ = state.pid.map(|pid| {
-                prlimit(Some(pid), resource, Rlimit { current: limit.or(default_limit.current), ..default_limit })
+                prlimit(
+                    Some(pid),
+                    resource,
+                    Rlimit {
+                        current: limit.or(default_limit.current),
+                        ..default_limit
+                    },
+                )
             });
         }
-        let is_paused = state.fault(|action| matches!(action, Action::Pause { .. }).then_some(())).is_some();
+        let is_paused = state
+            .fault(|action| matches!(action, Action::Pause { .. }).then_some(()))
+            .is_some();
         drop(state);
-        self.signal(if is_paused { Signal::STOP } else { Signal::CONT });
+        self.signal(if is_paused {
+            Signal::STOP
+        } else {
+            Signal::CONT
+        });
         self.set_clock(run.now())?;
-        let Some(disk) = &self.disk else { return Ok(()) };
+        let Some(disk) = &self.disk else {
+            return Ok(());
+        };
         disk.device.lock().faults = faults;
         // After I/O errors, ext4 stays read-only until it is checked and remounted.
         if faults.errors.0 == 0 && disk.device.lock().has_failed {
@@ -341,14 +478,29 @@ impl Machine {
     }
 
     fn set_clock(&self, now: u64) -> anyhow::Result<()> {
-        let Some(file) = &self.clock else { return Ok(()) };
+        let Some(file) = &self.clock else {
+            return Ok(());
+        };
         let (state, mut skew_us) = (self.state(), 0);
         for (since, action) in state.faults.values() {
-            let Action::Clock { drift, jump, offset, .. } = action else { continue };
-            let gained = drift.unwrap_or_default().0 / 3_600 * (now.saturating_sub(*since) / 1_000_000).cast_signed();
-            skew_us = offset.map_or(skew_us, |offset| offset.0) + jump.unwrap_or_default().0 + gained;
+            let Action::Clock {
+                drift,
+                jump,
+                offset,
+                ..
+            } = action
+            else {
+                continue;
+            };
+            let gained = drift.unwrap_or_default().0 / 3_600
+                * (now.saturating_sub(*since) / 1_000_000).cast_signed();
+            skew_us =
+                offset.map_or(skew_us, |offset| offset.0) + jump.unwrap_or_default().0 + gained;
         }
-        fs::write(file.with_extension("next"), format!("{:+.3}\n", skew_us as f64 / 1e6))?;
+        fs::write(
+            file.with_extension("next"),
+            format!("{:+.3}\n", skew_us as f64 / 1e6),
+        )?;
         Ok(fs::rename(file.with_extension("next"), file)?)
     }
 
@@ -357,8 +509,13 @@ impl Machine {
     pub(super) fn throttle(&self, run: &Run) {
         let mut runs_ms = 0;
         while run.continues_after(runs_ms) {
-            let share =
-                self.state().fault(|action| if let Action::Cpu { share, .. } = action { Some(share.0) } else { None });
+            let share = self.state().fault(|action| {
+                if let Action::Cpu { share, .. } = action {
+                    Some(share.0)
+                } else {
+                    None
+                }
+            });
             runs_ms = share.map_or(100, |share| share.div_ceil(10_000));
             if runs_ms < 100 {
                 self.signal(Signal::STOP);
@@ -373,10 +530,19 @@ impl Machine {
     /// Uses the log because the metrics omit corruption that is found during startup.
     pub(super) fn flips(&self) -> [(&'static str, u64); 2] {
         let log = self.node.lock().log().unwrap_or_default();
-        let rows = log.lines().filter_map(|line| line.split_once("corruption=row ")?.1.split_once(" of entries"));
+        let rows = log.lines().filter_map(|line| {
+            line.split_once("corruption=row ")?
+                .1
+                .split_once(" of entries")
+        });
         let found = BTreeSet::from_iter(rows).len() as u64;
-        let left = (found > 0).then(|| self.client.status().ok()?["store"]["damaged"].as_u64()).flatten();
-        [("flips_found", found), ("flips_mended", found.saturating_sub(left.unwrap_or(found)))]
+        let left = (found > 0)
+            .then(|| self.client.status().ok()?["store"]["damaged"].as_u64())
+            .flatten();
+        [
+            ("flips_found", found),
+            ("flips_mended", found.saturating_sub(left.unwrap_or(found))),
+        ]
     }
 
     /// Samples the process's resource usage and metrics twice per second, enforces memory limits, and detects
@@ -391,34 +557,56 @@ impl Machine {
                 self.state().pid = None;
                 self.record_death(
                     run,
-                    format!("exited with {status}: {}", node.log_tail().lines().last().unwrap_or_default()),
+                    format!(
+                        "exited with {status}: {}",
+                        node.log_tail().lines().last().unwrap_or_default()
+                    ),
                 );
             }
             let Some(pid) = node.pid() else { continue };
             drop(node);
-            let (Ok(usage), Ok(files)) =
-                (usage::of_process(pid), fs::read_dir(format!("/proc/{pid}/fd")).map(Iterator::count))
-            else {
+            let (Ok(usage), Ok(files)) = (
+                usage::of_process(pid),
+                fs::read_dir(format!("/proc/{pid}/fd")).map(Iterator::count),
+            ) else {
                 continue;
             };
-            let limit = self
-                .state()
-                .fault(|action| if let Action::Memory { limit, .. } = action { Some(limit.0) } else { None });
+            let limit = self.state().fault(|action| {
+                if let Action::Memory { limit, .. } = action {
+                    Some(limit.0)
+                } else {
+                    None
+                }
+            });
             if limit.is_some_and(|limit| usage.rss_bytes > limit) {
-                run.note(format!("{} exceeded its memory limit; killing and restarting it", self.name));
+                run.note(format!(
+                    "{} exceeded its memory limit; killing and restarting it",
+                    self.name
+                ));
                 run.count("kills", self.kill(run)?.into());
                 self.start(run)?;
                 continue;
             }
-            let Ok(metrics) = self.client.get("/metrics") else { continue };
+            let Ok(metrics) = self.client.get("/metrics") else {
+                continue;
+            };
             let mut growth = |name: &'static str| {
-                let Some(now) = metric_sum(&metrics.text, name) else { return 0 };
+                let Some(now) = metric_sum(&metrics.text, name) else {
+                    return 0;
+                };
                 now.saturating_sub(counted.insert((pid, name), now).unwrap_or(0))
             };
-            METRICS.iter().for_each(|(counter, metric)| run.count(counter, growth(metric)));
+            METRICS
+                .iter()
+                .for_each(|(counter, metric)| run.count(counter, growth(metric)));
             run.count("vatra_panics_total", growth("vatra_api_panics_total"));
             let dials = growth("vatra_mesh_dials_total");
-            run.record(Event::Usage { node: self.index, memory: usage.rss_peak_bytes, files: files as u64, dials });
+            run.record(Event::Usage {
+                node: self.index,
+                memory: usage.rss_peak_bytes,
+                files: files as u64,
+                dials,
+            });
         }
         Ok(())
     }

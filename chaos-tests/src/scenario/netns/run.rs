@@ -36,7 +36,9 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn time_of(&self, instant: Instant) -> u64 {
-        self.began.get().map_or(0, |began| instant.saturating_duration_since(*began).as_micros() as u64)
+        self.began.get().map_or(0, |began| {
+            instant.saturating_duration_since(*began).as_micros() as u64
+        })
     }
 
     pub(super) fn now(&self) -> u64 {
@@ -49,7 +51,10 @@ impl Run {
 
     pub(super) fn record_at(&self, at: u64, event: Event) {
         let line = serde_json::to_string(&Record { at, event });
-        self.fail_on(line.map_err(Into::into).and_then(|line| Ok(writeln!(self.history.lock(), "{line}")?)));
+        self.fail_on(
+            line.map_err(Into::into)
+                .and_then(|line| Ok(writeln!(self.history.lock(), "{line}")?)),
+        );
     }
 
     /// Adds a line to the timeline and prints it for the progress display.
@@ -84,6 +89,8 @@ impl Run {
 
     /// Returns the machines that are currently members of the federation.
     pub(super) fn members(&self) -> impl Iterator<Item = &Machine> {
-        self.machines.iter().filter(|machine| machine.state().is_member)
+        self.machines
+            .iter()
+            .filter(|machine| machine.state().is_member)
     }
 }

@@ -27,11 +27,18 @@ fn label(name: &Option<Label>) -> &str {
 
 impl Machine {
     /// Starts a step on this machine.
-    pub(super) fn perform(&self, run: &Run, fault_id: FaultId, action: &Action) -> anyhow::Result<()> {
+    pub(super) fn perform(
+        &self,
+        run: &Run,
+        fault_id: FaultId,
+        action: &Action,
+    ) -> anyhow::Result<()> {
         let (federation, is_member) = (&run.federation, self.state().is_member);
         let activate = |counter| {
-            self.change_faults(run, |faults| drop(faults.insert(fault_id, (run.now(), action.clone()))))
-                .map(|()| (counter, true))
+            self.change_faults(run, |faults| {
+                drop(faults.insert(fault_id, (run.now(), action.clone())))
+            })
+            .map(|()| (counter, true))
         };
         let (counter, took_effect) = match action {
             Action::Kill { .. } => ("kills", self.kill(run)?),
@@ -51,7 +58,8 @@ impl Machine {
                 self.stop(run)?;
                 let is_previous = *version == Version::Previous;
                 let was_previous = std::mem::replace(&mut self.state().runs_previous, is_previous);
-                self.start(run).map(|()| ("upgrades", was_previous != is_previous))?
+                self.start(run)
+                    .map(|()| ("upgrades", was_previous != is_previous))?
             }
             Action::Join { .. } if !is_member => {
                 self.mount()?;
@@ -59,9 +67,10 @@ impl Machine {
                 self.state().is_member = true;
                 self.start(run).map(|()| ("joined", true))?
             }
-            Action::Leave { .. } if is_member => {
-                self.retire(run).and_then(|()| federation.leave(run, self)).map(|()| ("left", true))?
-            }
+            Action::Leave { .. } if is_member => self
+                .retire(run)
+                .and_then(|()| federation.leave(run, self))
+                .map(|()| ("left", true))?,
             Action::Revoke { .. } if is_member => {
                 // An honest node stops when it is revoked; a node with a stolen key keeps running.
                 self.state().is_member = false;
@@ -75,14 +84,21 @@ impl Machine {
                 federation.replace_root(run, self)?;
                 self.start(run).map(|()| ("replaced_roots", true))?
             }
-            _ => return self.mount().and_then(|()| self.perform_on_files(run, action)),
+            _ => {
+                return self
+                    .mount()
+                    .and_then(|()| self.perform_on_files(run, action));
+            }
         };
         run.count(counter, took_effect.into());
         Ok(())
     }
 
     fn perform_on_files(&self, run: &Run, action: &Action) -> anyhow::Result<()> {
-        let vatra = |arguments: String| run.federation.vatra(&format!("{arguments} --dir nodes/{}", self.name));
+        let vatra = |arguments: String| {
+            run.federation
+                .vatra(&format!("{arguments} --dir nodes/{}", self.name))
+        };
         let artifact = |kind: &str, name| format!("{kind}-{}-{}", self.name, label(name));
         let (work, store) = (&run.federation.work, self.dir.join("store"));
         let remove = |name: &str| execute(command("rm -rf").arg(work.join(name)));
@@ -98,16 +114,29 @@ impl Machine {
                 let file = format!("bundle-{}", label(name));
                 return remove(&file).and_then(|_| vatra(format!("bundle export {file}")));
             }
-            Action::Import { damage, name, times, .. } if self.is_running() => {
-                let Ok(bundle) = fs::read(work.join(format!("bundle-{}", label(name)))) else { return Ok(()) };
+            Action::Import {
+                damage,
+                name,
+                times,
+                ..
+            } if self.is_running() => {
+                let Ok(bundle) = fs::read(work.join(format!("bundle-{}", label(name)))) else {
+                    return Ok(());
+                };
                 return (0..times.map_or(1, |times| times.0))
                     .try_for_each(|_| self.import(run, bundle.clone(), *damage));
             }
             Action::Clone { .. } => {
-                let Some(copy) = self.clone_machine(run).filter(|copy| !copy.is_running()) else { return Ok(()) };
+                let Some(copy) = self.clone_machine(run).filter(|copy| !copy.is_running()) else {
+                    return Ok(());
+                };
                 self.copy(run, "store fence", &work.join(&copy.name))?;
                 copy.wipe(run)?;
-                execute(command("cp -a store fence").arg(&copy.dir).current_dir(work.join(&copy.name)))?;
+                execute(
+                    command("cp -a store fence")
+                        .arg(&copy.dir)
+                        .current_dir(work.join(&copy.name)),
+                )?;
                 copy.state().is_member = true;
                 run.count("clones", 1);
                 return copy.start(run);
@@ -115,7 +144,10 @@ impl Machine {
             Action::RestoreDisk { name, .. } if work.join(artifact("snapshot", name)).exists() => {
                 self.kill(run)?;
                 fs::remove_dir_all(&store)?;
-                execute(command("cp -a").args([&work.join(artifact("snapshot", name)).join("store"), &store]))?;
+                execute(
+                    command("cp -a")
+                        .args([&work.join(artifact("snapshot", name)).join("store"), &store]),
+                )?;
                 run.count("restored_disks", 1);
             }
             Action::Restore { name, .. } if work.join(artifact("backup", name)).exists() => {
@@ -129,9 +161,13 @@ impl Machine {
             }
             Action::Truncate { share, .. } if store.exists() => {
                 self.kill(run)?;
-                let file = fs::File::options().write(true).open(store.join("store.redb"))?;
+                let file = fs::File::options()
+                    .write(true)
+                    .open(store.join("store.redb"))?;
                 file.set_len(
-                    file.metadata()?.len() * (Share::MAX.0 - share.map_or(100_000, |share| share.0)) / Share::MAX.0,
+                    file.metadata()?.len()
+                        * (Share::MAX.0 - share.map_or(100_000, |share| share.0))
+                        / Share::MAX.0,
                 )?;
                 self.state().may_not_open = true;
             }
@@ -156,7 +192,9 @@ impl Machine {
 
     /// Returns the machine reserved for this machine's clone.
     pub(super) fn clone_machine<'r>(&self, run: &'r Run) -> Option<&'r Machine> {
-        run.machines.iter().find(|other| other.original == self.index && other.index != self.index)
+        run.machines
+            .iter()
+            .find(|other| other.original == self.index && other.index != self.index)
     }
 
     /// Stops the node permanently.
@@ -166,14 +204,18 @@ impl Machine {
     }
 
     fn cut_power(&self, run: &Run, keep: Option<Unsynced>) -> anyhow::Result<bool> {
-        let disk = self.disk.as_ref().context("a machine that loses power must have an emulated disk")?;
+        let disk = self
+            .disk
+            .as_ref()
+            .context("a machine that loses power must have an emulated disk")?;
         let share = match keep {
             Some(Unsynced::Nothing) => Share(0),
             Some(Unsynced::All) => Share::MAX,
             Some(Unsynced::Torn) => Share(500_000),
-            Some(Unsynced::Random) | None => {
-                Share(run.rng(&format!("{} {}", self.name, self.state().starts)).below(Share::MAX.0))
-            }
+            Some(Unsynced::Random) | None => Share(
+                run.rng(&format!("{} {}", self.name, self.state().starts))
+                    .below(Share::MAX.0),
+            ),
         };
         // Clients keep writing until the power is cut, so that there is a flush to interrupt.
         self.state().is_losing_power = true;
@@ -192,7 +234,11 @@ impl Machine {
         execute(command("rm -rf").arg(to))?;
         fs::create_dir(to)?;
         self.signal(Signal::STOP);
-        let copied = execute(command(&format!("cp -a {files}")).arg(to).current_dir(&self.dir));
+        let copied = execute(
+            command(&format!("cp -a {files}"))
+                .arg(to)
+                .current_dir(&self.dir),
+        );
         copied.and(self.change_faults(run, |_| ()))
     }
 
@@ -200,16 +246,27 @@ impl Machine {
     ///
     /// Goes through the storage engine, because most bits of its file do not belong to any row.
     fn flip(&self, run: &Run, count: usize, rows: Option<Rows>) -> anyhow::Result<()> {
-        let (spaces, counter) =
-            if rows == Some(Rows::Index) { (&INDEX[..], "index_flips") } else { (&[Space::Entries][..], "flips") };
+        let (spaces, counter) = if rows == Some(Rows::Index) {
+            (&INDEX[..], "index_flips")
+        } else {
+            (&[Space::Entries][..], "flips")
+        };
         let store = Store::open(&self.dir.join("store"), OpenOptions::default())?;
-        let (mut all, mut batch, mut rng) =
-            (Vec::new(), Batch::new(), run.rng(&format!("rot {}", self.state().starts)));
+        let (mut all, mut batch, mut rng) = (
+            Vec::new(),
+            Batch::new(),
+            run.rng(&format!("rot {}", self.state().starts)),
+        );
         for space in spaces {
-            store.engine().snapshot()?.scan(*space, KeyRange::ALL, Direction::Forward, &mut |key, value| {
-                all.push((*space, key.to_vec(), value.to_vec()));
-                ControlFlow::Continue(())
-            })?;
+            store.engine().snapshot()?.scan(
+                *space,
+                KeyRange::ALL,
+                Direction::Forward,
+                &mut |key, value| {
+                    all.push((*space, key.to_vec(), value.to_vec()));
+                    ControlFlow::Continue(())
+                },
+            )?;
         }
         rng.shuffle(&mut all);
         for (space, key, mut value) in all.into_iter().take(count) {
@@ -234,7 +291,8 @@ impl Machine {
             "application/vnd.vatra.bundle",
             bundle,
         )?;
-        let last: serde_json::Value = serde_json::from_str(response.text.lines().last().unwrap_or("null"))?;
+        let last: serde_json::Value =
+            serde_json::from_str(response.text.lines().last().unwrap_or("null"))?;
         match last["result"]["new"].as_u64() {
             Some(new) => run.count(if new > 0 { "imports" } else { "imports_again" }, 1),
             None => run.note(format!("{} rejected the bundle", self.name)),

@@ -18,10 +18,18 @@ use crate::sim::hostile::Act;
 /// Returns the first feature of the scenario that this backend does not support.
 pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError> {
     if !scenario.backends.contains(&Backend::Netns) {
-        return Err(FileError::at("backends", "the list does not include \"netns\""));
+        return Err(FileError::at(
+            "backends",
+            "the list does not include \"netns\"",
+        ));
     }
     let plan = Plan::new(scenario, seed);
-    for action in scenario.steps.iter().map(|step| &step.action).chain(plan.actions()) {
+    for action in scenario
+        .steps
+        .iter()
+        .map(|step| &step.action)
+        .chain(plan.actions())
+    {
         let reason = match action {
             Action::Byz { act, .. } if *act != Act::WriteOn => {
                 "the real binary has no malicious behaviour; use the simulator"
@@ -31,18 +39,26 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
             | Action::Retention { .. }
             | Action::ImportSource { .. }
             | Action::Cancel { .. }
-            | Action::Erase { .. } => "its history checker does not model this operation; use the simulator",
+            | Action::Erase { .. } => {
+                "its history checker does not model this operation; use the simulator"
+            }
             _ if action.nodes() == Some(Nodes::Leader) => "the mesh has no leader",
             _ => continue,
         };
         return Err(FileError::at(
             "step",
-            format!("the netns backend does not support \"{}\": {reason}", action.brief()),
+            format!(
+                "the netns backend does not support \"{}\": {reason}",
+                action.brief()
+            ),
         ));
     }
     check_counters(scenario)?;
     let is_needed = |injector: &Injector| {
-        *injector == Injector::Namespaces || plan.actions().any(|action| Injector::of(action) == *injector)
+        *injector == Injector::Namespaces
+            || plan
+                .actions()
+                .any(|action| Injector::of(action) == *injector)
     };
     Ok(Injector::ALL.into_iter().filter(is_needed).collect())
 }
@@ -79,7 +95,9 @@ impl Injector {
                 "network, processes, limits, full disks, bit rot, restores, clones, subscribers, webhooks"
             }
             Injector::Clocks => "clocks: offset, jump, drift",
-            Injector::Disks => "ext4 disk faults: latency, I/O errors, bit flips, ignored flushes, power loss",
+            Injector::Disks => {
+                "ext4 disk faults: latency, I/O errors, bit flips, ignored flushes, power loss"
+            }
         }
     }
 
@@ -91,17 +109,27 @@ impl Injector {
     pub fn probe(self) -> anyhow::Result<()> {
         match self {
             Injector::Namespaces => {
-                let script = "nsenter -n -t 1 ip link add a0 type veth peer name b0; ip tuntap add mode tun";
+                let script =
+                    "nsenter -n -t 1 ip link add a0 type veth peer name b0; ip tuntap add mode tun";
                 execute(in_new_namespaces(30).args(["sh", "-ec", script])).context(
                     "install iproute2 and util-linux; run as root if user namespaces or /dev/net/tun are restricted",
                 )?;
             }
             Injector::Clocks => ensure!(faketime().exists(), "install libfaketime"),
             Injector::Disks => {
-                ensure!(rustix::process::geteuid().is_root(), "run as root, which is required to mount ext4");
-                for command_line in ["nbdfuse --version", "mkfs.ext4 -V", "losetup --find", "test -w /dev/fuse"] {
-                    execute(&mut command(command_line))
-                        .context("install libnbd-bin and e2fsprogs, on a kernel with FUSE and loop devices")?;
+                ensure!(
+                    rustix::process::geteuid().is_root(),
+                    "run as root, which is required to mount ext4"
+                );
+                for command_line in [
+                    "nbdfuse --version",
+                    "mkfs.ext4 -V",
+                    "losetup --find",
+                    "test -w /dev/fuse",
+                ] {
+                    execute(&mut command(command_line)).context(
+                        "install libnbd-bin and e2fsprogs, on a kernel with FUSE and loop devices",
+                    )?;
                 }
             }
         }

@@ -62,7 +62,12 @@ fn render(template: &impl Template) -> String {
 fn reason(outcome: &Outcome, id: &str) -> String {
     let mut evidence = String::new();
     write_evidence(&mut evidence, outcome, id);
-    outcome.untested.get(id).filter(|_| evidence.is_empty()).cloned().unwrap_or(evidence)
+    outcome
+        .untested
+        .get(id)
+        .filter(|_| evidence.is_empty())
+        .cloned()
+        .unwrap_or(evidence)
 }
 
 /// Layout of charts that share one time axis.
@@ -79,12 +84,22 @@ impl Charts<'_> {
     fn band(&self, band: &StepInterval, class: &'static str, y: usize, height: f64) -> Rect {
         let x = self.x(band.from_ms);
         let width = (self.x(band.to_ms.unwrap_or(self.end_ms)) - x).max(2.0);
-        Rect { class, x, y: y as f64, width, height, title: band.description.clone() }
+        Rect {
+            class,
+            x,
+            y: y as f64,
+            width,
+            height,
+            title: band.description.clone(),
+        }
     }
 
     fn ticks(&self) -> Vec<(f64, u64)> {
-        let seconds = (0..=self.end_ms / 1_000).step_by((self.end_ms / 10_000).max(1).next_multiple_of(5) as usize);
-        seconds.map(|second| (self.x(second * 1_000), second)).collect()
+        let seconds = (0..=self.end_ms / 1_000)
+            .step_by((self.end_ms / 10_000).max(1).next_multiple_of(5) as usize);
+        seconds
+            .map(|second| (self.x(second * 1_000), second))
+            .collect()
     }
 
     /// Lays out the timeline of the steps, with one row per verb.
@@ -98,7 +113,12 @@ impl Charts<'_> {
             }
             rects.push(self.band(band, "fault", row * 18 + 2, 12.0));
         }
-        Chart { title: "Steps", height: labels.len() * 18, labels, rects }
+        Chart {
+            title: "Steps",
+            height: labels.len() * 18,
+            labels,
+            rects,
+        }
     }
 
     fn bar_of(&self, us: u64) -> usize {
@@ -106,13 +126,32 @@ impl Charts<'_> {
     }
 
     fn chart(&self, title: &'static str, unit: &str, bars: &[f64; BARS]) -> Chart {
-        let (top, width) = (bars.iter().copied().fold(1.0, f64::max), WIDTH / BARS as f64);
-        let mut rects = Vec::from_iter(self.bands.iter().map(|band| self.band(band, "shade", 0, 100.0)));
+        let (top, width) = (
+            bars.iter().copied().fold(1.0, f64::max),
+            WIDTH / BARS as f64,
+        );
+        let mut rects = Vec::from_iter(
+            self.bands
+                .iter()
+                .map(|band| self.band(band, "shade", 0, 100.0)),
+        );
         for (index, value) in bars.iter().enumerate().filter(|(_, value)| **value > 0.0) {
             let (x, height) = (LEFT + width * index as f64, (100.0 * value / top).max(1.0));
-            rects.push(Rect { class: "bar", x, y: 100.0 - height, width, height, title: format!("{value:.0} {unit}") });
+            rects.push(Rect {
+                class: "bar",
+                x,
+                y: 100.0 - height,
+                width,
+                height,
+                title: format!("{value:.0} {unit}"),
+            });
         }
-        Chart { title, height: 100, labels: vec![(12, format!("{top:.0} {unit}")), (100, "0".to_owned())], rects }
+        Chart {
+            title,
+            height: 100,
+            labels: vec![(12, format!("{top:.0} {unit}")), (100, "0".to_owned())],
+            rects,
+        }
     }
 
     fn slowest(&self, title: &'static str, samples: &[Sample]) -> Chart {
@@ -126,8 +165,14 @@ impl Charts<'_> {
 
     fn missing(&self, deliveries: &[Sample]) -> Chart {
         let mut bars = [0.0; BARS];
-        for Sample { at_us, latency_us: took_us } in deliveries {
-            bars[self.bar_of(*at_us)..self.bar_of(at_us + took_us)].iter_mut().for_each(|bar| *bar += 1.0);
+        for Sample {
+            at_us,
+            latency_us: took_us,
+        } in deliveries
+        {
+            bars[self.bar_of(*at_us)..self.bar_of(at_us + took_us)]
+                .iter_mut()
+                .for_each(|bar| *bar += 1.0);
         }
         self.chart("Convergence: outstanding deliveries", "", &bars)
     }
@@ -137,19 +182,40 @@ impl Charts<'_> {
 #[must_use]
 pub fn html(outcome: &Outcome, scenario: &str) -> String {
     let timings = &outcome.timings;
-    let ends = timings.deliveries.iter().map(|sample| (sample.at_us + sample.latency_us) / 1_000);
-    let end_ms = ends.chain(timings.steps.iter().filter_map(|band| band.to_ms)).max().unwrap_or(0) + 1_000;
-    let layout = Charts { bands: &timings.steps, end_ms };
+    let ends = timings
+        .deliveries
+        .iter()
+        .map(|sample| (sample.at_us + sample.latency_us) / 1_000);
+    let end_ms = ends
+        .chain(timings.steps.iter().filter_map(|band| band.to_ms))
+        .max()
+        .unwrap_or(0)
+        + 1_000;
+    let layout = Charts {
+        bands: &timings.steps,
+        end_ms,
+    };
     let charts = [
         layout.steps(),
         layout.missing(&timings.deliveries),
-        layout.slowest("Maximum propagation latency, by time of write", &timings.deliveries),
+        layout.slowest(
+            "Maximum propagation latency, by time of write",
+            &timings.deliveries,
+        ),
         layout.slowest("Maximum write latency", &timings.writes),
     ];
     let mut figures = String::new();
     write_figures(&mut figures, outcome);
     let (verdict, timeline) = (headline(outcome.verdict), outcome.timeline.join("\n"));
-    render(&Page { outcome, verdict, charts, ticks: layout.ticks(), figures, timeline, scenario })
+    render(&Page {
+        outcome,
+        verdict,
+        charts,
+        ticks: layout.ticks(),
+        figures,
+        timeline,
+        scenario,
+    })
 }
 
 /// Renders the JUnit report, with one test case per invariant, one for `[expect]` and one for `[must_bite]`.
@@ -157,18 +223,45 @@ pub fn html(outcome: &Outcome, scenario: &str) -> String {
 /// A void run therefore counts as a failure.
 #[must_use]
 pub fn junit(outcome: &Outcome) -> String {
-    let of_invariants =
-        INVARIANTS.iter().map(|it| (format!("{} {}", it.id, it.statement), outcome.status(it), reason(outcome, it.id)));
+    let of_invariants = INVARIANTS.iter().map(|it| {
+        (
+            format!("{} {}", it.id, it.statement),
+            outcome.status(it),
+            reason(outcome, it.id),
+        )
+    });
     let ineffective = outcome.effects.iter().filter(|effect| !effect.holds);
     let ineffective = ineffective.map(|effect| {
-        format!("{}: {} {}, expected {}\n", headline(Verdict::Void), effect.counter, effect.was, effect.wanted)
+        format!(
+            "{}: {} {}, expected {}\n",
+            headline(Verdict::Void),
+            effect.counter,
+            effect.was,
+            effect.wanted
+        )
     });
-    let others = [("expectations", reason(outcome, "expect")), ("faults took effect", String::from_iter(ineffective))];
+    let others = [
+        ("expectations", reason(outcome, "expect")),
+        ("faults took effect", String::from_iter(ineffective)),
+    ];
     let others = others.map(|(name, details)| {
-        (name.to_owned(), if details.is_empty() { InvariantStatus::Pass } else { InvariantStatus::Fail }, details)
+        (
+            name.to_owned(),
+            if details.is_empty() {
+                InvariantStatus::Pass
+            } else {
+                InvariantStatus::Fail
+            },
+            details,
+        )
     });
     let cases = Vec::from_iter(of_invariants.chain(others));
-    let [failures, skipped] =
-        [InvariantStatus::Fail, InvariantStatus::NotTested].map(|is| cases.iter().filter(|case| case.1 == is).count());
-    render(&Junit { outcome, cases, failures, skipped })
+    let [failures, skipped] = [InvariantStatus::Fail, InvariantStatus::NotTested]
+        .map(|is| cases.iter().filter(|case| case.1 == is).count());
+    render(&Junit {
+        outcome,
+        cases,
+        failures,
+        skipped,
+    })
 }

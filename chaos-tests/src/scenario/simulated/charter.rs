@@ -15,8 +15,11 @@ impl Simulation {
     /// Returns the node on which a new charter is installed: a running honest node other than `excluded`, if there is
     /// one.
     fn operator(&self, excluded: usize) -> usize {
-        let runs = |node: &usize| *node != excluded && self.is_started(*node) && !self.is_hostile(*node);
-        (0..self.names.len()).find(runs).unwrap_or(excluded.min(self.names.len() - 1))
+        let runs =
+            |node: &usize| *node != excluded && self.is_started(*node) && !self.is_hostile(*node);
+        (0..self.names.len())
+            .find(runs)
+            .unwrap_or(excluded.min(self.names.len() - 1))
     }
 
     /// Adds a member to the charter and starts its node with the new epoch.
@@ -47,8 +50,19 @@ impl Simulation {
         }
         let code = self.world.nodes[node].site.member;
         let is_full = |member: &CharterMember| member.role == MemberRole::Member;
-        if !self.world.federation.charter().current().members.iter().any(|other| other.code != code && is_full(other)) {
-            return self.log(&format!("{} cannot leave: it is the last full member", self.names[node]));
+        if !self
+            .world
+            .federation
+            .charter()
+            .current()
+            .members
+            .iter()
+            .any(|other| other.code != code && is_full(other))
+        {
+            return self.log(&format!(
+                "{} cannot leave: it is the last full member",
+                self.names[node]
+            ));
         }
         self.members[node] = false;
         self.count("left", 1);
@@ -71,7 +85,9 @@ impl Simulation {
             return;
         }
         for &node in nodes {
-            let Some(replica) = self.world.nodes[node].replica() else { continue };
+            let Some(replica) = self.world.nodes[node].replica() else {
+                continue;
+            };
             let is_rejected = |peer: &usize| {
                 let certificate = &self.world.nodes[*peer].site.certificate;
                 self.members[*peer] && replica.trust().charter().admit(certificate).is_err()
@@ -85,7 +101,10 @@ impl Simulation {
     /// Rotates the key of an honest node.
     pub(super) fn rotate_key(&mut self, node: usize) {
         if self.members[node] && self.world.is_honest(node) && !self.world.rotate_key(node) {
-            self.log(&format!("key rotation skipped: {} cannot confirm that its logs are complete", self.names[node]));
+            self.log(&format!(
+                "key rotation skipped: {} cannot confirm that its logs are complete",
+                self.names[node]
+            ));
         }
     }
 
@@ -98,11 +117,19 @@ impl Simulation {
 
     /// Sets the retention period, and the grace period if one is given.
     pub(super) fn set_retention(&mut self, period: Span, grace: Option<Span>) {
-        let seconds = |span: Span| u32::try_from(span.ms().div_ceil(1_000)).unwrap_or(u32::MAX).max(1);
-        self.world.amend_charter(self.operator(usize::MAX), |epoch| {
-            epoch.retention = Some(Retention { seconds: seconds(period), waived: Vec::new() });
-            epoch.grace_seconds = grace.map(seconds).or(epoch.grace_seconds);
-        });
+        let seconds = |span: Span| {
+            u32::try_from(span.ms().div_ceil(1_000))
+                .unwrap_or(u32::MAX)
+                .max(1)
+        };
+        self.world
+            .amend_charter(self.operator(usize::MAX), |epoch| {
+                epoch.retention = Some(Retention {
+                    seconds: seconds(period),
+                    waived: Vec::new(),
+                });
+                epoch.grace_seconds = grace.map(seconds).or(epoch.grace_seconds);
+            });
     }
 
     /// Revokes a node's key. With an odd seed, the node's own member revokes it without a new epoch.

@@ -21,7 +21,11 @@ fn own(name: &'static str) -> impl Fn(&Simulation) -> u64 {
 
 macro_rules! own {
     ($name:literal, $about:literal) => {
-        Counter { name: $name, about: $about, read: |simulation| own($name)(simulation) }
+        Counter {
+            name: $name,
+            about: $about,
+            read: |simulation| own($name)(simulation),
+        }
     };
 }
 
@@ -30,31 +34,68 @@ macro_rules! bites {
         Counter {
             name: $name,
             about: $about,
-            read: |simulation| simulation.world.fault_counts().get($name).copied().unwrap_or(0),
+            read: |simulation| {
+                simulation
+                    .world
+                    .fault_counts()
+                    .get($name)
+                    .copied()
+                    .unwrap_or(0)
+            },
         }
     };
 }
 
 /// All counters of the whole mesh.
 pub const COUNTERS: &[Counter] = &[
-    bites!("dropped_by_cut", "frames that were blocked by a cut link or lost with its connection"),
-    bites!("dropped_by_kill", "frames that were lost because a process ended"),
+    bites!(
+        "dropped_by_cut",
+        "frames that were blocked by a cut link or lost with its connection"
+    ),
+    bites!(
+        "dropped_by_kill",
+        "frames that were lost because a process ended"
+    ),
     own!("cuts", "link directions that were newly cut"),
     own!("kills", "running processes that were killed or stopped"),
     own!("power_losses", "running nodes that lost power"),
     own!("restarts", "starts of nodes that were down"),
-    own!("hostile_acts", "Byzantine acts that were activated on a member that was able to perform them"),
-    own!("imports", "bundle imports that added entries to a running node"),
-    own!("imports_again", "bundle imports that added no entries to a running node"),
-    bites!("torn_writes", "batches that a power loss left partially written"),
-    bites!("torn_writes_found", "partially written batches that were detected and discarded at startup"),
+    own!(
+        "hostile_acts",
+        "Byzantine acts that were activated on a member that was able to perform them"
+    ),
+    own!(
+        "imports",
+        "bundle imports that added entries to a running node"
+    ),
+    own!(
+        "imports_again",
+        "bundle imports that added no entries to a running node"
+    ),
+    bites!(
+        "torn_writes",
+        "batches that a power loss left partially written"
+    ),
+    bites!(
+        "torn_writes_found",
+        "partially written batches that were detected and discarded at startup"
+    ),
     bites!("full_disks", "writes that failed because the disk was full"),
     bites!("slow_syncs", "writes that were delayed by a slow disk"),
     bites!("write_errors", "writes that failed with an I/O error"),
-    bites!("lies", "disks that started to report unsynced writes as durable"),
-    bites!("lied_entries", "entries lost by disks that had reported them as durable"),
+    bites!(
+        "lies",
+        "disks that started to report unsynced writes as durable"
+    ),
+    bites!(
+        "lied_entries",
+        "entries lost by disks that had reported them as durable"
+    ),
     bites!("index_flips", "index rows that were corrupted"),
-    bites!("index_repairs", "stores that were rebuilt because of corrupt index rows"),
+    bites!(
+        "index_repairs",
+        "stores that were rebuilt because of corrupt index rows"
+    ),
     bites!("flips", "stored entries that were corrupted"),
     bites!("flips_found", "corrupt entries that were detected"),
     bites!("flips_mended", "corrupt entries that were repaired"),
@@ -86,10 +127,16 @@ pub const COUNTERS: &[Counter] = &[
     bites!("flood", "occurrences of this Byzantine act"),
     bites!("write_others", "occurrences of this Byzantine act"),
     bites!("withhold", "occurrences of this Byzantine act"),
-    bites!("hollow_out", "entries of other members that a Byzantine member relayed without their changes"),
+    bites!(
+        "hollow_out",
+        "entries of other members that a Byzantine member relayed without their changes"
+    ),
     bites!("stale_beacons", "occurrences of this Byzantine act"),
     bites!("wrong_certificates", "occurrences of this Byzantine act"),
-    bites!("claim_nodes", "logs of other members that a Byzantine member claimed as its own"),
+    bites!(
+        "claim_nodes",
+        "logs of other members that a Byzantine member claimed as its own"
+    ),
     bites!("write_on", "occurrences of this Byzantine act"),
     bites!("forge_erasure", "occurrences of this Byzantine act"),
     bites!("forge_checkpoint", "occurrences of this Byzantine act"),
@@ -97,29 +144,59 @@ pub const COUNTERS: &[Counter] = &[
     bites!("replaced_roots", "root keys that an epoch replaced"),
     bites!("rotated_keys", "node keys that were rotated"),
     bites!("rekeys", "sealing keys that were rotated"),
-    own!("source_items", "source items that were submitted for import"),
-    own!("cancellations", "alerts that a \"cancel\" step tried to cancel"),
+    own!(
+        "source_items",
+        "source items that were submitted for import"
+    ),
+    own!(
+        "cancellations",
+        "alerts that a \"cancel\" step tried to cancel"
+    ),
     own!("erasures", "alerts that an \"erase\" step tried to erase"),
     Counter {
         name: "hidden_changes",
         about: "peak number of stored changes that were erased or pruned on one node",
         read: |simulation| simulation.world.monitor.hidden_changes_max as u64,
     },
-    own!("restored_disks", "stores that were rolled back to a snapshot or backup"),
+    own!(
+        "restored_disks",
+        "stores that were rolled back to a snapshot or backup"
+    ),
     own!("wiped_disks", "non-empty stores that were erased"),
-    own!("clock_changes", "wall clocks that were skewed or started to drift"),
+    own!(
+        "clock_changes",
+        "wall clocks that were skewed or started to drift"
+    ),
     own!("joined", "members that joined"),
     own!("left", "members that left"),
     own!("revoked", "keys that were revoked"),
     own!("writes", "attempted writes"),
     own!("sealed", "alerts that were sealed for one other member"),
     own!("replayed", "trace events that were replayed"),
-    own!("dropped_by_filter", "UDP or TCP packets dropped by `block` (netns)"),
-    own!("dropped_by_queue", "packets dropped because a link queue was full (netns)"),
-    own!("lost_sectors", "unflushed sectors lost on power loss (netns)"),
-    own!("upgrades", "nodes that changed their software version (netns)"),
-    own!("limited", "processes whose CPU, memory or open files were limited (netns)"),
-    own!("bad_readers", "subscribers and webhook receivers that started to fail (netns)"),
+    own!(
+        "dropped_by_filter",
+        "UDP or TCP packets dropped by `block` (netns)"
+    ),
+    own!(
+        "dropped_by_queue",
+        "packets dropped because a link queue was full (netns)"
+    ),
+    own!(
+        "lost_sectors",
+        "unflushed sectors lost on power loss (netns)"
+    ),
+    own!(
+        "upgrades",
+        "nodes that changed their software version (netns)"
+    ),
+    own!(
+        "limited",
+        "processes whose CPU, memory or open files were limited (netns)"
+    ),
+    own!(
+        "bad_readers",
+        "subscribers and webhook receivers that started to fail (netns)"
+    ),
     own!("polls", "TAXII pages that were read (netns)"),
     own!("checks", "executed \"check\" steps"),
     Counter {
@@ -165,13 +242,26 @@ pub const COUNTERS: &[Counter] = &[
     Counter {
         name: "fruitless",
         about: "requests that received an empty response",
-        read: |simulation| simulation.world.monitor.requests.values().map(|stats| stats.empty_total).sum(),
+        read: |simulation| {
+            simulation
+                .world
+                .monitor
+                .requests
+                .values()
+                .map(|stats| stats.empty_total)
+                .sum()
+        },
     },
     Counter {
         name: "fruitless_peak",
         about: "peak number of empty responses from one peer to one node in 5 s",
         read: |simulation| {
-            let peaks = simulation.world.monitor.requests.values().map(|stats| u64::from(stats.empty_peak));
+            let peaks = simulation
+                .world
+                .monitor
+                .requests
+                .values()
+                .map(|stats| u64::from(stats.empty_peak));
             peaks.max().unwrap_or(0)
         },
     },
@@ -183,17 +273,32 @@ pub const COUNTERS: &[Counter] = &[
     Counter {
         name: "forks",
         about: "detections of two different entries with the same log and sequence number",
-        read: |simulation| count_events(simulation, |event| matches!(event, ReplicaEvent::Forked { .. })),
+        read: |simulation| {
+            count_events(simulation, |event| {
+                matches!(event, ReplicaEvent::Forked { .. })
+            })
+        },
     },
     Counter {
         name: "fork_proofs",
         about: "fork proofs stored, summed over all nodes",
-        read: |simulation| simulation.world.nodes.iter().map(|node| node.disk.durable().forks.len() as u64).sum(),
+        read: |simulation| {
+            simulation
+                .world
+                .nodes
+                .iter()
+                .map(|node| node.disk.durable().forks.len() as u64)
+                .sum()
+        },
     },
     Counter {
         name: "new_incarnations",
         about: "running stores that started a new incarnation",
-        read: |simulation| count_events(simulation, |event| matches!(event, ReplicaEvent::NewIncarnation { .. })),
+        read: |simulation| {
+            count_events(simulation, |event| {
+                matches!(event, ReplicaEvent::NewIncarnation { .. })
+            })
+        },
     },
     Counter {
         name: "vatra_panics_total",
@@ -204,7 +309,12 @@ pub const COUNTERS: &[Counter] = &[
 ];
 
 fn count_events(simulation: &Simulation, predicate: impl Fn(&ReplicaEvent) -> bool) -> u64 {
-    simulation.world.replica_events.iter().filter(|(_, event)| predicate(event)).count() as u64
+    simulation
+        .world
+        .replica_events
+        .iter()
+        .filter(|(_, event)| predicate(event))
+        .count() as u64
 }
 
 /// Names and descriptions of the per-node counters, which a scenario step's `when` condition can test.
@@ -223,7 +333,9 @@ pub(super) fn node_value(simulation: &Simulation, node: usize, counter: &str) ->
     match counter {
         "entries" => state.disk.durable().entries.len() as u64,
         "acknowledged" => state.acknowledged.len() as u64,
-        "links" => (0..simulation.world.nodes.len()).filter(|peer| simulation.world.is_up(node, *peer)).count() as u64,
+        "links" => (0..simulation.world.nodes.len())
+            .filter(|peer| simulation.world.is_up(node, *peer))
+            .count() as u64,
         "runs" => state.run,
         "fork_proofs" => state.disk.durable().forks.len() as u64,
         _ => 0,
@@ -233,5 +345,8 @@ pub(super) fn node_value(simulation: &Simulation, node: usize, counter: &str) ->
 /// Returns the value of a counter, or 0 if the name is unknown. Names are validated when the scenario is loaded.
 #[must_use]
 pub(super) fn value(simulation: &Simulation, name: &str) -> u64 {
-    COUNTERS.iter().find(|counter| counter.name == name).map_or(0, |counter| (counter.read)(simulation))
+    COUNTERS
+        .iter()
+        .find(|counter| counter.name == name)
+        .map_or(0, |counter| (counter.read)(simulation))
 }

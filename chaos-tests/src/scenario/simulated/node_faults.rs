@@ -37,7 +37,9 @@ impl Simulation {
         share: Option<Share>,
     ) {
         match fault {
-            DiskFault::Eio => self.world.fail_writes(node, share.map_or(0, Share::permille)),
+            DiskFault::Eio => self
+                .world
+                .fail_writes(node, share.map_or(0, Share::permille)),
             DiskFault::Slow | DiskFault::FsyncDelay => {
                 self.world.slow_disk(node, true);
                 let delay_us = delay.map_or(0, |delay| delay.low.0);
@@ -66,7 +68,10 @@ impl Simulation {
         }
         let clone = self.world.clone_node(node);
         let name = format!("{}-copy", self.names[node]);
-        self.log(&format!("{name} started as a clone of {}", self.names[node]));
+        self.log(&format!(
+            "{name} started as a clone of {}",
+            self.names[node]
+        ));
         self.names.push(name);
         self.writers.push(self.writers[node]);
         self.members.push(true);
@@ -75,8 +80,12 @@ impl Simulation {
 
     /// Permanently stops the clones that step `fault_id` started.
     pub(super) fn stop_clones(&mut self, fault_id: FaultId) {
-        let own: Vec<usize> =
-            self.clones.iter().filter(|(other, _, _)| *other == fault_id).map(|(_, clone, _)| *clone).collect();
+        let own: Vec<usize> = self
+            .clones
+            .iter()
+            .filter(|(other, _, _)| *other == fault_id)
+            .map(|(_, clone, _)| *clone)
+            .collect();
         for clone in own {
             self.members[clone] = false;
             self.world.crash(clone, Keep::Unsynced);
@@ -92,47 +101,88 @@ impl Simulation {
     }
 
     /// Imports the bundle `name` on `node`, `times` times.
-    pub(super) fn import(&mut self, node: usize, name: &Option<Label>, damage: Option<Damage>, times: u64) {
+    pub(super) fn import(
+        &mut self,
+        node: usize,
+        name: &Option<Label>,
+        damage: Option<Damage>,
+        times: u64,
+    ) {
         let Some(image) = self.bundles.get(name).cloned() else {
             return self.log("import skipped: the bundle does not exist yet");
         };
         if !self.world.nodes[node].is_running() {
-            return self.log(&format!("import skipped: {} is not running", self.names[node]));
+            return self.log(&format!(
+                "import skipped: {} is not running",
+                self.names[node]
+            ));
         }
         let is_complete = damage != Some(Damage::Truncated);
         let mut read = BTreeSet::new();
         for _ in 0..times {
             let before = read.len();
             self.read_bundle(node, &image, is_complete, &mut read);
-            self.count(if read.len() > before { "imports" } else { "imports_again" }, 1);
+            self.count(
+                if read.len() > before {
+                    "imports"
+                } else {
+                    "imports_again"
+                },
+                1,
+            );
         }
     }
 
     /// Passes the entries of a bundle to `node`, and adds the hashes of those that it has not stored to `read`.
-    fn read_bundle(&mut self, node: usize, image: &Image, is_complete: bool, read: &mut BTreeSet<EntryHash>) {
+    fn read_bundle(
+        &mut self,
+        node: usize,
+        image: &Image,
+        is_complete: bool,
+        read: &mut BTreeSet<EntryHash>,
+    ) {
         let mut entries = image.bundle_entries();
         if !is_complete {
             entries.truncate(entries.len() / 2);
         }
         for part in entries.chunks(IMPORT_BATCH_ENTRIES) {
-            let Some(replica) = self.world.nodes[node].replica() else { return };
+            let Some(replica) = self.world.nodes[node].replica() else {
+                return;
+            };
             // Skip logs that the importing node does not trust.
             let descriptors = image.logs.values().map(|row| row.descriptor.clone());
-            let logs: Vec<_> = descriptors.filter_map(|known| replica.trust().check_log(known).ok()).collect();
-            let known = |entry: &&Arc<CheckedEntry>| logs.iter().any(|log| log.id == entry.header().log);
+            let logs: Vec<_> = descriptors
+                .filter_map(|known| replica.trust().check_log(known).ok())
+                .collect();
+            let known =
+                |entry: &&Arc<CheckedEntry>| logs.iter().any(|log| log.id == entry.header().log);
             let entries: Vec<_> = part.iter().filter(known).cloned().collect();
             let disk = self.world.nodes[node].disk.durable();
             let is_new = |entry: &&Arc<CheckedEntry>| {
-                disk.entry(entry.header().log, entry.header().seq.0, entry.hash()).is_none()
+                disk.entry(entry.header().log, entry.header().seq.0, entry.hash())
+                    .is_none()
             };
             read.extend(entries.iter().filter(is_new).map(|entry| entry.hash()));
-            self.world.feed(node, Input::Entries { peer: None, request: None, logs, entries });
+            self.world.feed(
+                node,
+                Input::Entries {
+                    peer: None,
+                    request: None,
+                    logs,
+                    entries,
+                },
+            );
         }
     }
 
     /// Activates a Byzantine act on `node`.
     pub(super) fn start_act(&mut self, fault_id: FaultId, node: usize, act: Act) {
-        self.acts.push(ActiveAct { fault_id, node, act, is_counted: false });
+        self.acts.push(ActiveAct {
+            fault_id,
+            node,
+            act,
+            is_counted: false,
+        });
         self.apply_acts(node);
         self.count_acts(node);
     }
@@ -159,7 +209,12 @@ impl Simulation {
     }
 
     fn apply_acts(&mut self, node: usize) {
-        let acts: Vec<Act> = self.acts.iter().filter(|active| active.node == node).map(|active| active.act).collect();
+        let acts: Vec<Act> = self
+            .acts
+            .iter()
+            .filter(|active| active.node == node)
+            .map(|active| active.act)
+            .collect();
         self.world.make_hostile(node, &acts);
     }
 }

@@ -54,7 +54,9 @@ impl Simulation {
         convergence.traffic = Some(self.measure_traffic(&convergence));
         self.check_all();
         if convergence.all_time.is_some() {
-            self.world.violations.extend(checks::s13_deletion::everywhere(&self.world));
+            self.world
+                .violations
+                .extend(checks::s13_deletion::everywhere(&self.world));
         }
         convergence
     }
@@ -69,7 +71,12 @@ impl Simulation {
     /// Captures the `must_bite` counters now, because the faults of later phases come from the harness, not from the
     /// scenario.
     fn capture_step_counters(&mut self) {
-        let names: Vec<String> = self.scenario.must_bite.iter().map(|(name, _)| name.clone()).collect();
+        let names: Vec<String> = self
+            .scenario
+            .must_bite
+            .iter()
+            .map(|(name, _)| name.clone())
+            .collect();
         let count = |name: String| {
             let value = counters::value(self, &name);
             (name, value)
@@ -90,21 +97,38 @@ impl Simulation {
         for (fault_id, _, _) in self.clones.clone() {
             self.stop_clones(fault_id);
         }
-        let broken: Vec<usize> = plan.keep_broken.iter().filter_map(|name| self.index(name)).collect();
+        let broken: Vec<usize> = plan
+            .keep_broken
+            .iter()
+            .filter_map(|name| self.index(name))
+            .collect();
         let candidates: Vec<usize> = (0..self.names.len())
             .filter(|node| self.members[*node] && !broken.contains(node) && !self.is_hostile(*node))
             .collect();
         let core = largest_component(&self.world, &candidates);
-        self.log(&format!("healed: {}; kept broken: {}", self.list(&core), self.list(&broken)));
+        self.log(&format!(
+            "healed: {}; kept broken: {}",
+            self.list(&core),
+            self.list(&broken)
+        ));
         convergence.core = core.iter().map(|node| self.names[*node].clone()).collect();
-        convergence.broken = broken.iter().map(|node| self.names[*node].clone()).collect();
-        for node in (0..self.names.len()).filter(|node| !core.contains(node) && !broken.contains(node)) {
+        convergence.broken = broken
+            .iter()
+            .map(|node| self.names[*node].clone())
+            .collect();
+        for node in
+            (0..self.names.len()).filter(|node| !core.contains(node) && !broken.contains(node))
+        {
             let reason = match (self.members[node], self.is_hostile(node)) {
                 (false, _) => "no members",
                 (true, true) => "hostile",
                 (true, false) => "unlinked",
             };
-            convergence.outside.entry(reason.to_owned()).or_default().push(self.names[node].clone());
+            convergence
+                .outside
+                .entry(reason.to_owned())
+                .or_default()
+                .push(self.names[node].clone());
         }
         let mut rng = SimRng::new(self.world.setup.seed, "what stays broken");
         let fault_id = self.next_fault_id();
@@ -119,11 +143,16 @@ impl Simulation {
         }
         self.repair(&core, |from, to| core.contains(&from) && core.contains(&to));
         let began = self.world.now_ms();
-        for &node in core.iter().filter(|node| self.can_write(**node)).collect::<Vec<_>>() {
+        for &node in core
+            .iter()
+            .filter(|node| self.can_write(**node))
+            .collect::<Vec<_>>()
+        {
             self.write(node);
         }
         self.run_until(began + POLL_INTERVAL_MS.min(self.scenario.settle.ms()));
-        convergence.core_time = self.await_convergence(&core, began, self.scenario.settle.ms(), "the healed core");
+        convergence.core_time =
+            self.await_convergence(&core, began, self.scenario.settle.ms(), "the healed core");
     }
 
     /// Heals all honest members and waits for them to converge.
@@ -131,8 +160,9 @@ impl Simulation {
         if convergence.core_time.is_none() {
             return;
         }
-        let all: Vec<usize> =
-            (0..self.names.len()).filter(|node| self.members[*node] && self.world.is_honest(*node)).collect();
+        let all: Vec<usize> = (0..self.names.len())
+            .filter(|node| self.members[*node] && self.world.is_honest(*node))
+            .collect();
         self.log("healed all nodes");
         self.repair(&all, |_, _| true);
         let began = self.world.now_ms();
@@ -162,8 +192,12 @@ impl Simulation {
             }
             if now - began >= settle_ms {
                 let state = checks::l2_convergence::describe(&self.world);
-                let message = format!("{subject} did not converge within {}\n{state}", Span(settle_ms * 1_000));
-                self.violations.push(Violation::new("L2", now, message.trim_end().to_owned()));
+                let message = format!(
+                    "{subject} did not converge within {}\n{state}",
+                    Span(settle_ms * 1_000)
+                );
+                self.violations
+                    .push(Violation::new("L2", now, message.trim_end().to_owned()));
                 return None;
             }
             // Make the last check exactly at the deadline.
@@ -178,14 +212,26 @@ impl Simulation {
     pub fn have_converged(&self, nodes: &[usize]) -> bool {
         let hostile = self.world.hostile_logs();
         if hostile.is_empty() {
-            return checks::l2_convergence::subset_converged(&self.world, |node| nodes.contains(&node));
+            return checks::l2_convergence::subset_converged(&self.world, |node| {
+                nodes.contains(&node)
+            });
         }
-        let running = nodes.iter().filter(|node| self.is_started(**node)).map(|node| &self.world.nodes[*node]);
+        let running = nodes
+            .iter()
+            .filter(|node| self.is_started(**node))
+            .map(|node| &self.world.nodes[*node]);
         let mut stored = running.map(|node| {
-            let own = node.disk.durable().entry_keys().into_iter().filter(|(log, _, _)| !hostile.contains(log));
+            let own = node
+                .disk
+                .durable()
+                .entry_keys()
+                .into_iter()
+                .filter(|(log, _, _)| !hostile.contains(log));
             (node.pending.is_empty(), own.collect::<Vec<_>>())
         });
-        let Some((is_idle, first)) = stored.next() else { return true };
+        let Some((is_idle, first)) = stored.next() else {
+            return true;
+        };
         is_idle && stored.all(|(is_idle, other)| is_idle && other == first)
     }
 

@@ -17,21 +17,46 @@ impl Simulation {
         if !self.can_write(node) {
             return;
         }
-        let cancel =
-            |record| LocalOp::PatchAlert { record, patch: Box::new(AlertPatch::status(AlertStatus::Cancelled)) };
-        let erase = |record| LocalOp::Erase { record, reason: "personal data".to_owned() };
+        let cancel = |record| LocalOp::PatchAlert {
+            record,
+            patch: Box::new(AlertPatch::status(AlertStatus::Cancelled)),
+        };
+        let erase = |record| LocalOp::Erase {
+            record,
+            reason: "personal data".to_owned(),
+        };
         let (counter, ops): (_, Vec<LocalOp>) = match action {
             Action::ImportSource { items, .. } => {
-                let (items, revision) = (items.map_or(SOURCE_ITEMS, |items| items.0), self.world.now_ms());
-                ("source_items", (0..items).map(|item| self.world.import_op(node, item, revision)).collect())
+                let (items, revision) = (
+                    items.map_or(SOURCE_ITEMS, |items| items.0),
+                    self.world.now_ms(),
+                );
+                (
+                    "source_items",
+                    (0..items)
+                        .map(|item| self.world.import_op(node, item, revision))
+                        .collect(),
+                )
             }
             Action::Cancel { alerts, .. } => {
                 let count = alerts.map_or(1, |count| count.0);
-                ("cancellations", self.own_alerts(node, action, count).into_iter().map(cancel).collect())
+                (
+                    "cancellations",
+                    self.own_alerts(node, action, count)
+                        .into_iter()
+                        .map(cancel)
+                        .collect(),
+                )
             }
             Action::Erase { alerts, .. } => {
                 let count = alerts.map_or(1, |count| count.0);
-                ("erasures", self.own_alerts(node, action, count).into_iter().map(erase).collect())
+                (
+                    "erasures",
+                    self.own_alerts(node, action, count)
+                        .into_iter()
+                        .map(erase)
+                        .collect(),
+                )
             }
             _ => unreachable!("the caller passes only these verbs"),
         };
@@ -44,12 +69,17 @@ impl Simulation {
     /// Selects up to `count` random alerts that the node's member owns. About half are imported, if there are any.
     fn own_alerts(&self, node: usize, action: &Action, count: u64) -> Vec<RecordId> {
         let mut rng = self.step_rng(action);
-        let own = self.world.monitor.intents.alerts_of(self.world.nodes[node].site.member);
+        let own = self
+            .world
+            .monitor
+            .intents
+            .alerts_of(self.world.nodes[node].site.member);
         let (imported, written): (Vec<_>, Vec<_>) = own.partition(|(_, is_import)| *is_import);
         let mut chosen: Vec<RecordId> = (0..count)
             .filter_map(|_| {
                 let is_import = written.is_empty() || (!imported.is_empty() && rng.permille(500));
-                rng.pick(if is_import { &imported } else { &written }).map(|(record, _)| *record)
+                rng.pick(if is_import { &imported } else { &written })
+                    .map(|(record, _)| *record)
             })
             .collect();
         chosen.sort();

@@ -36,13 +36,20 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
         .chain(all_names().filter(|name| joiners.contains(name)))
         .collect();
     let founders = names.iter().filter(|name| !joiners.contains(*name)).count();
-    let is_observer: Vec<bool> = names.iter().map(|name| scenario.mesh.observers.contains(name)).collect();
+    let is_observer: Vec<bool> = names
+        .iter()
+        .map(|name| scenario.mesh.observers.contains(name))
+        .collect();
 
     let mut federation = Federation::with_founders("simulated", seed, names.len(), founders.max(1));
     if is_observer.iter().take(founders).any(|is| *is) {
         federation.next_epoch(|epoch| {
             for (member, is_observer) in epoch.members.iter_mut().zip(&is_observer) {
-                member.role = if *is_observer { MemberRole::Observer } else { MemberRole::Member };
+                member.role = if *is_observer {
+                    MemberRole::Observer
+                } else {
+                    MemberRole::Member
+                };
             }
         });
     }
@@ -50,17 +57,27 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
     // A node cannot start with a charter that does not list it. Later joiners get the real charter when they join.
     let full = Federation::new("simulated", seed, names.len());
     for (index, site) in sites.iter_mut().enumerate() {
-        let charter = if index < founders { federation.charter() } else { full.charter() };
+        let charter = if index < founders {
+            federation.charter()
+        } else {
+            full.charter()
+        };
         site.charter = charter.clone();
     }
     let cost = configured_conditions(scenario, "", "").cost;
-    let setup = Setup { cost: cost_of(cost), ..Setup::new(seed, names.len()) };
+    let setup = Setup {
+        cost: cost_of(cost),
+        ..Setup::new(seed, names.len())
+    };
     let mut world = World::with_sites(setup, federation, sites);
     world.latencies.start();
     let linked = links_of(scenario);
     let index = |name: &str| names.iter().position(|other| other == name);
-    let pairs: Vec<(usize, usize)> =
-        linked.iter().filter_map(|(a, b)| Some((index(a)?, index(b)?))).map(|(a, b)| (a.min(b), a.max(b))).collect();
+    let pairs: Vec<(usize, usize)> = linked
+        .iter()
+        .filter_map(|(a, b)| Some((index(a)?, index(b)?)))
+        .map(|(a, b)| (a.min(b), a.max(b)))
+        .collect();
     world.links.retain(|a, b| pairs.contains(&(a, b)));
     for (a, b) in pairs {
         for (from, to) in [(a, b), (b, a)] {
@@ -80,7 +97,12 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
     }
     let writers = is_observer.iter().map(|is| !is).collect();
     let members = names.iter().map(|name| !joiners.contains(name)).collect();
-    InitialState { world, names, writers, members }
+    InitialState {
+        world,
+        names,
+        writers,
+        members,
+    }
 }
 
 impl Network for World {

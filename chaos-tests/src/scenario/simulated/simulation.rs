@@ -78,7 +78,12 @@ pub(super) enum Task {
     /// Restarts a node, unless it has been started since this task was scheduled.
     Restart { node: usize, run: u64 },
     /// Applies one second of clock drift; `gain_us` is the drift per second.
-    Drift { fault_id: FaultId, node: usize, gain_us: i64, remainder_us: i64 },
+    Drift {
+        fault_id: FaultId,
+        node: usize,
+        gain_us: i64,
+        remainder_us: i64,
+    },
     /// Performs the next write of the workload.
     Write,
     /// Checks which pending writes have completed.
@@ -94,7 +99,12 @@ impl Simulation {
     /// Creates the initial state of a run and schedules the steps of `plan`.
     #[must_use]
     pub fn new(scenario: &Scenario, plan: Plan, seed: u64) -> Simulation {
-        let InitialState { world, names, writers, members } = build_world(scenario, &plan, seed);
+        let InitialState {
+            world,
+            names,
+            writers,
+            members,
+        } = build_world(scenario, &plan, seed);
         let mut simulation = Simulation {
             scenario: scenario.clone(),
             world,
@@ -181,7 +191,8 @@ impl Simulation {
     }
 
     fn run_to(&mut self, at_ms: u64) {
-        self.world.run_for(at_ms.saturating_sub(self.world.now_ms()));
+        self.world
+            .run_for(at_ms.saturating_sub(self.world.now_ms()));
     }
 
     fn act(&mut self, task: Task) {
@@ -196,7 +207,12 @@ impl Simulation {
                     self.retry_failed_start(node, run);
                 }
             }
-            Task::Drift { fault_id, node, gain_us, remainder_us } => self.drift(fault_id, node, gain_us, remainder_us),
+            Task::Drift {
+                fault_id,
+                node,
+                gain_us,
+                remainder_us,
+            } => self.drift(fault_id, node, gain_us, remainder_us),
             Task::Write => self.write_next(),
             Task::PollWrites => self.poll_writes(),
             Task::Poll => self.poll(),

@@ -44,23 +44,55 @@ impl Simulation {
     /// # Errors
     ///
     /// Returns the reason if this run does not allow a meaningful measurement.
-    pub(super) fn measure_traffic(&mut self, convergence: &Convergence) -> Result<Traffic, &'static str> {
+    pub(super) fn measure_traffic(
+        &mut self,
+        convergence: &Convergence,
+    ) -> Result<Traffic, &'static str> {
         if convergence.all_time.is_none() {
             return Err("the mesh did not converge");
         }
-        let members: Vec<usize> = (0..self.names.len()).filter(|node| self.members[*node]).collect();
-        if members.iter().any(|node| self.is_hostile(*node)) || !self.world.hostile_logs().is_empty() {
+        let members: Vec<usize> = (0..self.names.len())
+            .filter(|node| self.members[*node])
+            .collect();
+        if members.iter().any(|node| self.is_hostile(*node))
+            || !self.world.hostile_logs().is_empty()
+        {
             return Err("a member was Byzantine");
         }
-        let writers: Vec<usize> = members.iter().copied().filter(|node| self.can_write(*node)).collect();
+        let writers: Vec<usize> = members
+            .iter()
+            .copied()
+            .filter(|node| self.can_write(*node))
+            .collect();
         if writers.is_empty() || members.len() < 2 {
             return Err("the mesh has no writer or no second node");
         }
         let is_metered = !r4_traffic::metered(&self.world).is_empty();
-        let is_pruning_slowly = is_metered && self.world.federation.charter().current().retention.is_some();
-        let wait_ms = if is_pruning_slowly { QUIESCENCE_WAIT_PRUNING_MS_MAX } else { QUIESCENCE_WAIT_MS_MAX };
-        if !self.await_quiescence(if is_metered { QUIESCENCE_METERED_MS } else { QUIESCENCE_MS }, wait_ms) {
-            self.world.violation(format!("entries are still being sent {} s after convergence (R4)", wait_ms / 1_000));
+        let is_pruning_slowly = is_metered
+            && self
+                .world
+                .federation
+                .charter()
+                .current()
+                .retention
+                .is_some();
+        let wait_ms = if is_pruning_slowly {
+            QUIESCENCE_WAIT_PRUNING_MS_MAX
+        } else {
+            QUIESCENCE_WAIT_MS_MAX
+        };
+        if !self.await_quiescence(
+            if is_metered {
+                QUIESCENCE_METERED_MS
+            } else {
+                QUIESCENCE_MS
+            },
+            wait_ms,
+        ) {
+            self.world.violation(format!(
+                "entries are still being sent {} s after convergence (R4)",
+                wait_ms / 1_000
+            ));
             return Err("the mesh did not become quiescent");
         }
         let before = self.world.tally.clone();
@@ -68,8 +100,14 @@ impl Simulation {
             self.write(*writer);
             self.run_for(PAUSE_MS);
         }
-        let (began, settle) = (self.world.now_ms(), self.scenario.settle.ms().max(SETTLE_MS_MIN));
-        if self.await_convergence(&members, began, settle, "the healthy mesh").is_none() {
+        let (began, settle) = (
+            self.world.now_ms(),
+            self.scenario.settle.ms().max(SETTLE_MS_MIN),
+        );
+        if self
+            .await_convergence(&members, began, settle, "the healthy mesh")
+            .is_none()
+        {
             return Err("the mesh did not converge after the measurement writes");
         }
         self.run_for(DRAIN_MS);
@@ -77,10 +115,16 @@ impl Simulation {
             return Err("entries beyond an unfillable gap were sent to all nodes");
         }
         let found = r4_traffic::check(&before, &self.world.tally);
-        let spread = r4_traffic::amplification(&before, &self.world.tally).ok_or("too few deliveries to measure")?;
-        found.into_iter().for_each(|message| self.world.violation(message));
+        let spread = r4_traffic::amplification(&before, &self.world.tally)
+            .ok_or("too few deliveries to measure")?;
+        found
+            .into_iter()
+            .for_each(|message| self.world.violation(message));
         let idle_metered_bits = self.measure_idle();
-        Ok(Traffic { spread, idle_metered_bits })
+        Ok(Traffic {
+            spread,
+            idle_metered_bits,
+        })
     }
 
     /// Runs until no entry has been sent for `quiet_ms`. Returns `false` after `wait_ms`.
@@ -108,7 +152,9 @@ impl Simulation {
         let before = r4_traffic::metered(&self.world);
         self.run_for(IDLE_MS);
         let (peak, found) = r4_traffic::check_idle(&self.world, &before, IDLE_MS as f64 / 1_000.0);
-        found.into_iter().for_each(|message| self.world.violation(message));
+        found
+            .into_iter()
+            .for_each(|message| self.world.violation(message));
         peak
     }
 

@@ -16,15 +16,24 @@ impl Simulation {
     pub(super) fn begin(&mut self, occurrence: Occurrence) {
         let fault_id = self.next_fault_id();
         self.log(&occurrence.brief());
-        self.bands.push(StepInterval::of(&occurrence, self.world.now_ms()));
+        self.bands
+            .push(StepInterval::of(&occurrence, self.world.now_ms()));
         if let Some(duration) = occurrence.duration {
             let at = self.world.now_ms() + duration.ms();
             self.schedule(at, Task::End(fault_id));
         }
         let action = occurrence.action.clone();
-        let cuts = switches(&occurrence, &self.nodes_of(&action), &self.names, &self.world, self.step_rng(&action));
+        let cuts = switches(
+            &occurrence,
+            &self.nodes_of(&action),
+            &self.names,
+            &self.world,
+            self.step_rng(&action),
+        );
         self.active_steps.insert(fault_id, occurrence);
-        let Some(cuts) = cuts else { return self.perform(fault_id, &action) };
+        let Some(cuts) = cuts else {
+            return self.perform(fault_id, &action);
+        };
         for switch in cuts {
             match switch.after_ms {
                 0 => self.switch(fault_id, &switch),
@@ -38,16 +47,34 @@ impl Simulation {
         let nodes = self.nodes_of(action);
         match action {
             Action::Set { link, line } => {
-                self.network_faults.change(&self.world, fault_id, &self.names, link, *line);
-                self.network_faults.reshape(&mut self.world, &self.scenario, &self.names);
+                self.network_faults
+                    .change(&self.world, fault_id, &self.names, link, *line);
+                self.network_faults
+                    .reshape(&mut self.world, &self.scenario, &self.names);
             }
             Action::Pause { .. } => nodes.iter().for_each(|node| self.world.pause(*node)),
-            Action::Disk { delay, fault, share, .. } => {
-                nodes.iter().for_each(|node| self.start_disk_fault(*node, *fault, *delay, *share));
+            Action::Disk {
+                delay,
+                fault,
+                share,
+                ..
+            } => {
+                nodes
+                    .iter()
+                    .for_each(|node| self.start_disk_fault(*node, *fault, *delay, *share));
             }
-            Action::Clone { .. } => nodes.iter().for_each(|node| self.start_clone(fault_id, *node)),
-            Action::Clock { drift, jump, offset, .. } => self.change_clocks(fault_id, &nodes, [*offset, *jump, *drift]),
-            Action::Byz { act, .. } => nodes.iter().for_each(|node| self.start_act(fault_id, *node, *act)),
+            Action::Clone { .. } => nodes
+                .iter()
+                .for_each(|node| self.start_clone(fault_id, *node)),
+            Action::Clock {
+                drift,
+                jump,
+                offset,
+                ..
+            } => self.change_clocks(fault_id, &nodes, [*offset, *jump, *drift]),
+            Action::Byz { act, .. } => nodes
+                .iter()
+                .for_each(|node| self.start_act(fault_id, *node, *act)),
             _ => self.perform_instant(&nodes, action),
         }
     }
@@ -55,26 +82,34 @@ impl Simulation {
     /// Performs an instantaneous action, which leaves nothing to undo.
     fn perform_instant(&mut self, nodes: &[usize], action: &Action) {
         match action {
-            Action::Kill { restart_after, .. } => self.take_down(nodes, *restart_after, |simulation, node| {
-                simulation.count("kills", 1);
-                simulation.world.crash_randomly(node);
-            }),
-            Action::Stop { restart_after, .. } => self.take_down(nodes, *restart_after, |simulation, node| {
-                simulation.count("kills", 1);
-                simulation.world.crash(node, Keep::Unsynced);
-            }),
-            Action::PowerLoss { keep, restart_after, .. } => {
+            Action::Kill { restart_after, .. } => {
                 self.take_down(nodes, *restart_after, |simulation, node| {
-                    simulation.count("power_losses", 1);
-                    match keep {
-                        Some(Unsynced::Nothing) => simulation.world.crash(node, Keep::Nothing),
-                        Some(Unsynced::All) => simulation.world.crash(node, Keep::Unsynced),
-                        Some(Unsynced::Torn) => simulation.world.crash_with_torn_write(node),
-                        Some(Unsynced::Random) | None => simulation.world.crash_randomly(node),
-                    }
+                    simulation.count("kills", 1);
+                    simulation.world.crash_randomly(node);
                 })
             }
-            Action::Start { .. } | Action::PowerOn { .. } => nodes.iter().for_each(|node| self.start(*node)),
+            Action::Stop { restart_after, .. } => {
+                self.take_down(nodes, *restart_after, |simulation, node| {
+                    simulation.count("kills", 1);
+                    simulation.world.crash(node, Keep::Unsynced);
+                })
+            }
+            Action::PowerLoss {
+                keep,
+                restart_after,
+                ..
+            } => self.take_down(nodes, *restart_after, |simulation, node| {
+                simulation.count("power_losses", 1);
+                match keep {
+                    Some(Unsynced::Nothing) => simulation.world.crash(node, Keep::Nothing),
+                    Some(Unsynced::All) => simulation.world.crash(node, Keep::Unsynced),
+                    Some(Unsynced::Torn) => simulation.world.crash_with_torn_write(node),
+                    Some(Unsynced::Random) | None => simulation.world.crash_randomly(node),
+                }
+            }),
+            Action::Start { .. } | Action::PowerOn { .. } => {
+                nodes.iter().for_each(|node| self.start(*node))
+            }
             Action::Bitflip { count, rows, .. } => {
                 let count = count.map_or(1, |count| usize::try_from(count.0).unwrap_or(1));
                 nodes.iter().for_each(|node| match rows {
@@ -83,20 +118,36 @@ impl Simulation {
                 });
             }
             Action::Bundle { name, .. } => self.export_bundle(nodes, name),
-            Action::Import { damage, name, times, .. } => {
+            Action::Import {
+                damage,
+                name,
+                times,
+                ..
+            } => {
                 let times = times.map_or(1, |times| times.0);
-                nodes.iter().for_each(|node| self.import(*node, name, *damage, times));
+                nodes
+                    .iter()
+                    .for_each(|node| self.import(*node, name, *damage, times));
             }
-            Action::Write { .. } => nodes.iter().for_each(|node| self.write_alerts(*node, action)),
+            Action::Write { .. } => nodes
+                .iter()
+                .for_each(|node| self.write_alerts(*node, action)),
             Action::SnapshotDisk { name, .. } | Action::Backup { name, .. } => {
                 for &node in nodes {
                     let image = self.world.nodes[node].disk.backup();
                     self.backups.insert((node, name.clone()), image);
                 }
             }
-            Action::RestoreDisk { name, restart_after, .. } | Action::Restore { name, restart_after, .. } => {
-                self.restore(nodes, name, *restart_after)
+            Action::RestoreDisk {
+                name,
+                restart_after,
+                ..
             }
+            | Action::Restore {
+                name,
+                restart_after,
+                ..
+            } => self.restore(nodes, name, *restart_after),
             Action::WipeDisk { restart_after, .. } => {
                 self.take_down(nodes, *restart_after, |_, _| {});
                 for &node in nodes {
@@ -111,9 +162,13 @@ impl Simulation {
             Action::ReplaceRoot { .. } => nodes.iter().for_each(|node| self.replace_root(*node)),
             Action::RotateKey { .. } => nodes.iter().for_each(|node| self.rotate_key(*node)),
             Action::Rekey { .. } => nodes.iter().for_each(|node| self.rekey(*node)),
-            Action::Retention { grace, period } => self.set_retention(period.low, grace.map(|grace| grace.low)),
+            Action::Retention { grace, period } => {
+                self.set_retention(period.low, grace.map(|grace| grace.low))
+            }
             Action::ImportSource { .. } | Action::Cancel { .. } | Action::Erase { .. } => {
-                nodes.iter().for_each(|node| self.change_records(*node, action));
+                nodes
+                    .iter()
+                    .for_each(|node| self.change_records(*node, action));
             }
             Action::Heal { link, node } => self.heal(link.as_ref(), node.is_none(), nodes),
             Action::Check { within, .. } => self.check(nodes, *within),
@@ -123,15 +178,20 @@ impl Simulation {
 
     /// Ends step `fault_id` and undoes its effects.
     pub(super) fn end(&mut self, fault_id: FaultId) {
-        let Some(occurrence) = self.active_steps.remove(&fault_id) else { return };
+        let Some(occurrence) = self.active_steps.remove(&fault_id) else {
+            return;
+        };
         self.log(&format!("end of {}", occurrence.action.brief()));
         let nodes = self.nodes_of(&occurrence.action);
         match occurrence.action {
             Action::Set { .. } => {
                 self.network_faults.end(&mut self.world, fault_id);
-                self.network_faults.reshape(&mut self.world, &self.scenario, &self.names);
+                self.network_faults
+                    .reshape(&mut self.world, &self.scenario, &self.names);
             }
-            Action::Disk { fault, .. } => nodes.iter().for_each(|node| self.end_disk_fault(*node, fault)),
+            Action::Disk { fault, .. } => nodes
+                .iter()
+                .for_each(|node| self.end_disk_fault(*node, fault)),
             Action::Pause { .. } => nodes.iter().for_each(|node| self.world.resume(*node)),
             Action::Clone { .. } => self.stop_clones(fault_id),
             Action::Byz { .. } => nodes.iter().for_each(|node| self.stop_act(fault_id, *node)),
@@ -148,18 +208,31 @@ impl Simulation {
     /// Returns the indices of the nodes that `action` selects, or of all nodes if it has no selector.
     fn nodes_of(&self, action: &Action) -> Vec<usize> {
         match action.nodes() {
-            Some(nodes) => nodes.names().iter().filter_map(|name| self.index(name)).collect(),
-            None => self.scenario.node_names().filter_map(|name| self.index(name)).collect(),
+            Some(nodes) => nodes
+                .names()
+                .iter()
+                .filter_map(|name| self.index(name))
+                .collect(),
+            None => self
+                .scenario
+                .node_names()
+                .filter_map(|name| self.index(name))
+                .collect(),
         }
     }
 
     /// Returns a random generator for `action` that is independent of all other steps.
     pub(super) fn step_rng(&self, action: &Action) -> SimRng {
-        SimRng::new(self.world.setup.seed, &format!("{} at {}", action.brief(), self.world.now_ms()))
+        SimRng::new(
+            self.world.setup.seed,
+            &format!("{} at {}", action.brief(), self.world.now_ms()),
+        )
     }
 
     pub(super) fn switch(&mut self, fault_id: FaultId, switch: &Switch) {
-        let count = self.network_faults.switch(&mut self.world, fault_id, switch);
+        let count = self
+            .network_faults
+            .switch(&mut self.world, fault_id, switch);
         self.count("cuts", count);
     }
 
@@ -187,7 +260,13 @@ impl Simulation {
         const RESTART_DELAY_MS: u64 = 2_000;
         let state = &self.world.nodes[node];
         if state.core.is_none() && state.run != run {
-            self.schedule(self.world.now_ms() + RESTART_DELAY_MS, Task::Restart { node, run: state.run });
+            self.schedule(
+                self.world.now_ms() + RESTART_DELAY_MS,
+                Task::Restart {
+                    node,
+                    run: state.run,
+                },
+            );
         }
     }
 
@@ -201,21 +280,39 @@ impl Simulation {
         }
     }
 
-    fn restore(&mut self, nodes: &[usize], name: &Option<Label>, restart_after: Option<Between<Span>>) {
+    fn restore(
+        &mut self,
+        nodes: &[usize],
+        name: &Option<Label>,
+        restart_after: Option<Between<Span>>,
+    ) {
         for &node in nodes {
             // There is nothing to restore without an earlier snapshot or backup.
             let Some(image) = self.backups.get(&(node, name.clone())).cloned() else {
-                self.log(&format!("restore skipped: {} has no snapshot or backup", self.names[node]));
+                self.log(&format!(
+                    "restore skipped: {} has no snapshot or backup",
+                    self.names[node]
+                ));
                 continue;
             };
-            self.take_down(&[node], restart_after, |simulation, node| simulation.world.crash_randomly(node));
+            self.take_down(&[node], restart_after, |simulation, node| {
+                simulation.world.crash_randomly(node)
+            });
             self.count("restored_disks", 1);
             self.world.restore(node, image);
         }
     }
 
-    fn change_clocks(&mut self, fault_id: FaultId, nodes: &[usize], [offset, jump, drift]: [Option<Offset>; 3]) {
-        let before: Vec<(usize, i64)> = nodes.iter().map(|node| (*node, self.world.nodes[*node].skew_ms)).collect();
+    fn change_clocks(
+        &mut self,
+        fault_id: FaultId,
+        nodes: &[usize],
+        [offset, jump, drift]: [Option<Offset>; 3],
+    ) {
+        let before: Vec<(usize, i64)> = nodes
+            .iter()
+            .map(|node| (*node, self.world.nodes[*node].skew_ms))
+            .collect();
         self.clocks.insert(fault_id, before.clone());
         for (node, skew_before) in before {
             let mut gain_us = 0;
@@ -233,35 +330,62 @@ impl Simulation {
             }
             let is_skewed = gain_us != 0 || self.world.nodes[node].skew_ms != skew_before;
             // The clock of a stopped non-member is never read, so changing it has no effect.
-            self.count("clock_changes", u64::from(is_skewed && (self.members[node] || self.is_started(node))));
+            self.count(
+                "clock_changes",
+                u64::from(is_skewed && (self.members[node] || self.is_started(node))),
+            );
         }
     }
 
     /// Applies one second of drift to a clock, carrying the sub-millisecond remainder, and schedules the next second.
-    pub(super) fn drift(&mut self, fault_id: FaultId, node: usize, gain_us: i64, remainder_us: i64) {
+    pub(super) fn drift(
+        &mut self,
+        fault_id: FaultId,
+        node: usize,
+        gain_us: i64,
+        remainder_us: i64,
+    ) {
         if !self.drifting.contains(&fault_id) {
             return;
         }
         let remainder_us = remainder_us + gain_us;
         self.world.nodes[node].skew_ms += remainder_us / 1_000;
         let at = self.world.now_ms() + 1_000;
-        self.schedule(at, Task::Drift { fault_id, node, gain_us, remainder_us: remainder_us % 1_000 });
+        self.schedule(
+            at,
+            Task::Drift {
+                fault_id,
+                node,
+                gain_us,
+                remainder_us: remainder_us % 1_000,
+            },
+        );
     }
 
     /// Performs a `heal` step: heals only `link` if it is given, and otherwise `nodes` and their links.
     fn heal(&mut self, link: Option<&Links>, is_all: bool, nodes: &[usize]) {
         if let Some(links) = link {
-            self.network_faults.clear(&mut self.world, |from, to| links.matches(&self.names[from], &self.names[to]));
-            self.network_faults.reshape(&mut self.world, &self.scenario, &self.names);
+            self.network_faults.clear(&mut self.world, |from, to| {
+                links.matches(&self.names[from], &self.names[to])
+            });
+            self.network_faults
+                .reshape(&mut self.world, &self.scenario, &self.names);
             return;
         }
-        self.repair(nodes, |from, to| is_all || nodes.contains(&from) || nodes.contains(&to));
+        self.repair(nodes, |from, to| {
+            is_all || nodes.contains(&from) || nodes.contains(&to)
+        });
     }
 
     /// Heals the directions selected by `is_selected` and the disks and clocks of `nodes`, and starts those nodes.
-    pub(super) fn repair(&mut self, nodes: &[usize], is_selected: impl FnMut(usize, usize) -> bool) {
+    pub(super) fn repair(
+        &mut self,
+        nodes: &[usize],
+        is_selected: impl FnMut(usize, usize) -> bool,
+    ) {
         self.network_faults.clear(&mut self.world, is_selected);
-        self.network_faults.reshape(&mut self.world, &self.scenario, &self.names);
+        self.network_faults
+            .reshape(&mut self.world, &self.scenario, &self.names);
         for &node in nodes {
             self.world.nodes[node].skew_ms = 0;
             if self.members[node] {

@@ -26,7 +26,11 @@ pub struct Unsupported {
 }
 
 const fn unsupported(verb: &'static str, reason: &'static str) -> Unsupported {
-    Unsupported { verb, only: None, reason }
+    Unsupported {
+        verb,
+        only: None,
+        reason,
+    }
 }
 
 /// The verbs and argument values that only the process backends support.
@@ -38,22 +42,37 @@ pub const UNSUPPORTED: &[Unsupported] = &[
     unsupported("subscriber", "simulated nodes have no streams"),
     unsupported("webhook", "simulated nodes have no streams"),
     unsupported("upgrade", "simulated nodes run only the current version"),
-    Unsupported { verb: "disk", only: Some(("fault", "flip")), reason: "use \"bitflip\" to corrupt stored data" },
-    Unsupported { verb: "import", only: Some(("damage", "flipped")), reason: "simulated bundles are not files" },
+    Unsupported {
+        verb: "disk",
+        only: Some(("fault", "flip")),
+        reason: "use \"bitflip\" to corrupt stored data",
+    },
+    Unsupported {
+        verb: "import",
+        only: Some(("damage", "flipped")),
+        reason: "simulated bundles are not files",
+    },
 ];
 
 impl Unsupported {
     /// Returns whether `action` uses this unsupported feature.
     fn matches(&self, action: &Action) -> bool {
         let only = self.only.map(|(key, word)| format!("{key}={word}"));
-        action.row().name == self.verb && only.is_none_or(|only| action.brief().split(' ').any(|part| part == only))
+        action.row().name == self.verb
+            && only.is_none_or(|only| action.brief().split(' ').any(|part| part == only))
     }
 }
 
 fn unsupported_error(key: &str, feature: &str, backends: &[&str]) -> FileError {
-    let hint =
-        if backends.is_empty() { String::new() } else { format!("; supported backends: {}", backends.join(", ")) };
-    FileError::at(key, format!("the sim backend does not support {feature}{hint}"))
+    let hint = if backends.is_empty() {
+        String::new()
+    } else {
+        format!("; supported backends: {}", backends.join(", "))
+    };
+    FileError::at(
+        key,
+        format!("the sim backend does not support {feature}{hint}"),
+    )
 }
 
 /// Checks that the simulator can run `scenario`.
@@ -77,8 +96,7 @@ pub fn check(scenario: &Scenario) -> Result<(), FileError> {
     for (index, step) in scenario.steps.iter().enumerate() {
         let key = format!("step[{}]", index + 1);
         if removes_all_members(scenario, &step.action) {
-            let message =
-                "all full members would leave, but a federation needs at least one; name the members that leave";
+            let message = "all full members would leave, but a federation needs at least one; name the members that leave";
             return Err(FileError::at(format!("{key}.node"), message));
         }
         check_action(&key, &step.action)?;
@@ -90,8 +108,13 @@ fn check_workload(scenario: &Scenario) -> Result<(), FileError> {
     let work = &scenario.workload;
     let count = scenario.node_names().count() as u64;
     if work.subscribers.0 > count {
-        let feature = format!("more subscribers than nodes ({count}): it simulates exactly one per node");
-        return Err(unsupported_error("workload.subscribers", &feature, PROCESS_BACKENDS));
+        let feature =
+            format!("more subscribers than nodes ({count}): it simulates exactly one per node");
+        return Err(unsupported_error(
+            "workload.subscribers",
+            &feature,
+            PROCESS_BACKENDS,
+        ));
     }
     if work.readers.count > 0 {
         return Err(unsupported_error(
@@ -109,7 +132,11 @@ fn check_size(key: &str, text: Bytes) -> Result<(), FileError> {
     // Reserve space for the other fields of the change.
     let max_bytes = BODY_BYTES_MAX as u64 - 4_096;
     if text.0 > max_bytes {
-        Err(unsupported_error(key, &format!("alerts larger than {max_bytes}B"), &[]))
+        Err(unsupported_error(
+            key,
+            &format!("alerts larger than {max_bytes}B"),
+            &[],
+        ))
     } else {
         Ok(())
     }
@@ -117,7 +144,9 @@ fn check_size(key: &str, text: Bytes) -> Result<(), FileError> {
 
 /// Returns whether `action` removes all full members from the federation at once.
 fn removes_all_members(scenario: &Scenario, action: &Action) -> bool {
-    let Action::Leave { node } = action else { return false };
+    let Action::Leave { node } = action else {
+        return false;
+    };
     scenario.mesh.nodes.iter().all(|name| match node {
         Nodes::Named(names) => names.contains(name),
         Nodes::AllBut(left) => !left.contains(name),
@@ -129,12 +158,21 @@ fn removes_all_members(scenario: &Scenario, action: &Action) -> bool {
 /// Checks that the simulator supports `action`. Must stay consistent with `Simulation::perform`.
 fn check_action(key: &str, action: &Action) -> Result<(), FileError> {
     if action.nodes() == Some(Nodes::Leader) {
-        return Err(unsupported_error(key, "\"leader\": the mesh has no leader", &[]));
+        return Err(unsupported_error(
+            key,
+            "\"leader\": the mesh has no leader",
+            &[],
+        ));
     }
-    if let Action::Write { size: Some(size), .. } = action {
+    if let Action::Write {
+        size: Some(size), ..
+    } = action
+    {
         check_size(&format!("{key}.size"), *size)?;
     }
-    let Some(Unsupported { verb, only, reason }) = UNSUPPORTED.iter().find(|entry| entry.matches(action)) else {
+    let Some(Unsupported { verb, only, reason }) =
+        UNSUPPORTED.iter().find(|entry| entry.matches(action))
+    else {
         return Ok(());
     };
     let feature = match only {
@@ -149,7 +187,11 @@ pub(crate) fn counters(scenario: &Scenario) -> Result<(), FileError> {
     let all: Vec<&str> = COUNTERS.iter().map(|counter| counter.name).collect();
     let of_nodes: Vec<&str> = NODE_COUNTERS.iter().map(|(name, _)| *name).collect();
     let exists = |key: String, name: &str, known: &[&str]| {
-        if known.contains(&name) { Ok(()) } else { Err(FileError::unknown(key, name, "counter", known)) }
+        if known.contains(&name) {
+            Ok(())
+        } else {
+            Err(FileError::unknown(key, name, "counter", known))
+        }
     };
     for (name, _) in &scenario.must_bite {
         exists(format!("must_bite.{name}"), name, &all)?;
@@ -159,8 +201,16 @@ pub(crate) fn counters(scenario: &Scenario) -> Result<(), FileError> {
     }
     for (index, step) in scenario.steps.iter().enumerate() {
         if let When::Once(condition) = &step.when {
-            let known = if condition.node.is_some() { &of_nodes } else { &all };
-            exists(format!("step[{}].when", index + 1), &condition.counter, known)?;
+            let known = if condition.node.is_some() {
+                &of_nodes
+            } else {
+                &all
+            };
+            exists(
+                format!("step[{}].when", index + 1),
+                &condition.counter,
+                known,
+            )?;
         }
     }
     Ok(())

@@ -62,18 +62,31 @@ impl Simulation {
 
     /// Replays a trace event. Retries every 100 ms until the node can write and, for an edit, shows the alert.
     pub(super) fn replay(&mut self, event: trace::Event) {
-        let node = self.index(&self.scenario.mesh.nodes[event.node]).unwrap_or_default();
+        let node = self
+            .index(&self.scenario.mesh.nodes[event.node])
+            .unwrap_or_default();
         let op = match self.work.replayed.get(&event.alert) {
             _ if !self.can_write(node) => None,
             None if event.is_issue => {
                 let (body, nonce) = (self.work.rng.hex_digits(event.bytes), self.work.rng.nonce());
                 let create = Box::new(self.create(node, Class::Priority, body, nonce, None));
-                self.work.replayed.insert(event.alert, record_id(self.world.nodes[node].site.member, &create));
-                Some(LocalOp::Create { create, parts: Vec::new(), class: Class::Priority })
+                self.work.replayed.insert(
+                    event.alert,
+                    record_id(self.world.nodes[node].site.member, &create),
+                );
+                Some(LocalOp::Create {
+                    create,
+                    parts: Vec::new(),
+                    class: Class::Priority,
+                })
             }
-            alert => alert.copied().and_then(|alert| self.edit_of(node, alert, false)),
+            alert => alert
+                .copied()
+                .and_then(|alert| self.edit_of(node, alert, false)),
         };
-        let Some(op) = op else { return self.schedule(self.world.now_ms() + 100, Task::Replay(event)) };
+        let Some(op) = op else {
+            return self.schedule(self.world.now_ms() + 100, Task::Replay(event));
+        };
         self.work.number += 1;
         self.count("replayed", 1);
         self.submit(node, op);
@@ -97,7 +110,9 @@ impl Simulation {
         if self.work.is_over {
             return;
         }
-        let writable: Vec<usize> = (0..self.names.len()).filter(|node| self.can_write(*node)).collect();
+        let writable: Vec<usize> = (0..self.names.len())
+            .filter(|node| self.can_write(*node))
+            .collect();
         if let Some(node) = self.work.rng.pick(&writable).copied() {
             self.write(node);
         }
@@ -107,7 +122,10 @@ impl Simulation {
     /// Returns whether `node` is a running, honest member that may write.
     #[must_use]
     pub fn can_write(&self, node: usize) -> bool {
-        self.world.nodes[node].is_running() && self.writers[node] && self.members[node] && self.world.is_honest(node)
+        self.world.nodes[node].is_running()
+            && self.writers[node]
+            && self.members[node]
+            && self.world.is_honest(node)
     }
 
     /// Performs one random write on `node`.
@@ -119,10 +137,18 @@ impl Simulation {
 
     fn submit(&mut self, node: usize, op: LocalOp) {
         self.count("writes", 1);
-        let (token, run) = (self.world.nodes[node].next_token, self.world.nodes[node].run);
+        let (token, run) = (
+            self.world.nodes[node].next_token,
+            self.world.nodes[node].run,
+        );
         let at_us = self.world.now_ms() * 1_000;
         self.world.publish_op(node, op);
-        self.work.pending.push(Pending { node, run, token, at_us });
+        self.work.pending.push(Pending {
+            node,
+            run,
+            token,
+            at_us,
+        });
         if self.work.pending.len() == 1 {
             let at = self.world.now_ms() + 1;
             self.schedule(at, Task::PollWrites);
@@ -140,7 +166,10 @@ impl Simulation {
                 continue;
             }
             if !node.pending.contains(&pending.token) {
-                self.work.latencies.push(Sample { at_us: pending.at_us, latency_us: now_us - pending.at_us });
+                self.work.latencies.push(Sample {
+                    at_us: pending.at_us,
+                    latency_us: now_us - pending.at_us,
+                });
                 continue;
             }
             still_pending.push(pending);
@@ -155,7 +184,10 @@ impl Simulation {
 
     /// Chooses the next operation on `node`: an update, a cancellation or a new alert.
     fn next_op(&mut self, node: usize) -> LocalOp {
-        let (updates, retracts) = (self.scenario.workload.updates, self.scenario.workload.retracts);
+        let (updates, retracts) = (
+            self.scenario.workload.updates,
+            self.scenario.workload.retracts,
+        );
         let roll = self.work.rng.below(1_000_000);
         let edited = if roll < updates.0 {
             self.edit(node, false)
@@ -177,23 +209,46 @@ impl Simulation {
             .filter(|reader| self.members[*reader]);
         self.count("sealed", u64::from(reader.is_some()));
         let create = self.create(node, class, "x".repeat(size), nonce, reader);
-        LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }
+        LocalOp::Create {
+            create: Box::new(create),
+            parts: Vec::new(),
+            class,
+        }
     }
 
     /// Builds a new alert for the node's member, sealed for `reader` if one is given.
-    fn create(&self, node: usize, class: Class, body: String, nonce: [u8; 16], reader: Option<usize>) -> Create {
+    fn create(
+        &self,
+        node: usize,
+        class: Class,
+        body: String,
+        nonce: [u8; 16],
+        reader: Option<usize>,
+    ) -> Create {
         let severity = match class {
             Class::Flash => Severity::Extreme,
             Class::Priority => Severity::Moderate,
             Class::Routine | Class::Bulk => Severity::Minor,
         };
         let title = format!("Alert {} of {}", self.work.number, self.names[node]);
-        let mut draft = AlertDraft::new(AlertKind::Incident, title, severity, vec![Sector::Energy], Tlp::Green);
+        let mut draft = AlertDraft::new(
+            AlertKind::Incident,
+            title,
+            severity,
+            vec![Sector::Energy],
+            Tlp::Green,
+        );
         draft.class = Some(class);
         draft.body = Some(body);
         if let Some(reader) = reader {
-            (draft.tlp, draft.audience) =
-                (Tlp::Amber, Some([node, reader].map(|node| self.world.nodes[node].site.member.to_string()).into()));
+            (draft.tlp, draft.audience) = (
+                Tlp::Amber,
+                Some(
+                    [node, reader]
+                        .map(|node| self.world.nodes[node].site.member.to_string())
+                        .into(),
+                ),
+            );
         }
         draft
             .into_create(self.world.nodes[node].site.member, nonce)
@@ -202,7 +257,16 @@ impl Simulation {
 
     /// Performs a `write` step on `node`. The alert texts are random, so that they do not compress unrealistically.
     pub(super) fn write_alerts(&mut self, node: usize, action: &Action) {
-        let Action::Write { alerts, class, size, within, .. } = action else { return };
+        let Action::Write {
+            alerts,
+            class,
+            size,
+            within,
+            ..
+        } = action
+        else {
+            return;
+        };
         if !self.can_write(node) {
             return;
         }
@@ -216,7 +280,14 @@ impl Simulation {
             self.count("writes", 1);
             let create = self.create(node, class, rng.hex_digits(size), rng.nonce(), None);
             written.push(record_id(owner, &create));
-            self.world.publish_op(node, LocalOp::Create { create: Box::new(create), parts: Vec::new(), class });
+            self.world.publish_op(
+                node,
+                LocalOp::Create {
+                    create: Box::new(create),
+                    parts: Vec::new(),
+                    class,
+                },
+            );
         }
         if let Some(within) = within {
             self.expect_visible(written, within.low);
@@ -226,12 +297,23 @@ impl Simulation {
     /// Builds an edit of a random alert on `node`: a change to its core if the member owns it, and a response
     /// otherwise.
     fn edit(&mut self, node: usize, retracts: bool) -> Option<LocalOp> {
-        let chosen = self.work.rng.pick(&self.world.nodes[node].oracle.ids()).copied()?;
+        let chosen = self
+            .work
+            .rng
+            .pick(&self.world.nodes[node].oracle.ids())
+            .copied()?;
         self.edit_of(node, chosen, retracts)
     }
 
     fn edit_of(&mut self, node: usize, chosen: RecordId, retracts: bool) -> Option<LocalOp> {
         let (state, number) = (&self.world.nodes[node], self.work.number);
-        workload::edit(&mut self.work.rng, state.site.member, &state.oracle, chosen, number, Some(retracts))
+        workload::edit(
+            &mut self.work.rng,
+            state.site.member,
+            &state.oracle,
+            chosen,
+            number,
+            Some(retracts),
+        )
     }
 }

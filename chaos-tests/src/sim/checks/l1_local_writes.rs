@@ -47,7 +47,10 @@ pub fn check(world: &mut World) -> Vec<String> {
             writes.restart_timers(now);
             continue;
         }
-        let late = writes.pending.iter().find(|(_, started)| now - **started > RESPONSE_US_MAX);
+        let late = writes
+            .pending
+            .iter()
+            .find(|(_, started)| now - **started > RESPONSE_US_MAX);
         if let Some((token, started)) = late.map(|(token, started)| (*token, *started)) {
             violations.push(format!(
                 "node {index} has not responded to write {token} for {} ms (L1)",
@@ -66,7 +69,8 @@ impl World {
         let now = self.now_us();
         self.monitor.on_write_completed(index, token);
         let node = &self.nodes[index];
-        let has_disk_fault = node.disk.is_full || node.disk.has_corrupt_index || now < node.degraded_until_us;
+        let has_disk_fault =
+            node.disk.is_full || node.disk.has_corrupt_index || now < node.degraded_until_us;
         let is_node_failure = match error {
             LocalError::StoreFull | LocalError::StoreReadOnly(_) | LocalError::NotStored => true,
             LocalError::Unreadable(_) => node.disk.unreadable.is_empty(),
@@ -85,7 +89,9 @@ impl World {
             self.monitor.recoveries[index].on_record_rejection();
         }
         if is_node_failure && self.may_write(index) && !has_disk_fault && self.is_honest(index) {
-            self.violation(format!("node {index} rejected a write although it has no fault: {error} (L1)"));
+            self.violation(format!(
+                "node {index} rejected a write although it has no fault: {error} (L1)"
+            ));
         }
     }
 
@@ -95,7 +101,8 @@ impl World {
         node.replica().is_some_and(|replica| {
             let member = replica.trust().charter().current().member(node.site.member);
             replica.trust().node(&node.key()).is_some()
-                && member.is_some_and(|member| member.role == vatra_model::charter::MemberRole::Member)
+                && member
+                    .is_some_and(|member| member.role == vatra_model::charter::MemberRole::Member)
         })
     }
 }

@@ -28,8 +28,9 @@ pub fn all_converged(world: &World) -> bool {
 pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
     let is_subset = (0..world.nodes.len()).any(|index| !chosen(index));
     let is_known_to = |member, change: &ChangeId| {
-        running(world)
-            .any(|(_, node)| node.site.member == member && node.disk.durable().hidden_changes().contains(change))
+        running(world).any(|(_, node)| {
+            node.site.member == member && node.disk.durable().hidden_changes().contains(change)
+        })
     };
     let lost = running(world).filter(|(index, _)| chosen(*index));
     let lost = lost.flat_map(|(_, node)| node.disk.durable().hidden_by_lost_statements());
@@ -49,7 +50,10 @@ pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
             None => first = Some(node),
             Some(first) => {
                 let theirs = first.disk.durable();
-                let advertised = |node: &Node| node.replica().map(|replica| comparable(node, replica.frontier()));
+                let advertised = |node: &Node| {
+                    node.replica()
+                        .map(|replica| comparable(node, replica.frontier()))
+                };
                 if comparable(first, theirs.frontier()) != comparable(node, disk.frontier())
                     || advertised(first) != advertised(node)
                     || stored_set(theirs) != stored_set(disk)
@@ -69,9 +73,20 @@ fn comparable(node: &Node, mut frontier: Frontier) -> Frontier {
     let disk = node.disk.durable();
     for (log, head) in &mut frontier.0 {
         let missing = disk.next_kept(log, head.height);
-        let has_gap = disk.entries.range((*log, missing)..=(*log, u64::MAX)).next().is_some();
-        if has_gap && missing.checked_sub(1).is_some_and(|last| disk.is_pruned(log, last)) {
-            *head = Head { height: missing, head: EntryHash::ZERO };
+        let has_gap = disk
+            .entries
+            .range((*log, missing)..=(*log, u64::MAX))
+            .next()
+            .is_some();
+        if has_gap
+            && missing
+                .checked_sub(1)
+                .is_some_and(|last| disk.is_pruned(log, last))
+        {
+            *head = Head {
+                height: missing,
+                head: EntryHash::ZERO,
+            };
         }
     }
     frontier
@@ -83,10 +98,22 @@ pub fn honest_logs_agree(world: &World) -> bool {
     let honest: Vec<_> = running(world).map(|(_, node)| node.key()).collect();
     let honest_part = |node: &Node| -> (BTreeSet<_>, Vec<_>) {
         let disk = node.disk.durable();
-        let is_honest = |log: &LogId| disk.origin(log).is_some_and(|(_, origin)| honest.contains(&origin));
+        let is_honest = |log: &LogId| {
+            disk.origin(log)
+                .is_some_and(|(_, origin)| honest.contains(&origin))
+        };
         let (entries, forks, _) = stored_set(disk);
-        let entries = entries.into_iter().filter(|(log, _, _)| is_honest(log)).collect();
-        (entries, forks.into_iter().filter(|(log, _)| is_honest(log)).collect())
+        let entries = entries
+            .into_iter()
+            .filter(|(log, _, _)| is_honest(log))
+            .collect();
+        (
+            entries,
+            forks
+                .into_iter()
+                .filter(|(log, _)| is_honest(log))
+                .collect(),
+        )
     };
     let mut all = running(world).map(|(_, node)| honest_part(node));
     let Some(first) = all.next() else { return true };
@@ -99,18 +126,33 @@ pub fn describe(world: &World) -> String {
     let mut text = String::new();
     for (index, node) in world.nodes.iter().enumerate() {
         let disk = node.disk.durable();
-        let state = if node.core.is_some() { "is running" } else { "is down" };
+        let state = if node.core.is_some() {
+            "is running"
+        } else {
+            "is down"
+        };
         let (count, strays) = (disk.entries.len(), disk.strays.len());
-        let _ =
-            write!(text, "  node {index} {state}, {count} entries, {strays} strays, {} pending:", node.pending.len());
+        let _ = write!(
+            text,
+            "  node {index} {state}, {count} entries, {strays} strays, {} pending:",
+            node.pending.len()
+        );
         if !disk.hidden_changes().is_empty() {
             let _ = write!(text, " {} changes hidden", disk.hidden_changes().len());
         }
         if let Some((log, seq)) = node.disk.corrupt.first() {
-            let _ = write!(text, " {} corrupt starting at {}/{seq}", node.disk.corrupt.len(), log.short());
+            let _ = write!(
+                text,
+                " {} corrupt starting at {}/{seq}",
+                node.disk.corrupt.len(),
+                log.short()
+            );
         }
         for (log, row) in &disk.logs {
-            let beyond = disk.entries.range((*log, row.head.height)..=(*log, u64::MAX)).count();
+            let beyond = disk
+                .entries
+                .range((*log, row.head.height)..=(*log, u64::MAX))
+                .count();
             let _ = write!(text, " {}={}+{beyond}", log.short(), row.head.height);
             let core = node.replica().map(|replica| replica.head(log).height);
             if core.is_some_and(|height| height != disk.height(log)) {
@@ -120,8 +162,12 @@ pub fn describe(world: &World) -> String {
                 let _ = write!(text, "(forked at {})", fork.seq);
             }
         }
-        let up: Vec<String> =
-            world.peers_of(index).iter().filter(|p| world.is_up(index, **p)).map(usize::to_string).collect();
+        let up: Vec<String> = world
+            .peers_of(index)
+            .iter()
+            .filter(|p| world.is_up(index, **p))
+            .map(usize::to_string)
+            .collect();
         let _ = writeln!(text, "; connected to {}", up.join(","));
     }
     text

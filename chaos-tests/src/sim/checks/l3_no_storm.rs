@@ -114,18 +114,31 @@ pub fn check(world: &mut World) -> Vec<String> {
         if !world.is_honest(index) {
             continue;
         }
-        let links = u32::try_from(world.peers_of(index).len()).unwrap_or(u32::MAX).max(1);
+        let links = u32::try_from(world.peers_of(index).len())
+            .unwrap_or(u32::MAX)
+            .max(1);
         if load.dials > DIALS_MAX.max(links.saturating_mul(DIALS_PER_LINK_MAX)) {
-            violations.push(format!("node {index} dialled {} times in a second (L3)", load.dials));
+            violations.push(format!(
+                "node {index} dialled {} times in a second (L3)",
+                load.dials
+            ));
         }
         if load.frames > links.saturating_mul(FRAMES_PER_LINK_MAX) {
-            violations.push(format!("node {index} sent {} frames over {links} links in a second (L3)", load.frames));
+            violations.push(format!(
+                "node {index} sent {} frames over {links} links in a second (L3)",
+                load.frames
+            ));
         }
         if load.bytes > BYTES_MAX {
-            violations.push(format!("node {index} sent {} bytes in a second (L3)", load.bytes));
+            violations.push(format!(
+                "node {index} sent {} bytes in a second (L3)",
+                load.bytes
+            ));
         }
     }
-    let honest: Vec<bool> = (0..world.nodes.len()).map(|index| world.is_honest(index)).collect();
+    let honest: Vec<bool> = (0..world.nodes.len())
+        .map(|index| world.is_honest(index))
+        .collect();
     for ((node, peer), tracker) in &mut world.monitor.requests {
         let recent = tracker.advance_window();
         if recent > EMPTY_RESPONSES_MAX && honest.get(*node) == Some(&true) {
@@ -141,8 +154,15 @@ pub fn check(world: &mut World) -> Vec<String> {
 ///
 /// `ms` is the time since the entry was acknowledged, and is used only in the message.
 #[must_use]
-pub fn check_urgent_delivery(world: &World, nodes: &[usize], log: LogId, seq: u64, ms: u64) -> Vec<String> {
+pub fn check_urgent_delivery(
+    world: &World,
+    nodes: &[usize],
+    log: LogId,
+    seq: u64,
+    ms: u64,
+) -> Vec<String> {
     let is_missing = |node: &&usize| world.nodes[**node].disk.durable().hash(log, seq).is_none();
-    let late = |node| format!("node {node} is missing the urgent entry {seq} of {log} after {ms} ms (L3)");
+    let late =
+        |node| format!("node {node} is missing the urgent entry {seq} of {log} after {ms} ms (L3)");
     nodes.iter().filter(is_missing).map(late).collect()
 }

@@ -20,7 +20,10 @@ impl Recovery {
     /// Returns the state of a node that has had no fault yet. `is_running` is false for a node that starts later.
     #[must_use]
     pub fn initial(is_running: bool) -> Recovery {
-        Recovery { has_run: is_running, ..Recovery::default() }
+        Recovery {
+            has_run: is_running,
+            ..Recovery::default()
+        }
     }
 
     /// Records a start at virtual time `at`, in microseconds.
@@ -75,7 +78,9 @@ pub fn check(world: &mut World) -> Vec<String> {
         let is_healthy = node.is_running() && now >= node.degraded_until_us && !node.disk.is_full;
         let is_exempt = !is_healthy || !world.is_honest(index) || !world.may_write(index);
         let recovery = &mut world.monitor.recoveries[index];
-        let Some(requested_us) = recovery.first_write_us.filter(|_| !recovery.is_done) else { continue };
+        let Some(requested_us) = recovery.first_write_us.filter(|_| !recovery.is_done) else {
+            continue;
+        };
         if is_exempt {
             // The next write restarts the timer.
             recovery.first_write_us = None;

@@ -9,14 +9,18 @@ use vatra_replica::Input;
 #[must_use]
 pub fn describe(node: usize, at: &str, panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
-    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message");
+    let text = text
+        .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no message");
     format!("node {node} panicked while processing {at}: {text} (O4)")
 }
 
 /// Returns a short description of `input` for a panic report.
 #[must_use]
 pub fn name(input: &CoreInput) -> &'static str {
-    let CoreInput::Replica(input) = input else { return "a local call" };
+    let CoreInput::Replica(input) = input else {
+        return "a local call";
+    };
     match input {
         Input::LinkUp { .. } => "a link-up event",
         Input::LinkDown { .. } => "a link-down event",

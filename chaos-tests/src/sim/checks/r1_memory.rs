@@ -9,10 +9,14 @@ pub const CORE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub fn check(world: &mut World) -> Vec<String> {
     let mut violations = Vec::new();
     for (index, node) in world.nodes.iter().enumerate() {
-        let bytes = node.replica().map_or(0, vatra_replica::Replica::memory_bytes);
+        let bytes = node
+            .replica()
+            .map_or(0, vatra_replica::Replica::memory_bytes);
         world.monitor.core_bytes_max = world.monitor.core_bytes_max.max(bytes);
         if bytes > CORE_BYTES_MAX {
-            violations.push(format!("the core of node {index} buffers {bytes} bytes (R1)"));
+            violations.push(format!(
+                "the core of node {index} buffers {bytes} bytes (R1)"
+            ));
         }
     }
     violations

@@ -12,21 +12,30 @@ pub const RESPONSE_CHUNKS_MAX: usize = 20_000;
 pub fn check(world: &mut World) -> Vec<String> {
     let mut violations = Vec::new();
     for (a, b) in world.links.pairs() {
-        let Some(link) = world.links.get(a, b) else { continue };
+        let Some(link) = world.links.get(a, b) else {
+            continue;
+        };
         for (pipe, from, to) in [(&link.pipes[0], a, b), (&link.pipes[1], b, a)] {
             let (frames, bytes) = pipe.backlog();
             world.monitor.queued_max = world.monitor.queued_max.max(frames);
             let over = (0..LANES).any(|lane| pipe.queued(lane) > LANE_FRAMES_MAX);
             if over || bytes > LANES * (LANE_BYTES_MAX + FRAME_BYTES_MAX) {
-                violations
-                    .push(format!("{frames} frames ({bytes} bytes) are queued from node {from} to node {to} (R3)"));
+                violations.push(format!(
+                    "{frames} frames ({bytes} bytes) are queued from node {from} to node {to} (R3)"
+                ));
             }
         }
     }
     for (index, node) in world.nodes.iter().enumerate() {
-        let waiting: usize = node.serving.values().map(std::collections::VecDeque::len).sum();
+        let waiting: usize = node
+            .serving
+            .values()
+            .map(std::collections::VecDeque::len)
+            .sum();
         if waiting > RESPONSE_CHUNKS_MAX {
-            violations.push(format!("node {index} has {waiting} response chunks queued (R3)"));
+            violations.push(format!(
+                "node {index} has {waiting} response chunks queued (R3)"
+            ));
         }
     }
     violations

@@ -33,7 +33,10 @@ pub struct Amplification {
 pub fn amplification(before: &Tally, after: &Tally) -> Option<Amplification> {
     let deliveries = after.deliveries - before.deliveries;
     let framed = |tally: &Tally| tally.frame_bytes - tally.control_bytes;
-    let (framed, needed) = (framed(after) - framed(before), after.delivered_bytes - before.delivered_bytes);
+    let (framed, needed) = (
+        framed(after) - framed(before),
+        after.delivered_bytes - before.delivered_bytes,
+    );
     (deliveries >= DELIVERIES_MIN).then(|| Amplification {
         deliveries,
         copies: (after.copies - before.copies) as f64 / deliveries as f64,
@@ -44,13 +47,21 @@ pub fn amplification(before: &Tally, after: &Tally) -> Option<Amplification> {
 /// Reports excessive amplification between two snapshots of the counters.
 #[must_use]
 pub fn check(before: &Tally, after: &Tally) -> Vec<String> {
-    let Some(measured) = amplification(before, after) else { return Vec::new() };
+    let Some(measured) = amplification(before, after) else {
+        return Vec::new();
+    };
     let mut violations = Vec::new();
     if measured.copies > COPIES_MAX {
-        violations.push(format!("{:.2} copies were transmitted per delivery (R4)", measured.copies));
+        violations.push(format!(
+            "{:.2} copies were transmitted per delivery (R4)",
+            measured.copies
+        ));
     }
     if measured.bytes > BYTES_MAX {
-        violations.push(format!("{:.2} bytes were transmitted per delivered byte (R4)", measured.bytes));
+        violations.push(format!(
+            "{:.2} bytes were transmitted per delivered byte (R4)",
+            measured.bytes
+        ));
     }
     violations
 }
@@ -60,7 +71,9 @@ pub fn check(before: &Tally, after: &Tally) -> Vec<String> {
 pub fn metered(world: &World) -> Vec<(usize, usize, u64)> {
     let mut links = Vec::new();
     for (a, b) in world.links.pairs() {
-        let Some(link) = world.links.get(a, b) else { continue };
+        let Some(link) = world.links.get(a, b) else {
+            continue;
+        };
         let is_up = world.is_up(a, b) && world.is_up(b, a);
         if is_up && link.cost.unwrap_or(world.setup.cost) == Cost::Metered {
             links.push((a, b, link.pipes.iter().map(|pipe| pipe.counts.bytes).sum()));
@@ -73,15 +86,23 @@ pub fn metered(world: &World) -> Vec<(usize, usize, u64)> {
 ///
 /// Returns the bit rate of the busiest link, and a violation for each link above [`IDLE_BITS_MAX`].
 #[must_use]
-pub fn check_idle(world: &World, before: &[(usize, usize, u64)], seconds: f64) -> (Option<f64>, Vec<String>) {
+pub fn check_idle(
+    world: &World,
+    before: &[(usize, usize, u64)],
+    seconds: f64,
+) -> (Option<f64>, Vec<String>) {
     let mut violations = Vec::new();
     let mut peak: Option<f64> = None;
     for (a, b, after) in metered(world) {
-        let Some((_, _, bytes)) = before.iter().find(|(from, to, _)| (*from, *to) == (a, b)) else { continue };
+        let Some((_, _, bytes)) = before.iter().find(|(from, to, _)| (*from, *to) == (a, b)) else {
+            continue;
+        };
         let bits = (after - bytes) as f64 * 8.0 / seconds;
         peak = Some(peak.map_or(bits, |peak| peak.max(bits)));
         if bits > IDLE_BITS_MAX {
-            violations.push(format!("{bits:.0} bit/s on the idle metered link between node {a} and node {b} (R4)"));
+            violations.push(format!(
+                "{bits:.0} bit/s on the idle metered link between node {a} and node {b} (R4)"
+            ));
         }
     }
     (peak, violations)

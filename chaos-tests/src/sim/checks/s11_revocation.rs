@@ -27,14 +27,18 @@ pub struct IntendedCut {
 fn check_intended_cuts(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
     for (index, node) in running(world).filter(|(_, node)| node.outputs.is_none()) {
-        let epoch = node.replica().map_or(0, |replica| replica.trust().charter().current().epoch);
+        let epoch = node
+            .replica()
+            .map_or(0, |replica| replica.trust().charter().current().epoch);
         let disk = node.disk.durable();
         for cut in world.monitor.cuts.iter().filter(|cut| cut.epoch <= epoch) {
             let is_cut = |(member, key): (MemberCode, NodeKey)| {
-                member == cut.member && (cut.keys.contains(&key) || world.stolen_root_keys.contains(&key))
+                member == cut.member
+                    && (cut.keys.contains(&key) || world.stolen_root_keys.contains(&key))
             };
             let is_outside = |(log, seq, _): &(LogId, u64, _)| {
-                disk.origin(log).is_some_and(is_cut) && *seq >= cut.heights.get(log).copied().unwrap_or(0)
+                disk.origin(log).is_some_and(is_cut)
+                    && *seq >= cut.heights.get(log).copied().unwrap_or(0)
             };
             if let Some((log, seq, _)) = disk.entry_keys().into_iter().find(is_outside) {
                 violations.push(format!(
@@ -52,17 +56,28 @@ fn check_intended_cuts(world: &World) -> Vec<String> {
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = check_intended_cuts(world);
     for (index, (node, evidence)) in world.nodes.iter().zip(&world.monitor.evidence).enumerate() {
-        let lost = evidence.iter().filter(|(log, seq, hash)| node.disk.durable().entry(*log, *seq, *hash).is_none());
-        violations.extend(lost.map(|(log, seq, _)| format!("node {index} lost the evidence entry {log}/{seq} (S11)")));
+        let lost = evidence
+            .iter()
+            .filter(|(log, seq, hash)| node.disk.durable().entry(*log, *seq, *hash).is_none());
+        violations.extend(lost.map(|(log, seq, _)| {
+            format!("node {index} lost the evidence entry {log}/{seq} (S11)")
+        }));
     }
-    for (index, node) in world.nodes.iter().enumerate().filter(|(index, _)| world.is_honest(*index)) {
+    for (index, node) in world
+        .nodes
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| world.is_honest(*index))
+    {
         if node.core.is_none() || !world.setup.views {
             continue;
         }
         let disk = node.disk.durable();
         for entry in disk.past_end() {
             let log = entry.header().log;
-            let Some((member, _)) = disk.origin(&log) else { continue };
+            let Some((member, _)) = disk.origin(&log) else {
+                continue;
+            };
             for (id, _, bytes) in entry.changes() {
                 let record = match bytes.map(Change::decode) {
                     Some(Ok(Change::Create(create))) => record_id(member, &create),

@@ -59,21 +59,25 @@ impl Intents {
     fn note(&mut self, member: MemberCode, op: &LocalOp) -> Purpose {
         let (record, purpose) = match op {
             LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } => {
-                let expires =
-                    |op: &vatra_model::Op| matches!(op, vatra_model::Op::Set { field, .. } if field == "expires");
-                let alert = self.alerts.entry(record_id(member, create)).or_insert_with(|| Alert {
-                    owner: member,
-                    is_sealed: create.audience.is_some(),
-                    is_import: matches!(create.id_source, IdSource::External(_)),
-                    may_disappear: false,
-                    is_edited: false,
-                    acknowledged: Vec::new(),
-                });
+                let expires = |op: &vatra_model::Op| matches!(op, vatra_model::Op::Set { field, .. } if field == "expires");
+                let alert = self
+                    .alerts
+                    .entry(record_id(member, create))
+                    .or_insert_with(|| Alert {
+                        owner: member,
+                        is_sealed: create.audience.is_some(),
+                        is_import: matches!(create.id_source, IdSource::External(_)),
+                        may_disappear: false,
+                        is_edited: false,
+                        acknowledged: Vec::new(),
+                    });
                 alert.may_disappear |= create.ops.iter().any(expires);
                 alert.is_edited |= create.is_republished();
                 if alert.is_import && create.source == Source::Person {
                     // A person may deliberately publish the item again, which supersedes its ending.
-                    alert.acknowledged.retain(|(purpose, _)| *purpose == Purpose::Write);
+                    alert
+                        .acknowledged
+                        .retain(|(purpose, _)| *purpose == Purpose::Write);
                 }
                 return Purpose::Write;
             }
@@ -81,19 +85,33 @@ impl Intents {
                 (record, Purpose::End)
             }
             LocalOp::Erase { record, .. } => (record, Purpose::Erase),
-            LocalOp::PatchAlert { record, .. } | LocalOp::Readdress { record, .. } => (record, Purpose::Other),
+            LocalOp::PatchAlert { record, .. } | LocalOp::Readdress { record, .. } => {
+                (record, Purpose::Other)
+            }
             _ => return Purpose::Other,
         };
         if let Some(alert) = self.alerts.get_mut(record) {
-            alert.may_disappear |= purpose != Purpose::Other || matches!(op, LocalOp::Readdress { .. });
+            alert.may_disappear |=
+                purpose != Purpose::Other || matches!(op, LocalOp::Readdress { .. });
             alert.is_edited |= purpose == Purpose::Other;
         }
         purpose
     }
 
     /// Records the results of a call. Each is the receipt and the entry of an operation that wrote something.
-    pub(crate) fn on_response(&mut self, node: usize, token: u64, results: &[Option<(&Receipt, EntryKey)>]) {
-        for (purpose, result) in self.calls.remove(&(node, token)).into_iter().flatten().zip(results) {
+    pub(crate) fn on_response(
+        &mut self,
+        node: usize,
+        token: u64,
+        results: &[Option<(&Receipt, EntryKey)>],
+    ) {
+        for (purpose, result) in self
+            .calls
+            .remove(&(node, token))
+            .into_iter()
+            .flatten()
+            .zip(results)
+        {
             if let Some((receipt, entry)) = result.filter(|_| purpose != Purpose::Other)
                 && let Some(alert) = self.alerts.get_mut(&receipt.record)
             {
@@ -109,12 +127,17 @@ impl Intents {
 
     /// Returns the alerts of `member` that clients have submitted, each with whether it was imported from a source.
     pub(crate) fn alerts_of(&self, member: MemberCode) -> impl Iterator<Item = (RecordId, bool)> {
-        self.alerts.iter().filter(move |(_, alert)| alert.owner == member).map(|(id, alert)| (*id, alert.is_import))
+        self.alerts
+            .iter()
+            .filter(move |(_, alert)| alert.owner == member)
+            .map(|(id, alert)| (*id, alert.is_import))
     }
 
     /// Returns whether a forged statement may legitimately hide the records of `member` on `disk`.
     fn is_compromised(&self, member: MemberCode, disk: &Image) -> bool {
-        self.forged.iter().any(|(log, forger)| *forger == member && disk.end_of(log).is_none())
+        self.forged
+            .iter()
+            .any(|(log, forger)| *forger == member && disk.end_of(log).is_none())
     }
 }
 
@@ -128,16 +151,25 @@ pub fn check(world: &World) -> Vec<String> {
             if alert.may_disappear || intents.is_compromised(alert.owner, disk) {
                 continue;
             }
-            let Some((_, (log, seq, hash))) = alert.acknowledged.first() else { continue };
+            let Some((_, (log, seq, hash))) = alert.acknowledged.first() else {
+                continue;
+            };
             // The oracle has no sealed records. It also lacks those whose deleted bytes have not been fetched again.
-            let is_stored =
-                disk.entry(*log, *seq, *hash).is_some_and(|entry| entry.changes().all(|(.., bytes)| bytes.is_some()));
-            let is_invisible = world.setup.views && !alert.is_sealed && is_stored && node.oracle.view(record).is_none();
+            let is_stored = disk
+                .entry(*log, *seq, *hash)
+                .is_some_and(|entry| entry.changes().all(|(.., bytes)| bytes.is_some()));
+            let is_invisible = world.setup.views
+                && !alert.is_sealed
+                && is_stored
+                && node.oracle.view(record).is_none();
             // After an undetectable rollback, the pruned entry may be another one with the same sequence number.
-            let is_pruned = disk.is_pruned(log, *seq) && disk.hash(*log, *seq).is_none_or(|stored| stored == *hash);
+            let is_pruned = disk.is_pruned(log, *seq)
+                && disk.hash(*log, *seq).is_none_or(|stored| stored == *hash);
             if disk.covers(log, *seq, *hash) && (is_invisible || is_pruned) {
                 let subject = format!("the active alert {record} in entry {log}/{seq}");
-                violations.push(format!("node {index} hides {subject}, which no client erased (S13)"));
+                violations.push(format!(
+                    "node {index} hides {subject}, which no client erased (S13)"
+                ));
             }
         }
     }
@@ -148,31 +180,49 @@ pub fn check(world: &World) -> Vec<String> {
 #[must_use]
 pub fn everywhere(world: &World) -> Vec<String> {
     // A cut voids the statements of a Byzantine key, including those that a client requested.
-    let hostile: Vec<MemberCode> = world.hostile.keys().map(|node| world.nodes[*node].site.member).collect();
+    let hostile: Vec<MemberCode> = world
+        .hostile
+        .keys()
+        .map(|node| world.nodes[*node].site.member)
+        .collect();
     let mut violations = Vec::new();
     for (index, node, _) in idle(world) {
         let disk = node.disk.durable();
         let is_valid = |(log, seq, hash): &EntryKey| {
-            (disk.entry(*log, *seq, *hash).is_some() || disk.is_pruned(log, *seq)) && disk.covers(log, *seq, *hash)
+            (disk.entry(*log, *seq, *hash).is_some() || disk.is_pruned(log, *seq))
+                && disk.covers(log, *seq, *hash)
         };
         for (record, alert) in &world.monitor.intents.alerts {
-            let has = |wanted| alert.acknowledged.iter().any(|(purpose, entry)| *purpose == wanted && is_valid(entry));
+            let has = |wanted| {
+                alert
+                    .acknowledged
+                    .iter()
+                    .any(|(purpose, entry)| *purpose == wanted && is_valid(entry))
+            };
             // An ending waits for the changes that it depends on, which may have been lost with a disk.
             let is_complete = || {
                 alert.acknowledged.iter().all(|(_, entry)| {
-                    is_valid(entry) && (disk.height(&entry.0) > entry.1 || disk.is_pruned(&entry.0, entry.1))
+                    is_valid(entry)
+                        && (disk.height(&entry.0) > entry.1 || disk.is_pruned(&entry.0, entry.1))
                 })
             };
             let is_erased = has(Purpose::Erase);
-            let is_ended = alert.is_import && !alert.is_edited && has(Purpose::End) && is_complete();
+            let is_ended =
+                alert.is_import && !alert.is_edited && has(Purpose::End) && is_complete();
             if !(is_erased || is_ended) || hostile.contains(&alert.owner) {
                 continue;
             }
-            let Some(View::Alert(view)) = world.view(index, *record) else { continue };
+            let Some(View::Alert(view)) = world.view(index, *record) else {
+                continue;
+            };
             if is_erased {
-                violations.push(format!("node {index} shows the erased alert {record} (S13)"));
+                violations.push(format!(
+                    "node {index} shows the erased alert {record} (S13)"
+                ));
             } else if view.status == AlertStatus::Active || view.cancel_disputed {
-                violations.push(format!("node {index} shows the ended import {record} as active or disputed (S13)"));
+                violations.push(format!(
+                    "node {index} shows the ended import {record} as active or disputed (S13)"
+                ));
             }
         }
     }

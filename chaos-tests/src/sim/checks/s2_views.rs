@@ -24,12 +24,15 @@ pub fn check(world: &World) -> Vec<String> {
             && core.is_caught_up()
             && core.state().digest != digest
         {
-            violations.push(format!("the views of node {index} do not match its stored entries (S2)"));
+            violations.push(format!(
+                "the views of node {index} do not match its stored entries (S2)"
+            ));
         }
         match digests.get(&stored) {
             Some((other, theirs)) if *theirs != digest => {
-                violations
-                    .push(format!("nodes {other} and {index} store the same entries but have different views (S2)"));
+                violations.push(format!(
+                    "nodes {other} and {index} store the same entries but have different views (S2)"
+                ));
             }
             Some(_) => {}
             None => drop(digests.insert(stored, (index, digest))),

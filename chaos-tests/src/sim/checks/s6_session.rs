@@ -26,9 +26,14 @@ struct AlertState {
 
 fn alert_state(views: &ViewOracle, id: &RecordId) -> Option<AlertState> {
     let view = views.view(id)?;
-    let View::Alert(alert) = &*view else { return None };
+    let View::Alert(alert) = &*view else {
+        return None;
+    };
     let cancelled = alert.status == AlertStatus::Cancelled && !alert.cancel_disputed;
-    Some(AlertState { changes: views.change_count(id), cancelled })
+    Some(AlertState {
+        changes: views.change_count(id),
+        cancelled,
+    })
 }
 
 fn removed(disk: &Image) -> (usize, usize) {
@@ -39,7 +44,11 @@ impl Session {
     /// Takes a snapshot of the visible alerts.
     pub fn remember(&mut self, views: &ViewOracle, disk: &Image) {
         self.removed = removed(disk);
-        self.records = views.ids().iter().filter_map(|id| Some((*id, alert_state(views, id)?))).collect();
+        self.records = views
+            .ids()
+            .iter()
+            .filter_map(|id| Some((*id, alert_state(views, id)?)))
+            .collect();
     }
 
     /// Compares `views` with the snapshot, and reports alerts that disappeared, lost changes or are no longer
@@ -50,7 +59,9 @@ impl Session {
         let records = std::mem::take(&mut self.records);
         for (id, before) in records.into_iter().filter(|_| is_comparable) {
             let Some(now) = alert_state(views, &id) else {
-                violations.push(format!("node {node} no longer shows {id} after a restart (S6)"));
+                violations.push(format!(
+                    "node {node} no longer shows {id} after a restart (S6)"
+                ));
                 continue;
             };
             if now.changes < before.changes {
@@ -60,7 +71,9 @@ impl Session {
                 ));
             }
             if before.cancelled && !now.cancelled {
-                violations.push(format!("node {node} shows the cancelled {id} as active after a restart (S7)"));
+                violations.push(format!(
+                    "node {node} shows the cancelled {id} as active after a restart (S7)"
+                ));
             }
         }
         violations

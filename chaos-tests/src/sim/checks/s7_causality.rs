@@ -8,7 +8,9 @@ pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
     for (index, node) in world.nodes.iter().enumerate() {
         for change in node.oracle.premature() {
-            violations.push(format!("node {index} applied {change} before its dependencies (S7)"));
+            violations.push(format!(
+                "node {index} applied {change} before its dependencies (S7)"
+            ));
         }
     }
     violations

@@ -51,13 +51,23 @@ impl Subscriber {
     ///
     /// Panics if the store cannot be read.
     pub fn resume(&mut self, store: Option<StoreId>, core: &NodeCore) {
-        let end = core.views().reader.last_position().expect("an in-memory store is readable");
+        let end = core
+            .views()
+            .reader
+            .last_position()
+            .expect("an in-memory store is readable");
         if self.store.is_some() && (self.store != store || self.cursor > end) {
-            *self = Subscriber { resets: self.resets + 1, ..Subscriber::default() };
+            *self = Subscriber {
+                resets: self.resets + 1,
+                ..Subscriber::default()
+            };
         }
         self.store = store;
         loop {
-            let (events, end) = core.views().events(self.cursor, PAGE).expect("an in-memory store is readable");
+            let (events, end) = core
+                .views()
+                .events(self.cursor, PAGE)
+                .expect("an in-memory store is readable");
             self.receive(&events);
             if end <= self.cursor && events.is_empty() {
                 return;
@@ -69,19 +79,30 @@ impl Subscriber {
     /// Moves the cursor to the end of the stream without reading the events in between (an injected bug).
     pub fn skip(&mut self, store: Option<StoreId>, core: &NodeCore) {
         self.store = store;
-        self.cursor = core.views().reader.last_position().expect("an in-memory store is readable");
+        self.cursor = core
+            .views()
+            .reader
+            .last_position()
+            .expect("an in-memory store is readable");
     }
 }
 
 fn is_active(summary: &Summary) -> bool {
-    summary.record_kind == RecordKind::Alert && summary.status == AlertStatus::Active && !summary.is_expired
+    summary.record_kind == RecordKind::Alert
+        && summary.status == AlertStatus::Active
+        && !summary.is_expired
 }
 
 /// Reports events that a subscriber missed or received out of order.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
-    for (index, (node, subscriber)) in world.nodes.iter().zip(&world.monitor.subscribers).enumerate() {
+    for (index, (node, subscriber)) in world
+        .nodes
+        .iter()
+        .zip(&world.monitor.subscribers)
+        .enumerate()
+    {
         if subscriber.out_of_order > 0 {
             violations.push(format!(
                 "a subscriber of node {index} received {} events out of order (S8)",
@@ -91,18 +112,36 @@ pub fn check(world: &World) -> Vec<String> {
         // Events that depend on a corrupt row are emitted only after its repair.
         let is_intact = node.disk.unreadable.is_empty() && !node.disk.has_corrupt_index;
         let is_idle = node.outputs.is_none() && is_intact;
-        if !world.setup.views || !node.core.as_ref().is_some_and(|core| is_idle && core.is_caught_up()) {
+        if !world.setup.views
+            || !node
+                .core
+                .as_ref()
+                .is_some_and(|core| is_idle && core.is_caught_up())
+        {
             continue;
         }
-        let missed = node.oracle.changes_with_events().filter(|change| !subscriber.received.contains(change)).count();
+        let missed = node
+            .oracle
+            .changes_with_events()
+            .filter(|change| !subscriber.received.contains(change))
+            .count();
         if missed > 0 {
-            violations.push(format!("a subscriber of node {index} missed {missed} visible changes (S8)"));
+            violations.push(format!(
+                "a subscriber of node {index} missed {missed} visible changes (S8)"
+            ));
         }
     }
-    for (index, ..) in idle(world).filter(|(_, node, _)| node.disk.durable().has_removals_or_cuts()) {
-        let is_gone = |record: &&RecordId| world.view(index, **record).is_none_or(|view| !is_active(&view.summary()));
+    for (index, ..) in idle(world).filter(|(_, node, _)| node.disk.durable().has_removals_or_cuts())
+    {
+        let is_gone = |record: &&RecordId| {
+            world
+                .view(index, **record)
+                .is_none_or(|view| !is_active(&view.summary()))
+        };
         if let Some(record) = world.monitor.subscribers[index].active.iter().find(is_gone) {
-            violations.push(format!("the active alert {record} disappeared from node {index} without an event (S8)"));
+            violations.push(format!(
+                "the active alert {record} disappeared from node {index} without an event (S8)"
+            ));
         }
     }
     violations

@@ -24,17 +24,32 @@ use crate::sim::world::World;
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
     for (index, node) in world.nodes.iter().enumerate() {
-        let is_idle = node.outputs.is_none() && node.disk.unreadable.is_empty() && !node.disk.has_corrupt_index;
-        let Some(core) = node.core.as_ref().filter(|core| is_idle && core.is_caught_up()) else { continue };
+        let is_idle = node.outputs.is_none()
+            && node.disk.unreadable.is_empty()
+            && !node.disk.has_corrupt_index;
+        let Some(core) = node
+            .core
+            .as_ref()
+            .filter(|core| is_idle && core.is_caught_up())
+        else {
+            continue;
+        };
         if !has_sealed_entries(core.views()) {
             continue;
         }
         let listed = sealed_records(core.views());
-        match listed.and_then(|listed| Ok((has_plaintext_on_disk(core.views(), &listed)?, listed))) {
-            Err(error) => violations.push(format!("node {index} cannot read its sealed records: {error:#} (S9)")),
-            Ok((true, _)) => violations.push(format!("node {index} stores a sealed record in plaintext (S9)")),
+        match listed.and_then(|listed| Ok((has_plaintext_on_disk(core.views(), &listed)?, listed)))
+        {
+            Err(error) => violations.push(format!(
+                "node {index} cannot read its sealed records: {error:#} (S9)"
+            )),
+            Ok((true, _)) => violations.push(format!(
+                "node {index} stores a sealed record in plaintext (S9)"
+            )),
             Ok((_, listed)) if listed != with_derived_endings(core.views(), expected(node)) => {
-                violations.push(format!("the sealed records of node {index} do not match its entries and keys (S9)"));
+                violations.push(format!(
+                    "the sealed records of node {index} do not match its entries and keys (S9)"
+                ));
             }
             Ok(_) => {}
         }
@@ -43,21 +58,37 @@ pub fn check(world: &World) -> Vec<String> {
 }
 
 /// Adds the endings that a node derives from a tombstone or from the charter. S13 and S4 check those.
-fn with_derived_endings(views: &Views, records: BTreeMap<RecordId, View>) -> BTreeMap<RecordId, View> {
-    let snapshot = views.reader.snapshot().expect("the caller has just read the store");
+fn with_derived_endings(
+    views: &Views,
+    records: BTreeMap<RecordId, View>,
+) -> BTreeMap<RecordId, View> {
+    let snapshot = views
+        .reader
+        .snapshot()
+        .expect("the caller has just read the store");
     let derive = |view: View| {
-        let view = views.with_tombstone(&snapshot, view.clone()).unwrap_or(view);
+        let view = views
+            .with_tombstone(&snapshot, view.clone())
+            .unwrap_or(view);
         views.with_charter(&snapshot, view)
     };
-    records.into_iter().map(|(id, view)| (id, derive(view))).collect()
+    records
+        .into_iter()
+        .map(|(id, view)| (id, derive(view)))
+        .collect()
 }
 
 /// Returns whether a node has an index row for a key announcement or a sealed entry.
 fn has_sealed_entries(views: &Views) -> bool {
     let has_rows = |prefix: &&str| {
-        views.reader.index_with_prefix(prefix.as_bytes(), None, 1).is_ok_and(|page| page.last.is_some())
+        views
+            .reader
+            .index_with_prefix(prefix.as_bytes(), None, 1)
+            .is_ok_and(|page| page.last.is_some())
     };
-    ["key/", "untried/", "tried/", "closed/"].iter().any(has_rows)
+    ["key/", "untried/", "tried/", "closed/"]
+        .iter()
+        .any(has_rows)
 }
 
 /// Returns the sealed records that a node lists.
@@ -67,27 +98,44 @@ fn has_sealed_entries(views: &Views) -> bool {
 /// Fails if the store cannot be read.
 pub fn sealed_records(views: &Views) -> anyhow::Result<BTreeMap<RecordId, View>> {
     let (snapshot, mut records) = (views.reader.snapshot()?, BTreeMap::new());
-    for row in Listing::load(views)?.oldest_first(None).filter(|row| row.summary.is_sealed) {
-        records.extend(views.view(&snapshot, row.record)?.map(|view| (row.record, view)));
+    for row in Listing::load(views)?
+        .oldest_first(None)
+        .filter(|row| row.summary.is_sealed)
+    {
+        records.extend(
+            views
+                .view(&snapshot, row.record)?
+                .map(|view| (row.record, view)),
+        );
     }
     Ok(records)
 }
 
 /// Returns whether an attacker who has the store but no keys can read a view, document or summary of any of `records`.
-fn has_plaintext_on_disk(views: &Views, records: &BTreeMap<RecordId, View>) -> anyhow::Result<bool> {
+fn has_plaintext_on_disk(
+    views: &Views,
+    records: &BTreeMap<RecordId, View>,
+) -> anyhow::Result<bool> {
     let snapshot = views.reader.snapshot()?;
     let keyless = Views::new(views.reader.clone(), Arc::new(Origins::load(&snapshot)?));
     let mut is_exposed = false;
     for record in records.keys() {
-        is_exposed |= keyless.view(&snapshot, *record).is_ok_and(|view| view.is_some());
+        is_exposed |= keyless
+            .view(&snapshot, *record)
+            .is_ok_and(|view| view.is_some());
         is_exposed |= snapshot
             .document(*record)?
             .is_some_and(|row| DocumentRow::decode(&row).is_ok_and(|row| row.record.is_ok()));
     }
     for position in 1..=snapshot.last_position()?.0 {
-        let row = snapshot.stream_row(Position(position))?.filter(|row| records.contains_key(&row.record));
+        let row = snapshot
+            .stream_row(Position(position))?
+            .filter(|row| records.contains_key(&row.record));
         is_exposed |= row.is_some_and(|row| {
-            row.before.iter().chain([&row.summary]).any(|bytes| Summary::from_bytes(bytes).is_some())
+            row.before
+                .iter()
+                .chain([&row.summary])
+                .any(|bytes| Summary::from_bytes(bytes).is_some())
         });
     }
     Ok(is_exposed)
@@ -103,19 +151,35 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
     let mut records: BTreeMap<RecordId, Vec<DecodedChange>> = BTreeMap::new();
     for entry in &entries {
         let header = entry.header();
-        let (Some(reference), Some((author, origin))) = (header.key, disk.origin(&header.log)) else { continue };
+        let (Some(reference), Some((author, origin))) = (header.key, disk.origin(&header.log))
+        else {
+            continue;
+        };
         let name = (header.log, header.realm, reference);
         if header.is_announcement() {
-            unwrapped.extend(ContentKey::unwrap(&keys, entry.entry(), author).ok().map(|key| (name, key)));
+            unwrapped.extend(
+                ContentKey::unwrap(&keys, entry.entry(), author)
+                    .ok()
+                    .map(|key| (name, key)),
+            );
         }
         if header.is_announcement() || !disk.covers(&header.log, header.seq.0, entry.hash()) {
             continue;
         }
-        for (id, bytes) in entry.changes().filter_map(|(id, _, bytes)| Some((id, bytes?))) {
+        for (id, bytes) in entry
+            .changes()
+            .filter_map(|(id, _, bytes)| Some((id, bytes?)))
+        {
             let open = |key: &ContentKey| {
-                Some(Change::decode(&key.open(&mut packer, bytes).ok()?).ok()?.with_audience(key.readers().audience()))
+                Some(
+                    Change::decode(&key.open(&mut packer, bytes).ok()?)
+                        .ok()?
+                        .with_audience(key.readers().audience()),
+                )
             };
-            let Some(change) = unwrapped.get(&name).and_then(open) else { continue };
+            let Some(change) = unwrapped.get(&name).and_then(open) else {
+                continue;
+            };
             if disk.hidden_changes().contains(&id) {
                 continue;
             }
@@ -136,7 +200,16 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
         }
     }
     let view = |(id, changes): (&RecordId, &Vec<DecodedChange>)| {
-        Some((*id, Record::from_changes(*id, changes.iter().map(|decoded| decoded.authored(&decoded.change))).view()?))
+        Some((
+            *id,
+            Record::from_changes(
+                *id,
+                changes
+                    .iter()
+                    .map(|decoded| decoded.authored(&decoded.change)),
+            )
+            .view()?,
+        ))
     };
     records.iter().filter_map(view).collect()
 }

@@ -11,7 +11,13 @@ use crate::sim::disk::{Disk, Image};
 use crate::sim::rng::SimRng;
 
 /// The key spaces that are derived from entries and serve reads.
-pub(crate) const INDEX: [Space; 5] = [Space::Documents, Space::History, Space::Ids, Space::Recent, Space::Stream];
+pub(crate) const INDEX: [Space; 5] = [
+    Space::Documents,
+    Space::History,
+    Space::Ids,
+    Space::Recent,
+    Space::Stream,
+];
 
 impl Disk {
     /// Flips one bit in the row of an entry.
@@ -23,7 +29,12 @@ impl Disk {
 
     /// Flips a random bit in a random derived row. Returns `false` if there is no such row.
     pub(crate) fn flip_index(&mut self, rng: &mut SimRng) -> bool {
-        let rows = |space: Space| self.rows.keys(space).into_iter().map(move |key| (space, key));
+        let rows = |space: Space| {
+            self.rows
+                .keys(space)
+                .into_iter()
+                .map(move |key| (space, key))
+        };
         let mut all: Vec<_> = INDEX.into_iter().flat_map(rows).collect();
         if all.is_empty() {
             return false;
@@ -41,10 +52,17 @@ impl Disk {
         }
         for (log, row) in &mut self.durable.logs {
             let lost = slots.range((*log, 0)..(*log, row.head.height)).next();
-            let Some((_, first)) = lost.copied() else { continue };
-            let before = first.checked_sub(1).and_then(|seq| self.durable.entries.get(&(*log, seq)));
+            let Some((_, first)) = lost.copied() else {
+                continue;
+            };
+            let before = first
+                .checked_sub(1)
+                .and_then(|seq| self.durable.entries.get(&(*log, seq)));
             let head = before.map_or(EntryHash::ZERO, |entry| entry.hash());
-            row.head = Head { height: first, head };
+            row.head = Head {
+                height: first,
+                head,
+            };
         }
     }
 
@@ -57,7 +75,8 @@ impl Disk {
         let rows = MemoryDisk::new();
         let mut store = Store::open_memory(&rows).expect("an in-memory disk can be opened");
         let old = Store::open_memory(&self.rows).expect("an in-memory disk can be opened");
-        maintenance::rebuild(&old, &mut store, owner, now, |_, _| ()).expect("rebuilding an in-memory store succeeds");
+        maintenance::rebuild(&old, &mut store, owner, now, |_, _| ())
+            .expect("rebuilding an in-memory store succeeds");
         self.rows = rows;
         self.unreadable.clear();
         self.had_unreadable = false;
@@ -68,8 +87,12 @@ impl Disk {
     #[must_use]
     pub fn hides_rollback(&self, image: &Image) -> bool {
         let fence = Fence::load_memory(&self.fence);
-        let FenceState::Valid(mark) = fence.state() else { return false };
-        image.incarnation.is_some_and(|stored| mark.incarnation == stored.number && mark.starts <= stored.boot)
+        let FenceState::Valid(mark) = fence.state() else {
+            return false;
+        };
+        image
+            .incarnation
+            .is_some_and(|stored| mark.incarnation == stored.number && mark.starts <= stored.boot)
     }
 
     /// Makes the disk acknowledge syncs while it keeps the data in its volatile cache. Data that is already durable
@@ -105,10 +128,20 @@ impl Disk {
     ///
     /// With the injected bug `TornBatchAccepted`, half of the batch's entries are applied instead.
     pub(crate) fn open(&mut self) -> bool {
-        let Some(torn) = self.torn.take() else { return false };
+        let Some(torn) = self.torn.take() else {
+            return false;
+        };
         if self.accepts_torn_batches {
-            let half = torn.entries.iter().take(torn.entries.len() / 2).cloned().collect();
-            self.durable.apply(&Batch { entries: half, ..(*torn).clone() });
+            let half = torn
+                .entries
+                .iter()
+                .take(torn.entries.len() / 2)
+                .cloned()
+                .collect();
+            self.durable.apply(&Batch {
+                entries: half,
+                ..(*torn).clone()
+            });
         }
         true
     }

@@ -33,27 +33,38 @@ impl Disk {
         let mut kept_commits = 0;
         let lost = match keep {
             Keep::Unsynced if self.platter.is_none() => {
-                being_written.iter().for_each(|batch| self.make_durable(batch));
+                being_written
+                    .iter()
+                    .for_each(|batch| self.make_durable(batch));
                 kept_commits = commits;
                 CrashLoss::default()
             }
-            Keep::Unsynced | Keep::Nothing => CrashLoss { batches: u64::from(is_written), torn: 0 },
+            Keep::Unsynced | Keep::Nothing => CrashLoss {
+                batches: u64::from(is_written),
+                torn: 0,
+            },
             Keep::Torn(number) => {
                 at_risk.extend(being_written.map(|batch| (batch, commits)));
                 let kept = usize::try_from(number % at_risk.len().max(1) as u64).unwrap_or(0);
                 let mut in_order = at_risk.into_iter();
                 for (batch, commits) in in_order.by_ref().take(kept) {
                     // Only a lying disk has several unsynced batches. Those that survive are now really durable.
-                    self.platter.iter_mut().for_each(|platter| platter.apply(&batch));
+                    self.platter
+                        .iter_mut()
+                        .for_each(|platter| platter.apply(&batch));
                     kept_commits = commits;
                 }
                 self.torn = in_order.next().map(|(batch, _)| batch);
-                CrashLoss { batches: u64::from(is_written), torn: u64::from(self.torn.is_some()) }
+                CrashLoss {
+                    batches: u64::from(is_written),
+                    torn: u64::from(self.torn.is_some()),
+                }
             }
         };
         let accepts_torn = self.accepts_torn_batches && self.torn.is_some();
-        self.rows
-            .crash(&mut |torn| torn.batch_index < kept_commits || (accepts_torn && torn.op_index < torn.op_count / 2));
+        self.rows.crash(&mut |torn| {
+            torn.batch_index < kept_commits || (accepts_torn && torn.op_index < torn.op_count / 2)
+        });
         lost
     }
 }

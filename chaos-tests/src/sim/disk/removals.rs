@@ -40,10 +40,16 @@ impl Image {
     /// Returns the changes that are hidden by an erasure whose own entry is not stored, as happens after a restore, each
     /// with the member that erased it.
     pub fn hidden_by_lost_statements(&self) -> impl Iterator<Item = (MemberCode, ChangeId)> {
-        self.removals.ledger.iter().flat_map(move |(member, dropped)| {
-            let lost = dropped.erased.iter().filter(|(_, erased)| !self.has_seq(&erased.by.log, erased.by.seq.0));
-            lost.map(move |(change, _)| (member, change.id))
-        })
+        self.removals
+            .ledger
+            .iter()
+            .flat_map(move |(member, dropped)| {
+                let lost = dropped
+                    .erased
+                    .iter()
+                    .filter(|(_, erased)| !self.has_seq(&erased.by.log, erased.by.seq.0));
+                lost.map(move |(change, _)| (member, change.id))
+            })
     }
 
     /// Returns whether a change of the entry with `hash` is or once was erased or pruned.
@@ -75,23 +81,35 @@ impl Image {
     /// A node keeps its height while it fetches such entries again.
     #[must_use]
     pub fn reaches_after_refetch(&self, log: &LogId, height: u64) -> bool {
-        let is_awaited = |seq| self.removals.ever_pruned.has_entry(*log, seq) && !self.is_pruned(log, seq);
+        let is_awaited =
+            |seq| self.removals.ever_pruned.has_entry(*log, seq) && !self.is_pruned(log, seq);
         let first = self.next_kept(log, self.height(log));
         is_awaited(first)
-            && (first..height).all(|seq| self.has_seq(log, seq) || self.removals.ever_pruned.has_entry(*log, seq))
+            && (first..height)
+                .all(|seq| self.has_seq(log, seq) || self.removals.ever_pruned.has_entry(*log, seq))
     }
 
     /// Returns the first sequence number of `log` at or after `seq` that is not pruned as a whole.
     pub(crate) fn next_kept(&self, log: &LogId, seq: u64) -> u64 {
-        self.pruned_of(log).map_or(seq, |pruned| pruned.next_kept(*log, seq))
+        self.pruned_of(log)
+            .map_or(seq, |pruned| pruned.next_kept(*log, seq))
     }
 
     /// Returns the pruned ranges of the member that owns `log`, if any of them concerns that log.
     fn pruned_of(&self, log: &LogId) -> Option<&Pruned> {
         // A node that never stored a pruned log does not know its member.
         let owner = self.origins.get(log).map(|writer| writer.member);
-        let mut candidates = self.removals.ledger.iter().filter(|(member, _)| owner.is_none_or(|own| own == *member));
-        candidates.find_map(|(_, dropped)| dropped.pruned.next_touched(*log, 0).map(|_| &dropped.pruned))
+        let mut candidates = self
+            .removals
+            .ledger
+            .iter()
+            .filter(|(member, _)| owner.is_none_or(|own| own == *member));
+        candidates.find_map(|(_, dropped)| {
+            dropped
+                .pruned
+                .next_touched(*log, 0)
+                .map(|_| &dropped.pruned)
+        })
     }
 
     /// Returns `entry` as the node may pass it on: without its erased and pruned changes.
@@ -106,8 +124,15 @@ impl Image {
     /// Marks the changes of a stored entry that the ledger hides.
     pub(super) fn mark_hidden(&mut self, entry: &CheckedEntry) {
         let (log, seq) = (entry.header().log, entry.header().seq);
-        let Some(writer) = self.origins.get(&log) else { return };
-        let Removals { ledger, hidden, touched, .. } = &mut self.removals;
+        let Some(writer) = self.origins.get(&log) else {
+            return;
+        };
+        let Removals {
+            ledger,
+            hidden,
+            touched,
+            ..
+        } = &mut self.removals;
         let dropped = ledger.for_member(writer.member);
         if !dropped.touches(log, seq) {
             return;
@@ -128,18 +153,25 @@ impl Disk {
         if image.removals.ledger == ledger {
             return false;
         }
-        ledger.iter().for_each(|(_, dropped)| image.removals.ever_pruned.merge(&dropped.pruned));
+        ledger
+            .iter()
+            .for_each(|(_, dropped)| image.removals.ever_pruned.merge(&dropped.pruned));
         image.removals.ledger = ledger;
         let before = std::mem::take(&mut image.removals.hidden);
         let all = image.all();
         all.iter().for_each(|entry| image.mark_hidden(entry));
-        let restored: BTreeSet<ChangeId> = before.difference(&image.removals.hidden).copied().collect();
-        for entry in all.iter().filter(|entry| entry.changes().any(|(id, _, _)| restored.contains(&id))) {
+        let restored: BTreeSet<ChangeId> =
+            before.difference(&image.removals.hidden).copied().collect();
+        for entry in all
+            .iter()
+            .filter(|entry| entry.changes().any(|(id, _, _)| restored.contains(&id)))
+        {
             self.reload(core, entry, setup);
         }
         // The node has no reason to repair a row that it deletes.
         let image = &self.durable;
-        self.corrupt.retain(|(log, seq)| !image.is_pruned(log, *seq) || image.is_stray(log, seq + 1));
+        self.corrupt
+            .retain(|(log, seq)| !image.is_pruned(log, *seq) || image.is_stray(log, seq + 1));
         true
     }
 
@@ -149,9 +181,19 @@ impl Disk {
     pub(super) fn adopt_rewritten_rows(&mut self) {
         let image = &self.durable;
         let is_rewritable = |(log, seq): &(LogId, u64)| {
-            !image.is_pruned(log, *seq) && image.removals.ledger.iter().any(|(_, it)| it.touches(*log, Seq(*seq)))
+            !image.is_pruned(log, *seq)
+                && image
+                    .removals
+                    .ledger
+                    .iter()
+                    .any(|(_, it)| it.touches(*log, Seq(*seq)))
         };
-        let slots: Vec<_> = self.unreadable.iter().copied().filter(is_rewritable).collect();
+        let slots: Vec<_> = self
+            .unreadable
+            .iter()
+            .copied()
+            .filter(is_rewritable)
+            .collect();
         if slots.is_empty() {
             return;
         }
@@ -159,9 +201,14 @@ impl Disk {
         let copy = MemoryDisk::new();
         copy.restore(&self.rows.image());
         let store = Store::open_memory(&copy).expect("an in-memory disk can be opened");
-        let snapshot = store.reader().snapshot().expect("an in-memory disk is readable");
+        let snapshot = store
+            .reader()
+            .snapshot()
+            .expect("an in-memory disk is readable");
         for (log, seq) in slots {
-            let Ok(Some(bytes)) = snapshot.entry(log, Seq(seq)) else { continue };
+            let Ok(Some(bytes)) = snapshot.entry(log, Seq(seq)) else {
+                continue;
+            };
             let stored = unpack_entry(&mut Packer::new(), &bytes);
             if stored.is_ok_and(|entry| image.hash(log, seq) == Some(entry.header.hash())) {
                 self.unreadable.remove(&(log, seq));
@@ -177,9 +224,12 @@ impl Disk {
             return;
         }
         let image = &mut self.durable;
-        let public = image.origin(&log).and_then(|(_, origin)| Public::new(&origin.0).ok());
+        let public = image
+            .origin(&log)
+            .and_then(|(_, origin)| Public::new(&origin.0).ok());
         let stored = read_entry(core, entry).zip(public);
-        let stored = stored.and_then(|(stored, public)| stored.check(&public.with_scheme(setup.scheme())).ok());
+        let stored = stored
+            .and_then(|(stored, public)| stored.check(&public.with_scheme(setup.scheme())).ok());
         match (stored.map(Arc::new), image.hash(log, seq) == Some(hash)) {
             (Some(stored), true) => drop(image.entries.insert((log, seq), stored)),
             (Some(stored), false) => drop(image.strays.insert((log, seq, hash), stored)),

@@ -8,8 +8,8 @@ use vatra_model::entry::Slot;
 use vatra_model::keys::LABEL_ENTRY;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
 use vatra_model::{
-    Change, ChangeId, CheckedEntry, Class, Edit, Entry, EntryDraft, EntryHash, Hlc, LogId, Realm, RecordId, Secret,
-    SectionId, Seq,
+    Change, ChangeId, CheckedEntry, Class, Edit, Entry, EntryDraft, EntryHash, Hlc, LogId, Realm,
+    RecordId, Secret, SectionId, Seq,
 };
 
 use vatra_node::core::local::LocalOp;
@@ -32,21 +32,35 @@ impl World {
     /// Returns the header fields that follow the head of the node's own log, or its last crafted entry if that is
     /// newer.
     fn next_own_entry(&self, node: usize, hostile: &HostileNode) -> NextEntry {
-        let replica = self.nodes[node].replica().expect("only a running node acts");
+        let replica = self.nodes[node]
+            .replica()
+            .expect("only a running node acts");
         let log = replica.own_log();
         let head = replica.head(&log);
         let wall = self.nodes[node].now(self.now_us).wall;
         let hlc = Hlc::default().tick(wall);
         match &hostile.last {
             Some(last) if last.header().log == log && last.header().seq.0 >= head.height => {
-                NextEntry { log, seq: last.header().seq.0 + 1, prev: last.hash(), hlc: last.header().hlc.tick(wall) }
+                NextEntry {
+                    log,
+                    seq: last.header().seq.0 + 1,
+                    prev: last.hash(),
+                    hlc: last.header().hlc.tick(wall),
+                }
             }
-            _ => NextEntry { log, seq: head.height, prev: head.head, hlc },
+            _ => NextEntry {
+                log,
+                seq: head.height,
+                prev: head.head,
+                hlc,
+            },
         }
     }
 
     fn own_descriptor(&self, node: usize) -> LogDescriptor {
-        let replica = self.nodes[node].replica().expect("only a running node acts");
+        let replica = self.nodes[node]
+            .replica()
+            .expect("only a running node acts");
         LogDescriptor {
             certificate: self.nodes[node].site.certificate.encode().into(),
             incarnation: replica.incarnation(),
@@ -56,13 +70,23 @@ impl World {
     fn craft_alert(&mut self, node: usize, hostile: &mut HostileNode) -> Vec<u8> {
         hostile.count += 1;
         let member = self.nodes[node].site.member;
-        match workload::alert(&mut hostile.rng, member, Class::Routine, 1_000_000 + hostile.count) {
+        match workload::alert(
+            &mut hostile.rng,
+            member,
+            Class::Routine,
+            1_000_000 + hostile.count,
+        ) {
             LocalOp::Create { create, .. } => Change::Create(*create).encode(),
             other => unreachable!("expected a create operation, got {other:?}"),
         }
     }
 
-    fn sign_crafted(&mut self, secret: &Secret, next: &NextEntry, changes: Vec<Vec<u8>>) -> Arc<CheckedEntry> {
+    fn sign_crafted(
+        &mut self,
+        secret: &Secret,
+        next: &NextEntry,
+        changes: Vec<Vec<u8>>,
+    ) -> Arc<CheckedEntry> {
         let draft = EntryDraft {
             realm: Realm::OPS,
             log: next.log,
@@ -73,8 +97,12 @@ impl World {
             expires_hours: 0,
             key: None,
         };
-        let entry = Entry::sign(&draft, changes, secret).expect("the changes are within the size limit");
-        self.ledger.entry((next.log, next.seq)).or_default().insert(entry.hash());
+        let entry =
+            Entry::sign(&draft, changes, secret).expect("the changes are within the size limit");
+        self.ledger
+            .entry((next.log, next.seq))
+            .or_default()
+            .insert(entry.hash());
         Arc::new(entry)
     }
 
@@ -86,7 +114,11 @@ impl World {
 
     fn send_crafted_entries(&mut self, node: usize, to: usize, entries: &[&Entry]) {
         let runs = Run::of(entries).into_iter().collect();
-        let message = Message::Entries(EntriesFrame { request: None, logs: vec![self.own_descriptor(node)], runs });
+        let message = Message::Entries(EntriesFrame {
+            request: None,
+            logs: vec![self.own_descriptor(node)],
+            runs,
+        });
         self.send_raw(node, to, lane_of(Class::Routine), message);
     }
 
@@ -116,7 +148,12 @@ impl World {
         let from = hostile.rng.below(own.seq);
         let disk = self.nodes[node].disk.durable();
         let before = from.checked_sub(1).and_then(|seq| disk.hash(own.log, seq));
-        let mut next = NextEntry { log: own.log, seq: from, prev: before.unwrap_or(EntryHash::ZERO), hlc: own.hlc };
+        let mut next = NextEntry {
+            log: own.log,
+            seq: from,
+            prev: before.unwrap_or(EntryHash::ZERO),
+            hlc: own.hlc,
+        };
         // Give up if the predecessor is not stored, because only the first entry may have a zero `prev`.
         if (next.seq == 0) != (next.prev == EntryHash::ZERO) {
             return;
@@ -125,11 +162,17 @@ impl World {
         for _ in 0..4 {
             let change = self.craft_alert(node, hostile);
             let entry = self.sign_crafted(&hostile.secret, &next, vec![change]);
-            next = NextEntry { seq: next.seq + 1, prev: entry.hash(), ..next };
+            next = NextEntry {
+                seq: next.seq + 1,
+                prev: entry.hash(),
+                ..next
+            };
             chain.push(entry);
         }
         let peers = self.peers_of(node);
-        let Some(&peer) = hostile.rng.pick(&peers) else { return };
+        let Some(&peer) = hostile.rng.pick(&peers) else {
+            return;
+        };
         let plain: Vec<&Entry> = chain.iter().map(|entry| entry.entry()).collect();
         self.send_crafted_entries(node, peer, &plain);
     }
@@ -138,7 +181,11 @@ impl World {
     pub(super) fn jump(&mut self, node: usize, hostile: &mut HostileNode, by: u64) {
         let own = self.next_own_entry(node, hostile);
         let prev = EntryHash([hostile.rng.below(256) as u8; 32]);
-        let next = NextEntry { seq: own.seq.saturating_add(by), prev, ..own };
+        let next = NextEntry {
+            seq: own.seq.saturating_add(by),
+            prev,
+            ..own
+        };
         let change = self.craft_alert(node, hostile);
         let entry = self.sign_crafted(&hostile.secret, &next, vec![change]);
         self.send_to_all(node, &[entry]);
@@ -164,7 +211,10 @@ impl World {
     pub(super) fn write_others(&mut self, node: usize, hostile: &mut HostileNode) {
         let victims = self.nodes[node].oracle.ids();
         if let Some(record) = hostile.rng.pick(&victims).copied() {
-            let deps = self.nodes[node].oracle.record(&record).map(|known| known.deps_for_edit(SectionId::Core));
+            let deps = self.nodes[node]
+                .oracle
+                .record(&record)
+                .map(|known| known.deps_for_edit(SectionId::Core));
             let edit = Edit {
                 record,
                 section: SectionId::Core,
@@ -179,14 +229,21 @@ impl World {
         let (disk, key) = (self.nodes[node].disk.durable(), self.nodes[node].key());
         let is_others = |log: &&LogId| disk.origin(log).is_some_and(|(_, origin)| origin != key);
         let logs: Vec<LogId> = disk.logs.keys().filter(is_others).copied().collect();
-        let Some(log) = hostile.rng.pick(&logs).copied() else { return };
+        let Some(log) = hostile.rng.pick(&logs).copied() else {
+            return;
+        };
         let own = self.next_own_entry(node, hostile);
         let row = &self.nodes[node].disk.durable().logs[&log];
         if row.head.height == 0 {
             return;
         }
         let descriptor = row.descriptor.clone();
-        let next = NextEntry { log, seq: row.head.height, prev: row.head.head, hlc: own.hlc };
+        let next = NextEntry {
+            log,
+            seq: row.head.height,
+            prev: row.head.head,
+            hlc: own.hlc,
+        };
         let change = self.craft_alert(node, hostile);
         let draft = EntryDraft {
             realm: Realm::OPS,
@@ -199,28 +256,51 @@ impl World {
             key: None,
         };
         // The entry is not added to the ledger, so the S3 checker reports any node that stores it.
-        let entry = Entry::sign(&draft, vec![change], &hostile.secret).expect("the change is within the size limit");
+        let entry = Entry::sign(&draft, vec![change], &hostile.secret)
+            .expect("the change is within the size limit");
         let runs = Run::of(&[entry.entry()]).into_iter().collect();
         for peer in self.peers_of(node) {
-            let frame = EntriesFrame { request: None, logs: vec![descriptor.clone()], runs: Vec::clone(&runs) };
+            let frame = EntriesFrame {
+                request: None,
+                logs: vec![descriptor.clone()],
+                runs: Vec::clone(&runs),
+            };
             self.send_raw(node, peer, lane_of(Class::Routine), Message::Entries(frame));
         }
     }
 
     /// Sends an entry with the highest or a near-zero HLC timestamp.
     pub(super) fn lie_about_time(&mut self, node: usize, hostile: &mut HostileNode) {
-        let hlc = if hostile.rng.permille(500) { Hlc(u64::MAX) } else { Hlc(1) };
+        let hlc = if hostile.rng.permille(500) {
+            Hlc(u64::MAX)
+        } else {
+            Hlc(1)
+        };
         let change = self.craft_alert(node, hostile);
         self.append(node, hostile, vec![change], Some(hlc));
     }
 
     /// Resends five random stored entries of any origin.
     pub(super) fn replay(&mut self, node: usize, hostile: &mut HostileNode) {
-        let entries: Vec<_> = self.nodes[node].disk.durable().entries.values().cloned().collect();
+        let entries: Vec<_> = self.nodes[node]
+            .disk
+            .durable()
+            .entries
+            .values()
+            .cloned()
+            .collect();
         for _ in 0..5 {
-            let Some(entry) = hostile.rng.pick(&entries).cloned() else { return };
+            let Some(entry) = hostile.rng.pick(&entries).cloned() else {
+                return;
+            };
             for peer in self.peers_of(node) {
-                self.send_entries(node, peer, None, lane_of(entry.header().class), &[entry.entry()]);
+                self.send_entries(
+                    node,
+                    peer,
+                    None,
+                    lane_of(entry.header().class),
+                    &[entry.entry()],
+                );
             }
         }
     }
@@ -239,9 +319,18 @@ impl World {
         self.append(node, hostile, vec![change], None);
     }
 
-    pub(super) fn append(&mut self, node: usize, hostile: &mut HostileNode, changes: Vec<Vec<u8>>, hlc: Option<Hlc>) {
+    pub(super) fn append(
+        &mut self,
+        node: usize,
+        hostile: &mut HostileNode,
+        changes: Vec<Vec<u8>>,
+        hlc: Option<Hlc>,
+    ) {
         let own = self.next_own_entry(node, hostile);
-        let next = NextEntry { hlc: hlc.unwrap_or(own.hlc), ..own };
+        let next = NextEntry {
+            hlc: hlc.unwrap_or(own.hlc),
+            ..own
+        };
         let entry = self.sign_crafted(&hostile.secret, &next, changes);
         hostile.last = Some(entry.clone());
         self.send_to_all(node, &[entry]);
@@ -255,26 +344,51 @@ impl World {
         certificate: &SignedCertificate,
         secret: &Secret,
     ) {
-        let descriptor = LogDescriptor { certificate: certificate.encode().into(), ..self.own_descriptor(node) };
+        let descriptor = LogDescriptor {
+            certificate: certificate.encode().into(),
+            ..self.own_descriptor(node)
+        };
         let log = certificate.certificate().log(descriptor.incarnation);
-        let next = NextEntry { log, seq: 0, prev: EntryHash::ZERO, ..self.next_own_entry(node, hostile) };
+        let next = NextEntry {
+            log,
+            seq: 0,
+            prev: EntryHash::ZERO,
+            ..self.next_own_entry(node, hostile)
+        };
         let change = self.craft_alert(node, hostile);
         let entry = self.sign_crafted(secret, &next, vec![change]);
         let runs = Run::of(&[entry.entry()]).into_iter().collect();
-        let frame = EntriesFrame { request: None, logs: vec![descriptor], runs };
+        let frame = EntriesFrame {
+            request: None,
+            logs: vec![descriptor],
+            runs,
+        };
         for peer in self.peers_of(node) {
-            self.send_raw(node, peer, lane_of(Class::Routine), Message::Entries(frame.clone()));
+            self.send_raw(
+                node,
+                peer,
+                lane_of(Class::Routine),
+                Message::Entries(frame.clone()),
+            );
         }
     }
 
     /// Sends descriptors that attribute every stored log to the node's own member.
     pub(super) fn claim_nodes(&mut self, node: usize) {
         let rows = self.nodes[node].disk.durable().logs.values();
-        let mut frame =
-            EntriesFrame { request: None, logs: rows.map(|row| row.descriptor.clone()).collect(), runs: vec![] };
+        let mut frame = EntriesFrame {
+            request: None,
+            logs: rows.map(|row| row.descriptor.clone()).collect(),
+            runs: vec![],
+        };
         self.claim(node, &mut frame);
         for peer in self.peers_of(node) {
-            self.send_raw(node, peer, lane_of(Class::Bulk), Message::Entries(frame.clone()));
+            self.send_raw(
+                node,
+                peer,
+                lane_of(Class::Bulk),
+                Message::Entries(frame.clone()),
+            );
         }
     }
 
@@ -283,18 +397,27 @@ impl World {
         let (member, own) = (self.nodes[node].site.member, self.nodes[node].key());
         let is_connected = u64::from(self.has_connected_peer(node));
         for descriptor in &mut frame.logs {
-            let signed =
-                SignedCertificate::decode(&descriptor.certificate).expect("the replica has validated the certificate");
+            let signed = SignedCertificate::decode(&descriptor.certificate)
+                .expect("the replica has validated the certificate");
             if signed.certificate().key != own {
-                descriptor.certificate = self.federation.claim(member, signed.certificate()).encode().into();
-                self.tally.count_faults(Act::ClaimNodes.name(), is_connected);
+                descriptor.certificate = self
+                    .federation
+                    .claim(member, signed.certificate())
+                    .encode()
+                    .into();
+                self.tally
+                    .count_faults(Act::ClaimNodes.name(), is_connected);
             }
         }
     }
 
     /// Attributes the relayed logs in `frame` to the sender's member, if `node` performs `Act::ClaimNodes`.
     pub(crate) fn rewrite_owners(&mut self, node: usize, frame: &mut EntriesFrame) {
-        if self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::ClaimNodes)) {
+        if self
+            .hostile
+            .get(&node)
+            .is_some_and(|hostile| hostile.acts.contains(&Act::ClaimNodes))
+        {
             self.claim(node, frame);
         }
     }
@@ -307,7 +430,10 @@ impl World {
             1 => vec![vec![7; 10]; 300],
             _ => Vec::new(),
         };
-        let slots: Vec<_> = changes.iter().map(|bytes| Slot::Present(bytes.as_slice().into())).collect();
+        let slots: Vec<_> = changes
+            .iter()
+            .map(|bytes| Slot::Present(bytes.as_slice().into()))
+            .collect();
         let draft = EntryDraft {
             realm: Realm::OPS,
             log: own.log,
@@ -318,20 +444,39 @@ impl World {
             expires_hours: 0,
             key: None,
         };
-        let signature = hostile.secret.sign(LABEL_ENTRY, &draft.header_for(&slots).encode());
+        let signature = hostile
+            .secret
+            .sign(LABEL_ENTRY, &draft.header_for(&slots).encode());
         let entry = RunEntry {
             hlc: own.hlc.0,
             class: Class::Routine as u8,
             expires_hours: 0,
             sealed: None,
             signature,
-            changes: changes.into_iter().map(|bytes| WireSlot::Present(bytes.into())).collect(),
+            changes: changes
+                .into_iter()
+                .map(|bytes| WireSlot::Present(bytes.into()))
+                .collect(),
             changes_len: None,
         };
-        let run = Run { log: own.log, first: own.seq, prev: own.prev, entries: vec![entry] };
-        let frame = EntriesFrame { request: None, logs: vec![self.own_descriptor(node)], runs: vec![run] };
+        let run = Run {
+            log: own.log,
+            first: own.seq,
+            prev: own.prev,
+            entries: vec![entry],
+        };
+        let frame = EntriesFrame {
+            request: None,
+            logs: vec![self.own_descriptor(node)],
+            runs: vec![run],
+        };
         for peer in self.peers_of(node) {
-            self.send_raw(node, peer, lane_of(Class::Routine), Message::Entries(frame.clone()));
+            self.send_raw(
+                node,
+                peer,
+                lane_of(Class::Routine),
+                Message::Entries(frame.clone()),
+            );
         }
     }
 
@@ -339,11 +484,24 @@ impl World {
     /// root key.
     pub(super) fn send_wrong_certificates(&mut self, node: usize, hostile: &mut HostileNode) {
         let mut certificate = self.nodes[node].site.certificate.certificate().clone();
-        let others: Vec<_> = self.federation.charter().current().members.iter().map(|member| member.code).collect();
+        let others: Vec<_> = self
+            .federation
+            .charter()
+            .current()
+            .members
+            .iter()
+            .map(|member| member.code)
+            .collect();
         certificate.member = *hostile.rng.pick(&others).expect("a federation has members");
         certificate.serial = u64::MAX;
-        let forged = certificate.sign(&hostile.secret).expect("the site and node names are valid").encode();
-        let descriptor = LogDescriptor { certificate: forged.as_slice().into(), ..self.own_descriptor(node) };
+        let forged = certificate
+            .sign(&hostile.secret)
+            .expect("the site and node names are valid")
+            .encode();
+        let descriptor = LogDescriptor {
+            certificate: forged.as_slice().into(),
+            ..self.own_descriptor(node)
+        };
         let own = self.next_own_entry(node, hostile);
         let entry = {
             let change = self.craft_alert(node, hostile);
@@ -351,9 +509,20 @@ impl World {
         };
         let runs: Vec<Run> = Run::of(&[entry.entry()]).into_iter().collect();
         for peer in self.peers_of(node) {
-            let frame = EntriesFrame { request: None, logs: vec![descriptor.clone()], runs: runs.clone() };
+            let frame = EntriesFrame {
+                request: None,
+                logs: vec![descriptor.clone()],
+                runs: runs.clone(),
+            };
             self.send_raw(node, peer, lane_of(Class::Bulk), Message::Entries(frame));
-            self.send_raw(node, peer, CONTROL, Message::Charter { bytes: forged.clone() });
+            self.send_raw(
+                node,
+                peer,
+                CONTROL,
+                Message::Charter {
+                    bytes: forged.clone(),
+                },
+            );
         }
     }
 }

@@ -18,19 +18,42 @@ impl World {
         hostile.rng.shuffle(&mut entries);
         let mut named = Vec::new();
         for entry in entries.iter().take(NAMED_ENTRIES_MAX) {
-            let Some((member, origin)) = disk.origin(&entry.header().log) else { continue };
+            let Some((member, origin)) = disk.origin(&entry.header().log) else {
+                continue;
+            };
             for decoded in changes::decode(entry, member, origin) {
-                let index = entry.changes().find(|(id, ..)| *id == decoded.id).map(|(_, index, _)| index);
-                named.extend(index.map(|index| (ChangeRef::of(entry.entry(), &entry.hash(), index), decoded.record)));
+                let index = entry
+                    .changes()
+                    .find(|(id, ..)| *id == decoded.id)
+                    .map(|(_, index, _)| index);
+                named.extend(index.map(|index| {
+                    (
+                        ChangeRef::of(entry.entry(), &entry.hash(), index),
+                        decoded.record,
+                    )
+                }));
             }
         }
-        self.send_statement(node, hostile, &Statement::Erase { reason: "forged".to_owned(), changes: named }, true);
+        self.send_statement(
+            node,
+            hostile,
+            &Statement::Erase {
+                reason: "forged".to_owned(),
+                changes: named,
+            },
+            true,
+        );
     }
 
     /// Signs a checkpoint that prunes all stored entries of all members, including their active alerts.
     pub(super) fn forge_checkpoint(&mut self, node: usize, hostile: &mut HostileNode) {
-        let Some(replica) = self.nodes[node].replica() else { return };
-        let (disk, epoch) = (self.nodes[node].disk.durable(), replica.trust().charter().current());
+        let Some(replica) = self.nodes[node].replica() else {
+            return;
+        };
+        let (disk, epoch) = (
+            self.nodes[node].disk.durable(),
+            replica.trust().charter().current(),
+        );
         let mut pruned = Pruned::default();
         for (&(log, seq), entry) in disk.entries.iter().filter(|((_, seq), _)| *seq > 0) {
             let count = entry.header().change_count;
@@ -39,16 +62,27 @@ impl World {
                 pruned.add_header(log, Seq(seq));
             }
         }
-        let statement = Statement::Checkpoint { epoch: epoch.epoch, ranges: pruned.ranges().collect() };
+        let statement = Statement::Checkpoint {
+            epoch: epoch.epoch,
+            ranges: pruned.ranges().collect(),
+        };
         let is_valid = epoch.retention.is_some();
         self.send_statement(node, hostile, &statement, is_valid);
     }
 
     /// Appends `statement` to the attacker's log. `is_valid` tells whether it applies to the attacker's own member.
-    fn send_statement(&mut self, node: usize, hostile: &mut HostileNode, statement: &Statement, is_valid: bool) {
+    fn send_statement(
+        &mut self,
+        node: usize,
+        hostile: &mut HostileNode,
+        statement: &Statement,
+        is_valid: bool,
+    ) {
         self.append(node, hostile, vec![statement.encode()], None);
         if let Some(entry) = hostile.last.as_ref().filter(|_| is_valid) {
-            self.monitor.intents.on_forgery(entry.header().log, self.nodes[node].site.member);
+            self.monitor
+                .intents
+                .on_forgery(entry.header().log, self.nodes[node].site.member);
         }
     }
 
@@ -56,7 +90,9 @@ impl World {
     /// node.
     pub(super) fn certify_node(&mut self, node: usize, hostile: &mut HostileNode) {
         hostile.count += 1;
-        let site = self.federation.certify_with_first_root(&self.nodes[node].site, hostile.count);
+        let site = self
+            .federation
+            .certify_with_first_root(&self.nodes[node].site, hostile.count);
         self.stolen_root_keys.insert(site.key);
         let secret = Secret::from_seed(&site.secret).with_scheme(self.setup.scheme());
         self.send_first_entry(node, hostile, &site.certificate, &secret);

@@ -37,7 +37,8 @@ impl World {
     /// Returns whether `node` considers its connection to `peer` up.
     #[must_use]
     pub fn is_up(&self, node: usize, peer: usize) -> bool {
-        self.link(node, peer).is_some_and(|link| link.up[end(node, peer)])
+        self.link(node, peer)
+            .is_some_and(|link| link.up[end(node, peer)])
     }
 
     /// Returns whether the topology has a link between `a` and `b`.
@@ -53,20 +54,30 @@ impl World {
     /// Panics if the nodes are not linked.
     #[must_use]
     pub fn delay_us(&self, from: usize, to: usize) -> u64 {
-        self.link(from, to).expect("the nodes are linked").pipes[end(from, to)].shape.delay_us
+        self.link(from, to).expect("the nodes are linked").pipes[end(from, to)]
+            .shape
+            .delay_us
     }
 
     pub(crate) fn peers_of(&self, node: usize) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|peer| self.links.get(node, *peer).is_some()).collect()
+        (0..self.nodes.len())
+            .filter(|peer| self.links.get(node, *peer).is_some())
+            .collect()
     }
 
     pub(crate) fn schedule_dial(&mut self, a: usize, b: usize, is_immediate: bool) {
-        let wait = if is_immediate { 10_000 } else { self.network_rng.between(DIAL_US.0, DIAL_US.1) };
+        let wait = if is_immediate {
+            10_000
+        } else {
+            self.network_rng.between(DIAL_US.0, DIAL_US.1)
+        };
         let at = self.now_us + wait;
         if self.has_bug(Bug::NeverRedial) && !is_immediate {
             return;
         }
-        let Some(link) = self.link_mut(a, b) else { return };
+        let Some(link) = self.link_mut(a, b) else {
+            return;
+        };
         if !link.is_dialing && link.is_wanted {
             link.is_dialing = true;
             let at = at.max(link.banned_until);
@@ -76,16 +87,24 @@ impl World {
 
     pub(crate) fn dial(&mut self, a: usize, b: usize) {
         let now = self.now_us;
-        let Some(link) = self.link_mut(a, b) else { return };
+        let Some(link) = self.link_mut(a, b) else {
+            return;
+        };
         link.is_dialing = false;
-        let open = link.is_wanted && !link.pipes.iter().any(Pipe::is_cut) && link.banned_until <= now;
+        let open =
+            link.is_wanted && !link.pipes.iter().any(Pipe::is_cut) && link.banned_until <= now;
         let ends_up = link.up;
         if ends_up == [true, true] {
             return;
         }
         self.monitor.on_dial(a, b);
         let running = self.nodes[a].is_running() && self.nodes[b].is_running();
-        if !open || !running || self.twin_is_up(a, b) || !self.is_admitted(a, b) || !self.is_admitted(b, a) {
+        if !open
+            || !running
+            || self.twin_is_up(a, b)
+            || !self.is_admitted(a, b)
+            || !self.is_admitted(b, a)
+        {
             return self.schedule_dial(a, b, false);
         }
         for (node, peer) in [(a, b), (b, a)] {
@@ -104,8 +123,22 @@ impl World {
         link.handshake_until[end(b, a)] = now + there;
         link.handshake_until[end(a, b)] = now + there + back;
         self.tally.connections += 1;
-        self.schedule(now + there, Event::Up { node: b, peer: a, number });
-        self.schedule(now + there + back, Event::Up { node: a, peer: b, number });
+        self.schedule(
+            now + there,
+            Event::Up {
+                node: b,
+                peer: a,
+                number,
+            },
+        );
+        self.schedule(
+            now + there + back,
+            Event::Up {
+                node: a,
+                peer: b,
+                number,
+            },
+        );
     }
 
     /// Returns whether the TLS handshake admits `peer`, which requires a certificate that is valid under the charter in
@@ -115,19 +148,25 @@ impl World {
     fn is_admitted(&self, node: usize, peer: usize) -> bool {
         let (ours, theirs) = (&self.nodes[node].site, &self.nodes[peer].site);
         let known = |replica: &vatra_replica::Replica| {
-            replica.trust().node(&theirs.key).is_some() || replica.trust().charter().admit(&theirs.certificate).is_ok()
+            replica.trust().node(&theirs.key).is_some()
+                || replica.trust().charter().admit(&theirs.certificate).is_ok()
         };
-        ours.charter.founding_hash() != theirs.charter.founding_hash() || self.nodes[node].replica().is_some_and(known)
+        ours.charter.founding_hash() != theirs.charter.founding_hash()
+            || self.nodes[node].replica().is_some_and(known)
     }
 
     pub(crate) fn on_connected(&mut self, node: usize, peer: usize, number: u64) {
         let default_cost = self.setup.cost;
-        let Some(link) = self.link_mut(node, peer) else { return };
+        let Some(link) = self.link_mut(node, peer) else {
+            return;
+        };
         if link.number != number || self.nodes[node].core.is_none() {
             return;
         }
         if self.nodes[node].is_paused {
-            return self.nodes[node].deferred.push(Event::Up { node, peer, number });
+            return self.nodes[node]
+                .deferred
+                .push(Event::Up { node, peer, number });
         }
         let link = self.link_mut(node, peer).expect("looked up above");
         let cost = link.cost.unwrap_or(default_cost);
@@ -135,15 +174,27 @@ impl World {
         let timeout_us = self.random_idle_timeout();
         let cut_number = self.pipe(peer, node).cut_number;
         if self.pipe(peer, node).is_cut() || !self.nodes[peer].is_running() {
-            self.schedule(self.now_us + timeout_us, Event::IdleTimeout { node, peer, number, cut_number });
+            self.schedule(
+                self.now_us + timeout_us,
+                Event::IdleTimeout {
+                    node,
+                    peer,
+                    number,
+                    cut_number,
+                },
+            );
         }
         self.nodes[node].reset_connection(peer);
         self.history.record(self.now_us, node, b"up");
         let key = self.nodes[peer].key();
-        self.inbox.push_back((node, Input::LinkUp { peer: key, cost }));
+        self.inbox
+            .push_back((node, Input::LinkUp { peer: key, cost }));
         self.drain();
         self.repeat_pushes(node, peer);
-        self.schedule(self.now_us + RTT_MEASUREMENT_US, Event::RttMeasured { node, peer, number });
+        self.schedule(
+            self.now_us + RTT_MEASUREMENT_US,
+            Event::RttMeasured { node, peer, number },
+        );
     }
 
     /// Randomly resends recent pushes after a reconnection, to simulate duplicate delivery.
@@ -160,35 +211,68 @@ impl World {
     }
 
     pub(crate) fn on_rtt_measured(&mut self, node: usize, peer: usize, number: u64) {
-        let Some(link) = self.link(node, peer) else { return };
+        let Some(link) = self.link(node, peer) else {
+            return;
+        };
         if link.number == number && self.is_up(node, peer) {
             let link = self.link(node, peer).expect("looked up above");
-            let rtt: u64 = link.pipes.iter().map(|pipe| pipe.shape.delay_us + pipe.shape.jitter_us / 2).sum();
+            let rtt: u64 = link
+                .pipes
+                .iter()
+                .map(|pipe| pipe.shape.delay_us + pipe.shape.jitter_us / 2)
+                .sum();
             let rtt_ms = u32::try_from(rtt.div_ceil(1000)).unwrap_or(u32::MAX);
             let key = self.nodes[peer].key();
-            self.inbox.push_back((node, Input::RoundTrip { peer: key, rtt_ms }));
+            self.inbox
+                .push_back((node, Input::RoundTrip { peer: key, rtt_ms }));
         }
     }
 
     /// Schedules the idle timeout by which `node` notices that its link was cut or that `peer` has stopped.
     pub(crate) fn schedule_idle_timeout(&mut self, node: usize, peer: usize) {
         let timeout_us = self.random_idle_timeout();
-        let Some(link) = self.link(node, peer) else { return };
+        let Some(link) = self.link(node, peer) else {
+            return;
+        };
         let number = link.number;
         let cut_number = self.pipe(peer, node).cut_number;
-        self.schedule(self.now_us + timeout_us, Event::IdleTimeout { node, peer, number, cut_number });
+        self.schedule(
+            self.now_us + timeout_us,
+            Event::IdleTimeout {
+                node,
+                peer,
+                number,
+                cut_number,
+            },
+        );
     }
 
     fn random_idle_timeout(&mut self) -> u64 {
-        self.network_rng.between(IDLE_TIMEOUT_US.0, IDLE_TIMEOUT_US.1)
+        self.network_rng
+            .between(IDLE_TIMEOUT_US.0, IDLE_TIMEOUT_US.1)
     }
 
-    pub(crate) fn on_idle_timeout(&mut self, node: usize, peer: usize, number: u64, cut_number: u64) {
-        if !self.is_up(node, peer) || self.link(node, peer).is_none_or(|link| link.number != number) {
+    pub(crate) fn on_idle_timeout(
+        &mut self,
+        node: usize,
+        peer: usize,
+        number: u64,
+        cut_number: u64,
+    ) {
+        if !self.is_up(node, peer)
+            || self
+                .link(node, peer)
+                .is_none_or(|link| link.number != number)
+        {
             return;
         }
         if self.nodes[node].is_paused {
-            return self.nodes[node].deferred.push(Event::IdleTimeout { node, peer, number, cut_number });
+            return self.nodes[node].deferred.push(Event::IdleTimeout {
+                node,
+                peer,
+                number,
+                cut_number,
+            });
         }
         let other_is_up = self.is_up(peer, node) && self.nodes[peer].is_running();
         let pipe = self.pipe(peer, node);
@@ -202,7 +286,9 @@ impl World {
     /// Nodes read the cost when a connection comes up, so a change closes the current connection.
     pub(crate) fn set_cost(&mut self, a: usize, b: usize, cost: Option<Cost>) {
         let default_cost = self.setup.cost;
-        let Some(link) = self.link_mut(a, b) else { return };
+        let Some(link) = self.link_mut(a, b) else {
+            return;
+        };
         let before = std::mem::replace(&mut link.cost, cost);
         if before.unwrap_or(default_cost) != cost.unwrap_or(default_cost) {
             for (node, peer) in [(a, b), (b, a)] {
@@ -215,7 +301,9 @@ impl World {
 
     /// Closes the connection at `node`. The peer learns of it after one link delay, or by timeout if the link is cut.
     pub(crate) fn close_connection(&mut self, node: usize, peer: usize) {
-        let Some(link) = self.link_mut(node, peer) else { return };
+        let Some(link) = self.link_mut(node, peer) else {
+            return;
+        };
         link.up[end(node, peer)] = false;
         let number = link.number;
         if link.pipes.iter().any(Pipe::is_cut) {
@@ -225,7 +313,11 @@ impl World {
         let pipe = self.pipe(node, peer);
         let (is_cut, delay) = (pipe.is_cut(), pipe.shape.delay_us);
         self.nodes[node].reset_connection(peer);
-        self.monitor.requests.entry((node, peer)).or_default().on_disconnect();
+        self.monitor
+            .requests
+            .entry((node, peer))
+            .or_default()
+            .on_disconnect();
         self.history.record(self.now_us, node, b"down");
         let key = self.nodes[peer].key();
         self.inbox.push_back((node, Input::LinkDown { peer: key }));
@@ -236,13 +328,23 @@ impl World {
             self.schedule_idle_timeout(peer, node);
         } else {
             let cut_number = self.pipe(node, peer).cut_number;
-            self.schedule(self.now_us + delay, Event::IdleTimeout { node: peer, peer: node, number, cut_number });
+            self.schedule(
+                self.now_us + delay,
+                Event::IdleTimeout {
+                    node: peer,
+                    peer: node,
+                    number,
+                    cut_number,
+                },
+            );
         }
     }
 
     /// Drops the connection of a process that has exited. The peer notices by timeout.
     pub(crate) fn drop_connection_on_exit(&mut self, node: usize, peer: usize) {
-        let Some(link) = self.link_mut(node, peer) else { return };
+        let Some(link) = self.link_mut(node, peer) else {
+            return;
+        };
         if link.up != [false; 2] {
             link.record_cause(Cause::Kill);
         }
@@ -253,7 +355,9 @@ impl World {
 
     /// Discards the frames that `node` has queued for `peer` and counts them as lost.
     fn discard_queued(&mut self, node: usize, peer: usize) {
-        let Some(link) = self.link_mut(node, peer) else { return };
+        let Some(link) = self.link_mut(node, peer) else {
+            return;
+        };
         let pipe = &mut link.pipes[end(node, peer)];
         let waiting = pipe.backlog().0 as u64;
         pipe.clear();
@@ -280,7 +384,10 @@ impl World {
     }
 
     pub(crate) fn on_pipe_free(&mut self, from: usize, to: usize, number: u64) {
-        if self.link(from, to).is_some_and(|link| link.number == number) {
+        if self
+            .link(from, to)
+            .is_some_and(|link| link.number == number)
+        {
             self.advance_pipe(from, to, true);
             self.pump(from, to);
         }
@@ -291,9 +398,20 @@ impl World {
         loop {
             let now = self.now_us;
             let link = self.links.get_mut(from, to).expect("the nodes are linked");
-            let Some(step) = link.pipes[end(from, to)].send(now, is_free, &mut self.network_rng) else { return };
+            let Some(step) = link.pipes[end(from, to)].send(now, is_free, &mut self.network_rng)
+            else {
+                return;
+            };
             if let Some((in_flight, at)) = step.completed {
-                self.schedule(at, Event::Arrive { from, to, number, in_flight });
+                self.schedule(
+                    at,
+                    Event::Arrive {
+                        from,
+                        to,
+                        number,
+                        in_flight,
+                    },
+                );
             }
             if let Some(at) = step.free_at {
                 return self.schedule(at, Event::PipeFree { from, to, number });
@@ -303,15 +421,32 @@ impl World {
     }
 
     pub(crate) fn arrive(&mut self, from: usize, to: usize, number: u64, in_flight: InFlight) {
-        let current = self.link(from, to).is_some_and(|link| link.number == number);
-        let handshake_end = self.link(from, to).map_or(0, |link| link.handshake_until[end(to, from)]);
+        let current = self
+            .link(from, to)
+            .is_some_and(|link| link.number == number);
+        let handshake_end = self
+            .link(from, to)
+            .map_or(0, |link| link.handshake_until[end(to, from)]);
         if current && !self.is_up(to, from) && self.now_us < handshake_end {
             // The link became faster during the handshake. Delay the frame until the connection is up.
-            return self.schedule(handshake_end + 1, Event::Arrive { from, to, number, in_flight });
+            return self.schedule(
+                handshake_end + 1,
+                Event::Arrive {
+                    from,
+                    to,
+                    number,
+                    in_flight,
+                },
+            );
         }
         if current && self.nodes[to].is_paused {
             // Defer before checking the connection, because the event that brings it up may be deferred too.
-            return self.nodes[to].deferred.push(Event::Arrive { from, to, number, in_flight });
+            return self.nodes[to].deferred.push(Event::Arrive {
+                from,
+                to,
+                number,
+                in_flight,
+            });
         }
         if !current || !self.is_up(to, from) {
             let is_dead = self.nodes[to].core.is_none();
@@ -331,7 +466,10 @@ impl World {
             self.decode_corrupted(from, to, &in_flight);
         }
         let duplicate_permille = self.pipe(from, to).shape.duplicate_permille;
-        let again = self.network_rng.permille(duplicate_permille).then(|| in_flight.clone());
+        let again = self
+            .network_rng
+            .permille(duplicate_permille)
+            .then(|| in_flight.clone());
         self.receive(from, to, in_flight);
         if let Some(in_flight) = again.filter(|_| self.is_up(to, from)) {
             self.tally.duplicates += 1;
@@ -340,10 +478,20 @@ impl World {
     }
 
     pub(crate) fn heal_pipe(&mut self, from: usize, to: usize) {
-        let Some(link) = self.link(from, to) else { return };
+        let Some(link) = self.link(from, to) else {
+            return;
+        };
         let number = link.number;
         for in_flight in self.pipe(from, to).heal() {
-            self.schedule(self.now_us, Event::Arrive { from, to, number, in_flight });
+            self.schedule(
+                self.now_us,
+                Event::Arrive {
+                    from,
+                    to,
+                    number,
+                    in_flight,
+                },
+            );
         }
     }
 }

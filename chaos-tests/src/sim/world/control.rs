@@ -45,8 +45,9 @@ impl World {
 
     /// Performs a random write at a random running honest node.
     pub fn work_anywhere(&mut self) {
-        let running: Vec<usize> =
-            (0..self.nodes.len()).filter(|node| self.nodes[*node].is_running() && self.is_honest(*node)).collect();
+        let running: Vec<usize> = (0..self.nodes.len())
+            .filter(|node| self.nodes[*node].is_running() && self.is_honest(*node))
+            .collect();
         if let Some(&node) = self.work_rng.pick(&running) {
             self.work(node);
         }
@@ -134,7 +135,11 @@ impl World {
 
     /// Simulates a power loss in which the batch in progress survives with a probability of 50%.
     pub fn crash_randomly(&mut self, node: usize) {
-        let keep = if self.fault_rng.permille(500) { Keep::Unsynced } else { Keep::Nothing };
+        let keep = if self.fault_rng.permille(500) {
+            Keep::Unsynced
+        } else {
+            Keep::Nothing
+        };
         self.crash(node, keep);
     }
 
@@ -152,13 +157,20 @@ impl World {
         self.history.record(self.now_us, node, b"start");
         self.monitor.recoveries[node].start(self.now_us);
         let is_torn = self.nodes[node].disk.open();
-        self.tally.count_faults("torn_writes_found", u64::from(is_torn));
+        self.tally
+            .count_faults("torn_writes_found", u64::from(is_torn));
         // Operators configure each node with the certificates of its direct peers.
-        let linked = self.peers_of(node).into_iter().map(|peer| self.nodes[peer].site.certificate.clone()).collect();
+        let linked = self
+            .peers_of(node)
+            .into_iter()
+            .map(|peer| self.nodes[peer].site.certificate.clone())
+            .collect();
         if let Err(error) = self.nodes[node].start(self.now_us, &self.setup, linked) {
             // A restored store that cannot be written must not serve the records that were erased since. The node
             // is started again later.
-            if matches!(error.downcast_ref(), Some(StartError::StaleStore(_))) && self.nodes[node].disk.is_full {
+            if matches!(error.downcast_ref(), Some(StartError::StaleStore(_)))
+                && self.nodes[node].disk.is_full
+            {
                 return;
             }
             return self.violation(format!("node {node} failed to start: {error:#} (L4)"));
@@ -167,7 +179,8 @@ impl World {
         self.nodes[node].rebuild_oracle(&self.setup);
         self.resume_subscriber(node);
         self.check_start(node);
-        self.violations.extend(checks::s1_acknowledged::at_start(node, &self.nodes[node]));
+        self.violations
+            .extend(checks::s1_acknowledged::at_start(node, &self.nodes[node]));
         for peer in self.peers_of(node) {
             self.schedule_dial(node, peer, true);
         }
@@ -206,7 +219,8 @@ impl World {
     }
 
     fn replace_disk(&mut self, node: usize, backup: Backup, restores_fence: bool) {
-        self.nodes[node].may_fork |= restores_fence || self.nodes[node].disk.hides_rollback(&backup.image);
+        self.nodes[node].may_fork |=
+            restores_fence || self.nodes[node].disk.hides_rollback(&backup.image);
         self.expect_rollback(node, &backup.image);
         if restores_fence {
             self.nodes[node].disk.roll_back(backup);
@@ -219,7 +233,10 @@ impl World {
     /// Prepares the checkers for a stopped node's store to be replaced by `image`. Lost entries that other nodes store
     /// must return, but the node is not required to have them until then.
     fn expect_rollback(&mut self, node: usize, image: &Image) {
-        assert!(self.nodes[node].core.is_none(), "cannot replace the store of a running node");
+        assert!(
+            self.nodes[node].core.is_none(),
+            "cannot replace the store of a running node"
+        );
         self.tally.count_fault("rollbacks");
         self.mark_recoverable(node, image);
     }
@@ -227,7 +244,9 @@ impl World {
     /// Marks the disk of `node` as full or frees it again. The node notices at its next write.
     pub fn fill_disk(&mut self, node: usize, is_full: bool) {
         let was_full = std::mem::replace(&mut self.nodes[node].disk.is_full, is_full);
-        self.nodes[node].disk.fail_writes(is_full.then_some(ReadOnlyReason::Full));
+        self.nodes[node]
+            .disk
+            .fail_writes(is_full.then_some(ReadOnlyReason::Full));
         if was_full && !is_full {
             self.nodes[node].degraded_until_us = self.now_us + DISK_GRACE_US;
         }
@@ -276,7 +295,8 @@ impl World {
         } else {
             let missing = checks::s1_acknowledged::everywhere(self);
             self.violations.extend(missing);
-            self.violations.extend(checks::s13_deletion::everywhere(self));
+            self.violations
+                .extend(checks::s13_deletion::everywhere(self));
         }
         elapsed_ms
     }
@@ -290,10 +310,14 @@ impl World {
     /// and a replay command.
     pub fn converge_core(&mut self, core: &[usize], ms_max: u64) -> u64 {
         let inside = |node: usize| core.contains(&node);
-        let elapsed_ms = self.run_until(ms_max, |world| checks::l2_convergence::subset_converged(world, inside));
+        let elapsed_ms = self.run_until(ms_max, |world| {
+            checks::l2_convergence::subset_converged(world, inside)
+        });
         if elapsed_ms.is_none() {
             let state = checks::l2_convergence::describe(self);
-            self.violation(format!("the core {core:?} has not converged after {ms_max} ms (L2)\n{state}"));
+            self.violation(format!(
+                "the core {core:?} has not converged after {ms_max} ms (L2)\n{state}"
+            ));
         }
         self.assert_invariants();
         elapsed_ms.unwrap_or(ms_max)
@@ -320,7 +344,12 @@ impl World {
         if self.violations.is_empty() {
             return;
         }
-        let first: Vec<&str> = self.violations.iter().take(12).map(String::as_str).collect();
+        let first: Vec<&str> = self
+            .violations
+            .iter()
+            .take(12)
+            .map(String::as_str)
+            .collect();
         panic!(
             "seed {}: {} violations\n{}\nreplay: VATRA_SIM_SEED={} cargo nextest run -p chaos-tests -E 'test(<this test>)'",
             self.setup.seed,

@@ -23,7 +23,10 @@ impl World {
     /// Corrupts up to `rows` random entries on the disk of `node`.
     pub fn flip_bits(&mut self, node: usize, rows: usize) {
         let disk = self.nodes[node].disk.durable();
-        let kept = disk.entries.keys().filter(|(log, seq)| !disk.is_pruned(log, *seq));
+        let kept = disk
+            .entries
+            .keys()
+            .filter(|(log, seq)| !disk.is_pruned(log, *seq));
         let mut slots: Vec<(LogId, u64)> = kept.copied().collect();
         self.fault_rng.shuffle(&mut slots);
         for slot in slots.into_iter().take(rows) {
@@ -49,7 +52,9 @@ impl World {
     /// Scrubs the store of `node`. Corrupt entries are fetched again, and any other corruption triggers a rebuild of
     /// the store.
     pub fn scrub(&mut self, node: usize) {
-        let Some(core) = &self.nodes[node].core else { return };
+        let Some(core) = &self.nodes[node].core else {
+            return;
+        };
         let reader = &core.views().reader;
         for space in Space::ALL {
             let mut after = None;
@@ -73,7 +78,10 @@ impl World {
     /// Schedules a rebuild if the node has encountered corrupt rows other than entries.
     pub(crate) fn schedule_repair(&mut self, node: usize) {
         let (run, core) = (self.nodes[node].run, &self.nodes[node].core);
-        if core.as_ref().is_some_and(|core| core.views().reader.needs_rebuild()) {
+        if core
+            .as_ref()
+            .is_some_and(|core| core.views().reader.needs_rebuild())
+        {
             self.schedule(self.now_us + REPAIR_AFTER_US, Event::Repair { node, run });
         }
     }
@@ -85,7 +93,8 @@ impl World {
         }
         // The rows derived from an unreadable entry cannot be found when it is erased or pruned, which takes a rebuild.
         let disk = &self.nodes[node].disk;
-        let is_expected = disk.has_corrupt_index || (disk.had_unreadable && disk.durable().has_removals());
+        let is_expected =
+            disk.has_corrupt_index || (disk.had_unreadable && disk.durable().has_removals());
         if !is_expected {
             self.violation(format!("node {node} reports intact rows as corrupt (O1)"));
         }
@@ -119,8 +128,13 @@ impl World {
         if matches!(request, Request::Range(_)) && self.withholds_response(index) {
             return;
         }
-        let Some(core) = &self.nodes[index].core else { return };
-        let (reader, lane) = (core.views().reader.clone(), lane_of(request.response_lane()));
+        let Some(core) = &self.nodes[index].core else {
+            return;
+        };
+        let (reader, lane) = (
+            core.views().reader.clone(),
+            lane_of(request.response_lane()),
+        );
         let corrupt_before = reader.corrupt_count();
         let (mut frames, mut rest) = (Vec::new(), Some(request));
         while let Some(request) = rest {
@@ -129,7 +143,10 @@ impl World {
                 Ok(true)
             });
             rest = result.unwrap_or_else(|error| {
-                self.violation(format!("node {index} failed to serve a request: {} (O1)", error_chain(&error)));
+                self.violation(format!(
+                    "node {index} failed to serve a request: {} (O1)",
+                    error_chain(&error)
+                ));
                 None
             });
         }
@@ -149,16 +166,28 @@ impl World {
         if self.has_bug(Bug::DuplicateResponses) {
             frames.extend(frames.clone());
         }
-        self.nodes[index].serving.entry((to, lane)).or_default().extend(frames);
+        self.nodes[index]
+            .serving
+            .entry((to, lane))
+            .or_default()
+            .extend(frames);
     }
 
     /// Removes from the disk model the corrupt entries that the replica treats as missing after a start, and will
     /// request from peers.
     pub(crate) fn drop_corrupt(&mut self, node: usize) {
         let started = &self.nodes[node];
-        let Some(replica) = started.replica() else { return };
+        let Some(replica) = started.replica() else {
+            return;
+        };
         let is_missing = |(log, seq): &&(LogId, u64)| !replica.has_entry(log, Seq(*seq));
-        let missing: BTreeSet<(LogId, u64)> = started.disk.corrupt.iter().filter(is_missing).copied().collect();
+        let missing: BTreeSet<(LogId, u64)> = started
+            .disk
+            .corrupt
+            .iter()
+            .filter(is_missing)
+            .copied()
+            .collect();
         self.drop_rows(node, missing);
     }
 
@@ -171,10 +200,17 @@ impl World {
             let hash = own.disk.durable().hash(slot.0, slot.1);
             other.disk.durable().hash(slot.0, slot.1) == hash && !other.disk.corrupt.contains(slot)
         };
-        let is_elsewhere = |slot: &(LogId, u64)| among.iter().any(|other| *other != node && has(*other, slot));
-        let is_stray = |(log, seq): &(LogId, u64)| self.nodes[node].disk.durable().is_stray(log, *seq);
+        let is_elsewhere = |slot: &(LogId, u64)| {
+            among
+                .iter()
+                .any(|other| *other != node && has(*other, slot))
+        };
+        let is_stray =
+            |(log, seq): &(LogId, u64)| self.nodes[node].disk.durable().is_stray(log, *seq);
         let damaged = self.nodes[node].disk.corrupt.iter().copied();
-        let lost: BTreeSet<_> = damaged.filter(|slot| is_stray(slot) || !is_elsewhere(slot)).collect();
+        let lost: BTreeSet<_> = damaged
+            .filter(|slot| is_stray(slot) || !is_elsewhere(slot))
+            .collect();
         if lost.is_empty() {
             return;
         }
@@ -184,11 +220,18 @@ impl World {
     /// Permanently removes the entries at `slots` from the disk model of a node that is stopped or starting.
     fn drop_rows(&mut self, node: usize, slots: BTreeSet<(LogId, u64)>) {
         let stored = &self.nodes[node].disk.durable().entries;
-        let present: BTreeSet<(LogId, u64)> = slots.iter().filter(|slot| stored.contains_key(slot)).copied().collect();
+        let present: BTreeSet<(LogId, u64)> = slots
+            .iter()
+            .filter(|slot| stored.contains_key(slot))
+            .copied()
+            .collect();
         if self.has_bug(Bug::CorruptRowServed) {
             return;
         }
-        self.nodes[node].disk.corrupt.retain(|slot| !slots.contains(slot));
+        self.nodes[node]
+            .disk
+            .corrupt
+            .retain(|slot| !slots.contains(slot));
         if present.is_empty() {
             return;
         }

@@ -35,11 +35,17 @@ impl World {
     /// Runs one round of the node's core with all its pending inputs.
     pub(crate) fn round(&mut self, index: usize) {
         let inputs = std::mem::take(&mut self.nodes[index].inputs);
-        if inputs.iter().any(|input| matches!(input, CoreInput::Replica(Input::LinkUp { .. }))) {
+        if inputs
+            .iter()
+            .any(|input| matches!(input, CoreInput::Replica(Input::LinkUp { .. })))
+        {
             self.nodes[index].before_hello = p2_durability::BeforeHello::of(&self.nodes[index]);
         }
         let activity = inputs.last().map_or("a round", o4_no_panic::name);
-        let Some(outputs) = self.run_core(index, activity, |core, now| core.round(now, inputs)) else { return };
+        let Some(outputs) = self.run_core(index, activity, |core, now| core.round(now, inputs))
+        else {
+            return;
+        };
         let stored = outputs.iter().find_map(|output| match output {
             Output::Stored(batch) => Some(batch.clone()),
             _ => None,
@@ -56,7 +62,9 @@ impl World {
 
     /// Lets the core process its deferred work.
     fn work_on_backlog(&mut self, index: usize) {
-        let Some(outputs) = self.run_core(index, "its backlog", NodeCore::work_on_backlog) else { return };
+        let Some(outputs) = self.run_core(index, "its backlog", NodeCore::work_on_backlog) else {
+            return;
+        };
         self.nodes[index].sync(&self.setup);
         self.execute_outputs(index, outputs);
         self.schedule_repair(index);
@@ -71,7 +79,8 @@ impl World {
         activity: &str,
         work: impl FnOnce(&mut NodeCore, Now) -> Vec<Output>,
     ) -> Option<Vec<Output>> {
-        let fails = self.now_us < self.nodes[index].rejects_writes_until_us || self.write_fails(index);
+        let fails =
+            self.now_us < self.nodes[index].rejects_writes_until_us || self.write_fails(index);
         let now_us = self.now_us;
         let node = &mut self.nodes[index];
         let now = node.now(now_us);
@@ -86,12 +95,17 @@ impl World {
         }));
         let failed_writes = node.disk.failed_write_count() - failed_writes;
         if fails {
-            node.disk.fail_writes(node.disk.is_full.then_some(ReadOnlyReason::Full));
+            node.disk
+                .fail_writes(node.disk.is_full.then_some(ReadOnlyReason::Full));
             if failed_writes > 0 {
                 node.rejects_writes_until_us = node.rejects_writes_until_us.max(now_us + REOPEN_US);
             }
         }
-        let fault = if node.disk.is_full { "full_disks" } else { "write_errors" };
+        let fault = if node.disk.is_full {
+            "full_disks"
+        } else {
+            "write_errors"
+        };
         self.tally.count_faults(fault, failed_writes);
         match result {
             Ok((outputs, deadline)) => {
@@ -111,17 +125,29 @@ impl World {
     fn begin_sync(&mut self, index: usize, batch: Arc<Batch>, outputs: Vec<Output>) {
         let run = self.nodes[index].run;
         let (low, high) = self.nodes[index].slow_sync_us.unwrap_or(self.setup.sync_us);
-        self.tally.count_faults("slow_syncs", u64::from(self.nodes[index].slow_sync_us.is_some()));
+        self.tally.count_faults(
+            "slow_syncs",
+            u64::from(self.nodes[index].slow_sync_us.is_some()),
+        );
         let wait = self.fault_rng.between(low, high);
         let own = self.nodes[index].key();
         for entry in &batch.entries {
             let slot = (entry.header().log, entry.header().seq.0);
-            let known = self.ledger.get(&slot).is_some_and(|hashes| hashes.contains(&entry.hash()));
-            if !known && self.nodes[index].replica().is_some_and(|replica| replica.is_own(&slot.0)) {
+            let known = self
+                .ledger
+                .get(&slot)
+                .is_some_and(|hashes| hashes.contains(&entry.hash()));
+            if !known
+                && self.nodes[index]
+                    .replica()
+                    .is_some_and(|replica| replica.is_own(&slot.0))
+            {
                 self.ledger.entry(slot).or_default().insert(entry.hash());
             } else if !known {
                 let (log, seq) = slot;
-                self.violation(format!("node {index} ({own}) stores {log}/{seq}, which no node signed"));
+                self.violation(format!(
+                    "node {index} ({own}) stores {log}/{seq}, which no node signed"
+                ));
             }
         }
         self.nodes[index].disk.write(batch);
@@ -135,9 +161,13 @@ impl World {
             return;
         }
         if self.nodes[index].is_paused {
-            return self.nodes[index].deferred.push(Event::Synced { node: index, run });
+            return self.nodes[index]
+                .deferred
+                .push(Event::Synced { node: index, run });
         }
-        let Some(batch) = self.nodes[index].sync(&self.setup) else { return };
+        let Some(batch) = self.nodes[index].sync(&self.setup) else {
+            return;
+        };
         let key = self.nodes[index].key();
         for entry in &batch.entries {
             let (log, seq) = (entry.header().log, entry.header().seq.0);
@@ -148,7 +178,8 @@ impl World {
             let origin = self.nodes[index].disk.durable().origin(&log);
             if origin.is_some_and(|(_, origin)| origin == key) {
                 self.tally.written += 1;
-                if let Some(fork) = s5_forks::check_own_entry(self, index, (log, seq), entry.hash()) {
+                if let Some(fork) = s5_forks::check_own_entry(self, index, (log, seq), entry.hash())
+                {
                     self.violation(fork);
                 }
                 self.latencies.written(index, self.now_us, (log, seq));
@@ -157,8 +188,15 @@ impl World {
                 self.tally.delivered_bytes += entry_bytes(entry) as u64;
                 self.latencies.delivered(index, self.now_us, (log, seq));
             }
-            if self.nodes[index].disk.durable().entry(log, seq, entry.hash()).is_none() {
-                self.violation(format!("node {index} lost {log}/{seq} between write and sync"));
+            if self.nodes[index]
+                .disk
+                .durable()
+                .entry(log, seq, entry.hash())
+                .is_none()
+            {
+                self.violation(format!(
+                    "node {index} lost {log}/{seq} between write and sync"
+                ));
             }
         }
         for fork in &batch.forks {
@@ -180,29 +218,45 @@ impl World {
                 Output::Stored(_) | Output::Imported { .. } => {}
                 Output::Readers(mut update) => {
                     if self.has_bug(Bug::RetractionNotEmitted) {
-                        update.events.retain(|event| !event.event_type.is_retraction());
+                        update
+                            .events
+                            .retain(|event| !event.event_type.is_retraction());
                     }
                     self.monitor.subscribers[index].receive(&update.events);
                 }
                 Output::Send { peer, message } => {
-                    let Some(to) = self.index_of(index, &peer) else { continue };
+                    let Some(to) = self.index_of(index, &peer) else {
+                        continue;
+                    };
                     self.send(index, to, message);
                 }
-                Output::Push { peers, class, entries } => {
+                Output::Push {
+                    peers,
+                    class,
+                    entries,
+                } => {
                     let entries = self.filter_push(index, entries);
                     for peer in peers {
-                        let Some(to) = self.index_of(index, &peer) else { continue };
+                        let Some(to) = self.index_of(index, &peer) else {
+                            continue;
+                        };
                         self.push(index, to, class, &entries);
                     }
                 }
                 Output::Serve { peer, request } => {
-                    let Some(to) = self.index_of(index, &peer) else { continue };
+                    let Some(to) = self.index_of(index, &peer) else {
+                        continue;
+                    };
                     self.serve(index, to, request);
                     self.pump(index, to);
                 }
-                Output::CallCompleted { call, results } => self.on_write_response(index, call, results),
+                Output::CallCompleted { call, results } => {
+                    self.on_write_response(index, call, results)
+                }
                 Output::Close { peer, .. } => {
-                    let Some(to) = self.index_of(index, &peer) else { continue };
+                    let Some(to) = self.index_of(index, &peer) else {
+                        continue;
+                    };
                     let until = self.now_us + 30_000_000;
                     if let Some(link) = self.link_mut(index, to) {
                         link.banned_until = until;
@@ -235,8 +289,9 @@ impl World {
                         _ if !receipt.changed && receipt.position.0 == 0 => {}
                         Some(hash) => drop(node.acknowledged.insert((log, seq.0, hash))),
                         None => {
-                            self.violations
-                                .push(format!("node {index} acknowledged {log}/{seq} before it was durable (P2)"));
+                            self.violations.push(format!(
+                                "node {index} acknowledged {log}/{seq} before it was durable (P2)"
+                            ));
                         }
                     }
                 }
@@ -249,9 +304,18 @@ impl World {
         let disk = self.nodes[index].disk.durable();
         let written = results.iter().map(|result| {
             let receipt = result.as_ref().ok().filter(|receipt| receipt.changed)?;
-            Some((receipt, (receipt.log, receipt.seq.0, disk.hash(receipt.log, receipt.seq.0)?)))
+            Some((
+                receipt,
+                (
+                    receipt.log,
+                    receipt.seq.0,
+                    disk.hash(receipt.log, receipt.seq.0)?,
+                ),
+            ))
         });
-        self.monitor.intents.on_response(index, call, &written.collect::<Vec<_>>());
+        self.monitor
+            .intents
+            .on_response(index, call, &written.collect::<Vec<_>>());
         self.nodes[index].last_response = Some((call, results));
     }
 
@@ -270,7 +334,9 @@ impl World {
     }
 
     pub(crate) fn send(&mut self, index: usize, to: usize, message: Message) {
-        let Some(message) = self.rewrite(index, to, message) else { return };
+        let Some(message) = self.rewrite(index, to, message) else {
+            return;
+        };
         let is_repeat = self.nodes[index].is_repeat(&message);
         if self.is_honest(index)
             && !is_repeat
@@ -282,7 +348,11 @@ impl World {
             ));
         }
         self.tally.message(kind(&message));
-        self.monitor.requests.entry((index, to)).or_default().on_sent(&message);
+        self.monitor
+            .requests
+            .entry((index, to))
+            .or_default()
+            .on_sent(&message);
         let frame = self.encode(message);
         self.tally.control_bytes += frame.bytes() as u64;
         if !self.send_frame(index, to, CONTROL, frame) && self.is_up(index, to) {
@@ -292,7 +362,11 @@ impl World {
     }
 
     fn push(&mut self, index: usize, to: usize, class: Class, entries: &[Arc<CheckedEntry>]) {
-        let class = if self.has_bug(Bug::FlashBehindBulk) { Class::Bulk } else { class };
+        let class = if self.has_bug(Bug::FlashBehindBulk) {
+            Class::Bulk
+        } else {
+            class
+        };
         for group in frames_of(entries) {
             let pushed = self.nodes[index].pushed.entry(to).or_default();
             pushed.extend(group.iter().cloned());
@@ -300,7 +374,8 @@ impl World {
                 pushed.pop_front();
             }
             let group: Vec<&Entry> = group.iter().map(|entry| entry.entry()).collect();
-            if !self.send_entries(index, to, None, lane_of(class), &group) && self.is_up(index, to) {
+            if !self.send_entries(index, to, None, lane_of(class), &group) && self.is_up(index, to)
+            {
                 self.tally.shed += 1;
                 let peer = self.nodes[to].key();
                 self.inbox.push_back((index, Input::Shed { peer }));
@@ -318,26 +393,35 @@ impl World {
         entries: &[&Entry],
     ) -> bool {
         if let Some(early) = p2_durability::in_entries(&self.nodes[index], entries) {
-            self.violation(format!("node {index} sent an entry before it was durable: {early} (P2)"));
+            self.violation(format!(
+                "node {index} sent an entry before it was durable: {early} (P2)"
+            ));
         }
         let node = &mut self.nodes[index];
         let Some(core) = &node.core else { return false };
         let origins = &core.views().origins;
         let descriptors = node.sent_descriptors.entry((to, lane)).or_default();
-        let mut frame = descriptors.frame(request, entries.iter().copied(), |log| origins.descriptor(log));
-        // Update a copy, so that descriptors count as sent only if the lane accepts the frame.
-        let after = frame.runs.iter().any(|run| !descriptors.contains(&run.log)).then(|| {
-            let mut after = descriptors.clone();
-            after.mark_sent(&frame);
-            after
+        let mut frame = descriptors.frame(request, entries.iter().copied(), |log| {
+            origins.descriptor(log)
         });
+        // Update a copy, so that descriptors count as sent only if the lane accepts the frame.
+        let after = frame
+            .runs
+            .iter()
+            .any(|run| !descriptors.contains(&run.log))
+            .then(|| {
+                let mut after = descriptors.clone();
+                after.mark_sent(&frame);
+                after
+            });
         self.strip_changes(index, &mut frame);
         self.rewrite_owners(index, &mut frame);
         let frame = self.encode(Message::Entries(frame));
         if !self.send_frame(index, to, lane, frame) {
             return false;
         }
-        self.tally.message(if request.is_some() { "answer" } else { "push" });
+        self.tally
+            .message(if request.is_some() { "answer" } else { "push" });
         if let Some(after) = after {
             self.nodes[index].sent_descriptors.insert((to, lane), after);
         }
@@ -350,11 +434,17 @@ impl World {
             return;
         }
         for lane in 1..crate::sim::network::LANES {
-            while self.is_up(index, to) && self.pipe(index, to).queued(lane) < RESPONSES_QUEUED_MAX {
-                let waiting = self.nodes[index].serving.get(&(to, lane)).and_then(|frames| frames.front());
+            while self.is_up(index, to) && self.pipe(index, to).queued(lane) < RESPONSES_QUEUED_MAX
+            {
+                let waiting = self.nodes[index]
+                    .serving
+                    .get(&(to, lane))
+                    .and_then(|frames| frames.front());
                 let Some(frame) = waiting.cloned() else { break };
                 let sent = match frame {
-                    ResponseFrame::Entries { request, entries, .. } => {
+                    ResponseFrame::Entries {
+                        request, entries, ..
+                    } => {
                         self.send_entries(index, to, Some(request), lane, &Vec::from_iter(&entries))
                     }
                     ResponseFrame::Done { request, more } => {
@@ -378,7 +468,9 @@ impl World {
     fn close_unadmitted(&mut self, index: usize) {
         for peer in self.peers_of(index) {
             let key = self.nodes[peer].key();
-            let admitted = self.nodes[index].replica().is_some_and(|r| r.trust().node(&key).is_some());
+            let admitted = self.nodes[index]
+                .replica()
+                .is_some_and(|r| r.trust().node(&key).is_some());
             if !admitted && self.is_up(index, peer) {
                 self.close_connection(index, peer);
             }

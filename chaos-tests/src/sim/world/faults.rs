@@ -28,8 +28,12 @@ impl World {
     /// Returns how often each fault has taken effect since the start, by name.
     #[must_use]
     pub fn fault_counts(&self) -> BTreeMap<String, u64> {
-        let mut all: BTreeMap<String, u64> =
-            self.tally.fault_counts.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect();
+        let mut all: BTreeMap<String, u64> = self
+            .tally
+            .fault_counts
+            .iter()
+            .map(|(name, count)| ((*name).to_owned(), *count))
+            .collect();
         let pipes = self.pipe_counts();
         let counted = [
             ("crashes", self.tally.crashes),
@@ -63,7 +67,10 @@ impl World {
     /// Returns the traffic and fault counters of the link from `from` to `to`.
     #[must_use]
     pub fn pipe_counts_of(&self, from: usize, to: usize) -> PipeCounts {
-        self.link(from, to).map_or_else(PipeCounts::default, |link| link.pipes[usize::from(from > to)].counts)
+        self.link(from, to)
+            .map_or_else(PipeCounts::default, |link| {
+                link.pipes[usize::from(from > to)].counts
+            })
     }
 
     /// Pauses the process of `node`. It handles no events, while its clocks and the other nodes keep running.
@@ -122,7 +129,10 @@ impl World {
             let shape = self.pipe(node, peer).shape;
             self.links.insert(peer, twin, Link::new(shape));
         }
-        self.twins.entry(self.nodes[node].key()).or_insert_with(|| vec![node]).push(twin);
+        self.twins
+            .entry(self.nodes[node].key())
+            .or_insert_with(|| vec![node])
+            .push(twin);
         self.start(twin);
         twin
     }
@@ -131,8 +141,11 @@ impl World {
     /// replicate back to it.
     pub(crate) fn mark_recoverable(&mut self, node: usize, image: &Image) {
         let elsewhere = checks::s1_acknowledged::stored_elsewhere(self, node);
-        let is_stored = |(log, seq, hash): &checks::s1_acknowledged::EntryKey| image.entry(*log, *seq, *hash).is_some();
-        self.recoverable.extend(elsewhere.into_iter().filter(|key| !is_stored(key)));
+        let is_stored = |(log, seq, hash): &checks::s1_acknowledged::EntryKey| {
+            image.entry(*log, *seq, *hash).is_some()
+        };
+        self.recoverable
+            .extend(elsewhere.into_iter().filter(|key| !is_stored(key)));
         self.nodes[node].acknowledged.retain(is_stored);
         self.reset_session(node);
     }
@@ -142,8 +155,11 @@ impl World {
         let charter = self.federation.charter();
         let is_admitted = |node: &&Node| charter.admit(&node.site.certificate).is_ok();
         let nodes: Vec<&Node> = self.nodes.iter().filter(is_admitted).collect();
-        self.recoverable
-            .retain(|(log, seq, hash)| nodes.iter().any(|node| node.disk.durable().entry(*log, *seq, *hash).is_some()));
+        self.recoverable.retain(|(log, seq, hash)| {
+            nodes
+                .iter()
+                .any(|node| node.disk.durable().entry(*log, *seq, *hash).is_some())
+        });
     }
 
     /// Reconnects the subscriber of `node` and resumes from its cursor.
@@ -151,19 +167,31 @@ impl World {
         let skips = self.has_bug(Bug::CursorSkips);
         let (subscriber, node) = (&mut self.monitor.subscribers[node], &self.nodes[node]);
         let Some(core) = &node.core else { return };
-        if skips { subscriber.skip(node.store, core) } else { subscriber.resume(node.store, core) }
+        if skips {
+            subscriber.skip(node.store, core)
+        } else {
+            subscriber.resume(node.store, core)
+        }
     }
 
     /// Makes the syncs of `node` slow, or restores their normal latency.
     pub fn slow_disk(&mut self, node: usize, is_slow: bool) {
         self.nodes[node].slow_sync_us = is_slow.then_some(SLOW_SYNC_US);
-        self.nodes[node].degraded_until_us = if is_slow { u64::MAX } else { self.now_us + DISK_GRACE_US };
+        self.nodes[node].degraded_until_us = if is_slow {
+            u64::MAX
+        } else {
+            self.now_us + DISK_GRACE_US
+        };
     }
 
     /// Makes `permille` in 1,000 writes of `node` fail with an I/O error. A value of 0 ends the fault.
     pub fn fail_writes(&mut self, node: usize, permille: u32) {
         self.nodes[node].write_errors_permille = permille;
-        self.nodes[node].degraded_until_us = if permille > 0 { u64::MAX } else { self.now_us + DISK_GRACE_US };
+        self.nodes[node].degraded_until_us = if permille > 0 {
+            u64::MAX
+        } else {
+            self.now_us + DISK_GRACE_US
+        };
     }
 
     /// Decides randomly whether the next write of `node` fails.
@@ -189,8 +217,15 @@ impl World {
 
     /// Discards the falsely acknowledged writes of a lying disk after a power loss.
     pub(crate) fn drop_unflushed_writes(&mut self, node: usize) {
-        let Some(actual) = self.nodes[node].disk.take_platter() else { return };
-        let lost = self.nodes[node].disk.durable().entries.len().saturating_sub(actual.entries.len());
+        let Some(actual) = self.nodes[node].disk.take_platter() else {
+            return;
+        };
+        let lost = self.nodes[node]
+            .disk
+            .durable()
+            .entries
+            .len()
+            .saturating_sub(actual.entries.len());
         self.tally.count_faults("lied_entries", lost as u64);
         self.revert_disk(node, actual);
     }
@@ -221,15 +256,32 @@ impl World {
         self.tally.count_fault("bundles");
         let image = self.nodes[from].disk.durable();
         let entries = image.bundle_entries();
-        let descriptors: Vec<_> = image.logs.values().map(|row| row.descriptor.clone()).collect();
+        let descriptors: Vec<_> = image
+            .logs
+            .values()
+            .map(|row| row.descriptor.clone())
+            .collect();
         for part in entries.chunks(BUNDLE_ENTRIES) {
-            let Some(replica) = self.nodes[to].replica() else { return };
+            let Some(replica) = self.nodes[to].replica() else {
+                return;
+            };
             // Skip logs that the receiver does not trust, such as those of a member that it does not know.
-            let logs: Vec<_> =
-                descriptors.iter().filter_map(|known| replica.trust().check_log(known.clone()).ok()).collect();
-            let known = |entry: &&Arc<CheckedEntry>| logs.iter().any(|log| log.id == entry.header().log);
+            let logs: Vec<_> = descriptors
+                .iter()
+                .filter_map(|known| replica.trust().check_log(known.clone()).ok())
+                .collect();
+            let known =
+                |entry: &&Arc<CheckedEntry>| logs.iter().any(|log| log.id == entry.header().log);
             let entries = part.iter().filter(known).cloned().collect();
-            self.inbox.push_back((to, Input::Entries { peer: None, request: None, logs, entries }));
+            self.inbox.push_back((
+                to,
+                Input::Entries {
+                    peer: None,
+                    request: None,
+                    logs,
+                    entries,
+                },
+            ));
             self.drain();
         }
     }
@@ -238,15 +290,29 @@ impl World {
     /// connected to `from`.
     pub(crate) fn index_of(&self, from: usize, key: &vatra_model::NodeKey) -> Option<usize> {
         let first = self.index.get(key).copied()?;
-        let Some(twins) = self.twins.get(key) else { return Some(first) };
-        Some(twins.iter().copied().find(|twin| self.is_up(from, *twin)).unwrap_or(first))
+        let Some(twins) = self.twins.get(key) else {
+            return Some(first);
+        };
+        Some(
+            twins
+                .iter()
+                .copied()
+                .find(|twin| self.is_up(from, *twin))
+                .unwrap_or(first),
+        )
     }
 
     /// Returns whether `a` and `b` share a key, or either is already connected to a clone of the other.
     pub(crate) fn twin_is_up(&self, a: usize, b: usize) -> bool {
         let other = |node: usize, peer: usize| {
-            let twins = self.twins.get(&self.nodes[peer].key()).map(Vec::as_slice).unwrap_or_default();
-            twins.iter().any(|twin| *twin != peer && (*twin == node || self.is_up(node, *twin)))
+            let twins = self
+                .twins
+                .get(&self.nodes[peer].key())
+                .map(Vec::as_slice)
+                .unwrap_or_default();
+            twins
+                .iter()
+                .any(|twin| *twin != peer && (*twin == node || self.is_up(node, *twin)))
         };
         other(a, b) || other(b, a)
     }

@@ -103,8 +103,10 @@ impl Links {
 
     /// Returns all linked pairs in ascending order, smaller index first.
     pub(crate) fn pairs(&self) -> Vec<(usize, usize)> {
-        let nodes =
-            (1..).take_while(|large| large * (large - 1) / 2 < self.0.len()).last().map_or(0, |large| large + 1);
+        let nodes = (1..)
+            .take_while(|large| large * (large - 1) / 2 < self.0.len())
+            .last()
+            .map_or(0, |large| large + 1);
         let all = (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| (a, b)));
         all.filter(|(a, b)| self.get(*a, *b).is_some()).collect()
     }
@@ -124,11 +126,20 @@ mod tests {
         for (a, b) in [(2, 0), (1, 4), (0, 1), (3, 3)] {
             links.insert(a, b, Link::new(Shape::NEAR));
         }
-        assert_eq!(links.pairs(), [(0, 1), (0, 2), (1, 4)], "pairs are sorted and exclude self-links");
+        assert_eq!(
+            links.pairs(),
+            [(0, 1), (0, 2), (1, 4)],
+            "pairs are sorted and exclude self-links"
+        );
         assert!(links.get(4, 1).is_some() && links.get_mut(1, 0).is_some());
-        assert!(links.get(2, 1).is_none() && links.get(3, 3).is_none() && links.get(9, 8).is_none());
+        assert!(
+            links.get(2, 1).is_none() && links.get(3, 3).is_none() && links.get(9, 8).is_none()
+        );
         links.retain(|a, b| (a, b) != (0, 2));
-        assert_eq!((links.pairs(), links.values().count()), (vec![(0, 1), (1, 4)], 2));
+        assert_eq!(
+            (links.pairs(), links.values().count()),
+            (vec![(0, 1), (1, 4)], 2)
+        );
         assert!(Links::default().pairs().is_empty());
     }
 }

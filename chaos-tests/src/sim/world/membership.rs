@@ -28,7 +28,9 @@ impl World {
 
     /// Rotates the sealing key of the member of `node`, and restarts its running nodes with the additional key.
     pub fn rekey(&mut self, node: usize) {
-        let secret = self.federation.rekey(self.federation.index_of(self.nodes[node].site.member));
+        let secret = self
+            .federation
+            .rekey(self.federation.index_of(self.nodes[node].site.member));
         self.tally.count_fault("rekeys");
         for sibling in self.nodes_of_member(node) {
             self.nodes[sibling].site.sealing.push(secret);
@@ -42,7 +44,9 @@ impl World {
     /// Returns `false` and changes nothing otherwise.
     pub fn rotate_key(&mut self, node: usize) -> bool {
         let state = &self.nodes[node];
-        let is_complete = state.replica().is_some_and(vatra_replica::Replica::has_complete_own_logs);
+        let is_complete = state
+            .replica()
+            .is_some_and(vatra_replica::Replica::has_complete_own_logs);
         if !is_complete || !state.is_running() || state.disk.is_full {
             return false;
         }
@@ -51,12 +55,18 @@ impl World {
         let disk = self.nodes[node].disk.durable();
         // Include entries beyond gaps and forks, so that everything that the node wrote stays valid.
         let mut last_valid = std::collections::BTreeMap::new();
-        for (log, seq, hash) in
-            disk.entry_keys().into_iter().filter(|(log, ..)| disk.origin(log) == Some((member, key)))
+        for (log, seq, hash) in disk
+            .entry_keys()
+            .into_iter()
+            .filter(|(log, ..)| disk.origin(log) == Some((member, key)))
         {
             last_valid.insert(log, (log, Seq(seq), hash));
         }
-        self.federation.revoke_key_of(member, key, self.with_statements(node, last_valid.into_values()));
+        self.federation.revoke_key_of(
+            member,
+            key,
+            self.with_statements(node, last_valid.into_values()),
+        );
         self.replace_node_key(node);
         self.start(node);
         self.tally.count_fault("rotated_keys");
@@ -74,7 +84,12 @@ impl World {
             self.federation.revoke_key_of(member, key, cut);
         } else {
             self.federation.next_epoch(|epoch| {
-                epoch.revocations.push(Revocation { name: String::new(), only_of: None, key, cut });
+                epoch.revocations.push(Revocation {
+                    name: String::new(),
+                    only_of: None,
+                    key,
+                    cut,
+                });
                 epoch.revocations.sort_by_key(|revocation| revocation.key);
             });
         }
@@ -87,12 +102,24 @@ impl World {
     /// The honest nodes restart with the new charter. With an odd seed, they also get new keys under the new root key.
     pub fn replace_root(&mut self, node: usize, via: usize) {
         let member = self.nodes[node].site.member;
-        let honest = self.nodes_of_member(node).into_iter().filter(|sibling| self.is_honest(*sibling));
-        let mut trusted = Vec::from_iter(honest.map(|sibling| self.nodes[sibling].site.certificate.clone()));
+        let honest = self
+            .nodes_of_member(node)
+            .into_iter()
+            .filter(|sibling| self.is_honest(*sibling));
+        let mut trusted =
+            Vec::from_iter(honest.map(|sibling| self.nodes[sibling].site.certificate.clone()));
         trusted.retain(|certificate| self.federation.charter().admit(certificate).is_ok());
-        let is_trusted = |key| trusted.iter().any(|certificate| certificate.certificate().key == key);
+        let is_trusted = |key| {
+            trusted
+                .iter()
+                .any(|certificate| certificate.certificate().key == key)
+        };
         let cut = self.cut_of(via, |owner, key| owner == member && !is_trusted(key));
-        let cut = MemberCut { member, trusted, cut };
+        let cut = MemberCut {
+            member,
+            trusted,
+            cut,
+        };
         self.intend_cut(node, &cut);
         let sealing = self.federation.replace_root(cut);
         self.tally.count_fault("replaced_roots");
@@ -117,7 +144,11 @@ impl World {
     /// Removes the member of `node` from the charter. Its honest nodes stop for good; Byzantine nodes keep running.
     pub fn remove_member(&mut self, node: usize, via: usize) {
         let member = self.nodes[node].site.member;
-        let cut = MemberCut { member, trusted: Vec::new(), cut: self.cut_of(via, |owner, _| owner == member) };
+        let cut = MemberCut {
+            member,
+            trusted: Vec::new(),
+            cut: self.cut_of(via, |owner, _| owner == member),
+        };
         self.intend_cut(node, &cut);
         self.federation.next_epoch(|epoch| {
             epoch.members.retain(|listed| listed.code != member);
@@ -128,11 +159,30 @@ impl World {
 
     /// Tells the S11 checker that the next epoch states `cut` for the member of `node`.
     fn intend_cut(&mut self, node: usize, cut: &MemberCut) {
-        let heights = cut.cut.logs.iter().map(|(log, (last, _))| (*log, last.0 + 1)).collect();
-        let keys = self.nodes_of_member(node).into_iter().map(|node| self.nodes[node].key());
-        let keys = keys.filter(|key| cut.trusted.iter().all(|trusted| trusted.certificate().key != *key)).collect();
+        let heights = cut
+            .cut
+            .logs
+            .iter()
+            .map(|(log, (last, _))| (*log, last.0 + 1))
+            .collect();
+        let keys = self
+            .nodes_of_member(node)
+            .into_iter()
+            .map(|node| self.nodes[node].key());
+        let keys = keys
+            .filter(|key| {
+                cut.trusted
+                    .iter()
+                    .all(|trusted| trusted.certificate().key != *key)
+            })
+            .collect();
         let epoch = self.federation.charter().current().epoch + 1;
-        self.monitor.cuts.push(IntendedCut { epoch, member: cut.member, keys, heights });
+        self.monitor.cuts.push(IntendedCut {
+            epoch,
+            member: cut.member,
+            keys,
+            heights,
+        });
     }
 
     /// Retires the honest nodes among `nodes`, and installs the charter that ends their right to write on `via`.
@@ -149,22 +199,41 @@ impl World {
     /// Returns a cut after the last contiguous entry that `via` stores of each log whose origin is selected.
     fn cut_of(&self, via: usize, is_selected: impl Fn(MemberCode, NodeKey) -> bool) -> Cut {
         let disk = self.nodes[via].disk.durable();
-        let logs =
-            disk.logs.keys().filter(|log| disk.origin(log).is_some_and(|(member, key)| is_selected(member, key)));
-        let heads = logs.map(|log| (*log, disk.trunk(log))).filter(|(_, head)| head.height > 0);
-        self.with_statements(via, heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)))
+        let logs = disk.logs.keys().filter(|log| {
+            disk.origin(log)
+                .is_some_and(|(member, key)| is_selected(member, key))
+        });
+        let heads = logs
+            .map(|log| (*log, disk.trunk(log)))
+            .filter(|(_, head)| head.height > 0);
+        self.with_statements(
+            via,
+            heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)),
+        )
     }
 
     /// Returns a cut that keeps the logs up to `ends`, and the statements that `via` stores in them.
     ///
     /// The signers review the list and void all statements of Byzantine keys.
-    fn with_statements(&self, via: usize, ends: impl Iterator<Item = (LogId, Seq, EntryHash)>) -> Cut {
+    fn with_statements(
+        &self,
+        via: usize,
+        ends: impl Iterator<Item = (LogId, Seq, EntryHash)>,
+    ) -> Cut {
         let (mut cut, disk) = (Cut::from_iter(ends), self.nodes[via].disk.durable());
         let hostile = self.hostile_logs();
-        for (log, seq, hash) in disk.entry_keys().into_iter().filter(|(log, ..)| !hostile.contains(log)) {
+        for (log, seq, hash) in disk
+            .entry_keys()
+            .into_iter()
+            .filter(|(log, ..)| !hostile.contains(log))
+        {
             let is_kept = cut.logs.get(&log).is_some_and(|(last, _)| seq <= last.0);
-            let Some(entry) = disk.entry(log, seq, hash).filter(|_| is_kept) else { continue };
-            let statements = entry.changes().filter(|(_, _, bytes)| bytes.and_then(Statement::decode).is_some());
+            let Some(entry) = disk.entry(log, seq, hash).filter(|_| is_kept) else {
+                continue;
+            };
+            let statements = entry
+                .changes()
+                .filter(|(_, _, bytes)| bytes.and_then(Statement::decode).is_some());
             cut.statements.extend(statements.map(|(id, ..)| id));
         }
         cut
@@ -172,7 +241,9 @@ impl World {
 
     /// Returns all nodes of the member of `node`, including that node.
     fn nodes_of_member(&self, node: usize) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|other| self.nodes[*other].site.member == self.nodes[node].site.member).collect()
+        (0..self.nodes.len())
+            .filter(|other| self.nodes[*other].site.member == self.nodes[node].site.member)
+            .collect()
     }
 
     /// Puts the newest charter in the configuration of `node`, and restarts the node if its process is alive.
@@ -190,7 +261,9 @@ impl World {
             if self.is_up(peer, node) {
                 self.close_connection(peer, node);
                 if self.nodes[peer].is_paused {
-                    let link_down = Input::LinkDown { peer: self.nodes[node].key() };
+                    let link_down = Input::LinkDown {
+                        peer: self.nodes[node].key(),
+                    };
                     self.nodes[peer].inputs.push(CoreInput::Replica(link_down));
                 }
             }
@@ -204,7 +277,8 @@ impl World {
         match self.twins.get_mut(&old_key) {
             Some(twins) => {
                 twins.retain(|twin| *twin != node);
-                self.index.extend(twins.first().map(|twin| (old_key, *twin)));
+                self.index
+                    .extend(twins.first().map(|twin| (old_key, *twin)));
             }
             None => drop(self.index.remove(&old_key)),
         }

@@ -24,7 +24,10 @@ impl World {
     /// Panics if the node is down.
     #[must_use]
     pub fn core(&self, node: usize) -> &NodeCore {
-        self.nodes[node].core.as_ref().unwrap_or_else(|| panic!("node {node} is down"))
+        self.nodes[node]
+            .core
+            .as_ref()
+            .unwrap_or_else(|| panic!("node {node} is down"))
     }
 
     /// Returns the view of `record` that `node` serves from its store, if the record is visible.
@@ -35,8 +38,13 @@ impl World {
     #[must_use]
     pub fn view(&self, node: usize, record: RecordId) -> Option<View> {
         let views = self.core(node).views();
-        let snapshot = views.reader.snapshot().expect("an in-memory store is readable");
-        views.view(&snapshot, record).unwrap_or_else(|error| panic!("node {node} cannot read {record}: {error:#}"))
+        let snapshot = views
+            .reader
+            .snapshot()
+            .expect("an in-memory store is readable");
+        views
+            .view(&snapshot, record)
+            .unwrap_or_else(|error| panic!("node {node} cannot read {record}: {error:#}"))
     }
 
     /// Submits `ops` to a node as one call and returns its token, or `None` if the node is down or paused.
@@ -48,10 +56,16 @@ impl World {
         let call = node.next_token;
         node.next_token += 1;
         node.pending.insert(call);
-        self.monitor.intents.on_call(index, call, node.site.member, &ops);
+        self.monitor
+            .intents
+            .on_call(index, call, node.site.member, &ops);
         let ops = self.misdirect_erasures(index, ops);
         let node = &mut self.nodes[index];
-        node.inputs.push(CoreInput::Call { call, ops, options: CallOptions::with_clearance(Tlp::Red) });
+        node.inputs.push(CoreInput::Call {
+            call,
+            ops,
+            options: CallOptions::with_clearance(Tlp::Red),
+        });
         self.monitor.on_write_started(index, call, self.now_us);
         self.inbox.push_back((index, Input::Tick));
         self.drain();
@@ -64,14 +78,22 @@ impl World {
     ///
     /// Panics if the node is not running or does not respond within a virtual minute.
     pub fn call(&mut self, node: usize, ops: Vec<LocalOp>) -> Vec<LocalResult> {
-        let call = self.submit(node, ops).unwrap_or_else(|| panic!("node {node} is not running"));
+        let call = self
+            .submit(node, ops)
+            .unwrap_or_else(|| panic!("node {node} is not running"));
         for _ in 0..CALL_MS_MAX {
-            if let Some((_, results)) = self.nodes[node].last_response.take_if(|(token, _)| *token == call) {
+            if let Some((_, results)) = self.nodes[node]
+                .last_response
+                .take_if(|(token, _)| *token == call)
+            {
                 return results;
             }
             self.run_for(1);
         }
-        panic!("seed {}: node {node} did not respond within {CALL_MS_MAX} ms", self.setup.seed)
+        panic!(
+            "seed {}: node {node} did not respond within {CALL_MS_MAX} ms",
+            self.setup.seed
+        )
     }
 
     /// Builds the operation that publishes the JSON alert `draft` at `node`.
@@ -80,11 +102,17 @@ impl World {
     ///
     /// Panics if the draft is invalid.
     pub fn create_op(&mut self, node: usize, draft: &Value) -> LocalOp {
-        let draft = AlertDraft::from_json(draft.to_string().as_bytes()).expect("the draft is valid");
+        let draft =
+            AlertDraft::from_json(draft.to_string().as_bytes()).expect("the draft is valid");
         let (class, member) = (draft.class(), self.nodes[node].site.member);
-        let AlertCreates { alert, parts } =
-            draft.into_creates(member, self.work_rng.nonce()).expect("the draft is valid");
-        LocalOp::Create { create: Box::new(alert), parts, class }
+        let AlertCreates { alert, parts } = draft
+            .into_creates(member, self.work_rng.nonce())
+            .expect("the draft is valid");
+        LocalOp::Create {
+            create: Box::new(alert),
+            parts,
+            class,
+        }
     }
 
     /// Builds the operation that imports a `revision` of the source item numbered `item` at `node`, as a feed does.
@@ -99,14 +127,29 @@ impl World {
             "severity": "moderate", "sectors": ["energy"], "tlp": "green", "external_id": format!("feed:{item}"),
             "source_modified": WallMs(WALL_START_MS + revision * 1_000)});
         match self.create_op(node, &draft) {
-            LocalOp::Create { create, parts, class } => LocalOp::Upsert { create, parts, class, is_partial: false },
+            LocalOp::Create {
+                create,
+                parts,
+                class,
+            } => LocalOp::Upsert {
+                create,
+                parts,
+                class,
+                is_partial: false,
+            },
             other => unreachable!("expected a create operation, got {other:?}"),
         }
     }
 
     /// Asks `node` to erase `record`, without waiting for the response.
     pub fn erase(&mut self, node: usize, record: RecordId) {
-        self.publish_op(node, LocalOp::Erase { record, reason: "personal data".to_owned() });
+        self.publish_op(
+            node,
+            LocalOp::Erase {
+                record,
+                reason: "personal data".to_owned(),
+            },
+        );
     }
 
     /// Stops `node` gracefully and starts it again.

@@ -8,12 +8,20 @@ impl World {
     /// Returns both directions of every link, as `(from, to)`.
     #[must_use]
     pub fn directed_links(&self) -> Vec<(usize, usize)> {
-        self.links.pairs().into_iter().flat_map(|(a, b)| [(a, b), (b, a)]).collect()
+        self.links
+            .pairs()
+            .into_iter()
+            .flat_map(|(a, b)| [(a, b), (b, a)])
+            .collect()
     }
 
     /// Cuts every directed link for which `chosen(from, to)` is true.
     pub fn cut_where(&mut self, chosen: impl Fn(usize, usize) -> bool) {
-        for (from, to) in self.directed_links().into_iter().filter(|(from, to)| chosen(*from, *to)) {
+        for (from, to) in self
+            .directed_links()
+            .into_iter()
+            .filter(|(from, to)| chosen(*from, *to))
+        {
             self.cut_one_way(from, to);
         }
     }
@@ -25,7 +33,11 @@ impl World {
 
     /// Cuts the links between nodes that share no group. A node that is in no group is isolated.
     pub fn partition(&mut self, groups: &[Vec<usize>]) {
-        let share = |a: usize, b: usize| groups.iter().any(|group| group.contains(&a) && group.contains(&b));
+        let share = |a: usize, b: usize| {
+            groups
+                .iter()
+                .any(|group| group.contains(&a) && group.contains(&b))
+        };
         self.cut_where(|from, to| !share(from, to));
     }
 
@@ -42,7 +54,8 @@ impl World {
     /// Cuts the direct links between `left` and `right`, so that they communicate only through nodes in neither set.
     pub fn bridge(&mut self, left: &[usize], right: &[usize]) {
         self.cut_where(|from, to| {
-            (left.contains(&from) && right.contains(&to)) || (right.contains(&from) && left.contains(&to))
+            (left.contains(&from) && right.contains(&to))
+                || (right.contains(&from) && left.contains(&to))
         });
     }
 
@@ -68,12 +81,40 @@ impl World {
         for step in 0..for_ms.div_ceil(period_ms.max(1)) {
             let at = start + step * period;
             let is_cut = step % 2 == 0;
-            self.schedule(at, Event::SetCut { from: a, to: b, is_cut });
-            self.schedule(at, Event::SetCut { from: b, to: a, is_cut });
+            self.schedule(
+                at,
+                Event::SetCut {
+                    from: a,
+                    to: b,
+                    is_cut,
+                },
+            );
+            self.schedule(
+                at,
+                Event::SetCut {
+                    from: b,
+                    to: a,
+                    is_cut,
+                },
+            );
         }
         let end = start + for_ms * 1_000;
-        self.schedule(end, Event::SetCut { from: a, to: b, is_cut: false });
-        self.schedule(end, Event::SetCut { from: b, to: a, is_cut: false });
+        self.schedule(
+            end,
+            Event::SetCut {
+                from: a,
+                to: b,
+                is_cut: false,
+            },
+        );
+        self.schedule(
+            end,
+            Event::SetCut {
+                from: b,
+                to: a,
+                is_cut: false,
+            },
+        );
     }
 
     /// Isolates the nodes one by one in random order, then reconnects them in another random order, one every `step_ms`
@@ -85,8 +126,22 @@ impl World {
             self.fault_rng.shuffle(&mut order);
             for node in order.clone() {
                 for peer in self.peers_of(node) {
-                    self.schedule(at, Event::SetCut { from: node, to: peer, is_cut });
-                    self.schedule(at, Event::SetCut { from: peer, to: node, is_cut });
+                    self.schedule(
+                        at,
+                        Event::SetCut {
+                            from: node,
+                            to: peer,
+                            is_cut,
+                        },
+                    );
+                    self.schedule(
+                        at,
+                        Event::SetCut {
+                            from: peer,
+                            to: node,
+                            is_cut,
+                        },
+                    );
                 }
                 at += step_ms * 1_000;
             }
@@ -104,13 +159,18 @@ impl World {
     /// Returns a random connected set of up to `size` honest nodes, grown from one node along the links.
     #[must_use]
     pub fn random_core(&mut self, size: usize) -> Vec<usize> {
-        let mut usable: Vec<usize> = (0..self.nodes.len()).filter(|node| self.is_honest(*node)).collect();
+        let mut usable: Vec<usize> = (0..self.nodes.len())
+            .filter(|node| self.is_honest(*node))
+            .collect();
         self.fault_rng.shuffle(&mut usable);
         let mut core: BTreeSet<usize> = usable.first().copied().into_iter().collect();
         while core.len() < size {
-            let next = usable
-                .iter()
-                .find(|node| !core.contains(*node) && core.iter().any(|inside| self.link(*inside, **node).is_some()));
+            let next = usable.iter().find(|node| {
+                !core.contains(*node)
+                    && core
+                        .iter()
+                        .any(|inside| self.link(*inside, **node).is_some())
+            });
             let Some(next) = next else { break };
             core.insert(*next);
         }

@@ -41,12 +41,18 @@ impl Ord for Queued {
 impl Queue {
     pub(crate) fn push(&mut self, at: u64, event: Event) {
         self.pushed_count += 1;
-        self.events.push(Reverse(Queued { at, number: self.pushed_count, event }));
+        self.events.push(Reverse(Queued {
+            at,
+            number: self.pushed_count,
+            event,
+        }));
     }
 
     /// Removes the earliest event and returns it with its time.
     pub(crate) fn pop(&mut self) -> Option<(u64, Event)> {
-        self.events.pop().map(|Reverse(queued)| (queued.at, queued.event))
+        self.events
+            .pop()
+            .map(|Reverse(queued)| (queued.at, queued.event))
     }
 
     /// Returns the time of the earliest event.
@@ -67,9 +73,14 @@ mod tests {
         }
         assert_eq!(queue.next_at(), Some(1));
         let order = std::iter::from_fn(|| queue.pop());
-        let order: Vec<_> = order.map(|(at, event)| (at, format!("{event:?}"))).collect();
+        let order: Vec<_> = order
+            .map(|(at, event)| (at, format!("{event:?}")))
+            .collect();
         let tick = |at, node: usize| (at, format!("{:?}", Event::Tick { node }));
-        assert_eq!(order, [tick(1, 5), tick(3, 2), tick(3, 4), tick(5, 1), tick(5, 3)]);
+        assert_eq!(
+            order,
+            [tick(1, 5), tick(3, 2), tick(3, 4), tick(5, 1), tick(5, 3)]
+        );
         assert_eq!(queue.next_at(), None);
     }
 }

@@ -21,15 +21,31 @@ fn indicator(name: &str, day: u8, marking: &str) -> Value {
 
 /// Submits `object` and returns the submission id.
 fn submit(tool: &Client, object: Value) -> anyhow::Result<String> {
-    let headers = [("content-type", "application/taxii+json;version=2.1"), ("accept", "*/*")];
+    let headers = [
+        ("content-type", "application/taxii+json;version=2.1"),
+        ("accept", "*/*"),
+    ];
     let envelope = json!({"objects": [object]}).to_string().into_bytes();
-    let status = tool.send_with(Method::POST, "/api/ops/collections/inbox/objects/", &headers, envelope)?;
+    let status = tool.send_with(
+        Method::POST,
+        "/api/ops/collections/inbox/objects/",
+        &headers,
+        envelope,
+    )?;
     Ok(text(&status.expect_status(202)?, "id"))
 }
 
-fn release(reviewer: &Client, submission: &str, audience: &str, status: u16) -> anyhow::Result<Value> {
+fn release(
+    reviewer: &Client,
+    submission: &str,
+    audience: &str,
+    status: u16,
+) -> anyhow::Result<Value> {
     reviewer
-        .post(&format!("/api/v1/inbox/{submission}/release"), &json!({"audience": [audience]}))?
+        .post(
+            &format!("/api/v1/inbox/{submission}/release"),
+            &json!({"audience": [audience]}),
+        )?
         .expect_status(status)
 }
 
@@ -42,34 +58,56 @@ fn submission_cannot_overwrite_or_relabel_a_restricted_alert() -> anyhow::Result
         token(&lab, UA, "wallboard --role subscriber --tlp clear")?,
     );
     let junior = token(&lab, UA, "junior --role contributor --tlp green")?;
-    let released = release(ua, &submit(&platform, indicator("Secret", 1, RED))?, "LT", 200)?;
+    let released = release(
+        ua,
+        &submit(&platform, indicator("Secret", 1, RED))?,
+        "LT",
+        200,
+    )?;
     let id = released["alerts"][0].as_str().unwrap_or_default();
     let mut withdrawal = indicator("Harmless", 3, CLEAR);
     withdrawal["revoked"] = true.into();
-    for (object, action) in [(indicator("Harmless", 2, CLEAR), "update"), (withdrawal, "cancel")] {
+    for (object, action) in [
+        (indicator("Harmless", 2, CLEAR), "update"),
+        (withdrawal, "cancel"),
+    ] {
         let submission = submit(&wallboard, object)?;
         let shown = lab.cli(UA).run(["inbox", "show", &submission])?.stdout;
         assert!(
-            shown.contains(&format!("would {action} existing alert {id}")) && shown.contains("cannot be released"),
+            shown.contains(&format!("would {action} existing alert {id}"))
+                && shown.contains("cannot be released"),
             "{shown}"
         );
         assert_eq!(release(ua, &submission, "LT", 403)?["field"], "tlp");
-        let preview = junior.get(&format!("/api/v1/inbox/{submission}"))?.expect_status(200)?;
+        let preview = junior
+            .get(&format!("/api/v1/inbox/{submission}"))?
+            .expect_status(200)?;
         let seen = json!([preview, release(&junior, &submission, "LT", 409)?]).to_string();
         assert!(!seen.contains(id) && !seen.contains("Secret"), "{seen}");
     }
-    let state = || ua.alert(id).map(|view| json!([view["title"], view["tlp"], view["status"]]));
+    let state = || {
+        ua.alert(id)
+            .map(|view| json!([view["title"], view["tlp"], view["status"]]))
+    };
     assert_eq!(state()?, json!(["Secret", "red", "active"]));
     wait_audited(&lab, UA, &["forbidden", id, "from=red", "to=clear"])?;
 
     let submission = submit(&platform, indicator("Revised", 4, CLEAR))?;
     let target = ua.get(&format!("/api/v1/inbox/{submission}"))?.json()["changes"][0].take();
     assert_eq!(
-        json!([target["id"], target["tlp"], target["draft_tlp"], target["refusal"]]),
+        json!([
+            target["id"],
+            target["tlp"],
+            target["draft_tlp"],
+            target["refusal"]
+        ]),
         json!([id, "red", "clear", null])
     );
     release(ua, &submission, "@all", 409)?;
-    assert_eq!(release(ua, &submission, "LT", 200)?["kept"][id], json!(["tlp"]));
+    assert_eq!(
+        release(ua, &submission, "LT", 200)?["kept"][id],
+        json!(["tlp"])
+    );
     assert_eq!(state()?, json!(["Revised", "red", "active"]));
     assert!(!junior.get("/api/v1/inbox")?.text.contains(id));
     Ok(())
@@ -78,44 +116,98 @@ fn submission_cannot_overwrite_or_relabel_a_restricted_alert() -> anyhow::Result
 #[test]
 fn submission_is_bound_by_the_submitting_token() -> anyhow::Result<()> {
     let lab = lone_node()?;
-    let (ua, tool) = (lab.client(UA), token(&lab, UA, "tool --role subscriber --tlp clear --may-address LT")?);
+    let (ua, tool) = (
+        lab.client(UA),
+        token(
+            &lab,
+            UA,
+            "tool --role subscriber --tlp clear --may-address LT",
+        )?,
+    );
     let submission = submit(&tool, indicator("First", 1, RED))?;
     assert_eq!(release(ua, &submission, "PL", 403)?["field"], "audience");
     assert_eq!(ua.alert_count()?, 0);
     let first = release(ua, &submission, "LT", 200)?;
     let second = release(ua, &submit(&tool, indicator("Second", 2, RED))?, "LT", 200)?;
-    assert_eq!(first["alerts"], second["alerts"], "a tool may revise its own submission");
+    assert_eq!(
+        first["alerts"], second["alerts"],
+        "a tool may revise its own submission"
+    );
     Ok(())
 }
 
 #[test]
 fn each_draft_is_announced_and_released_with_its_own_audience() -> anyhow::Result<()> {
     let lab = lone_node()?;
-    let (ua, tool) = (lab.client(UA), token(&lab, UA, "tool --role subscriber --tlp red")?);
+    let (ua, tool) = (
+        lab.client(UA),
+        token(&lab, UA, "tool --role subscriber --tlp red")?,
+    );
     let junior = token(&lab, UA, "junior --role contributor --tlp green")?;
     let mut secret = indicator("Secret", 1, RED);
     secret["id"] = "indicator--8e2e2d2b-17d4-4cbf-938f-000000000002".into();
-    let bundle = json!({"type": "bundle", "objects": [indicator("Open", 1, CLEAR), secret]}).to_string().into_bytes();
-    let headers = [("content-type", "application/stix+json; version=2.1"), ("accept", "*/*")];
-    let status = tool.send_with(Method::POST, "/api/ops/collections/inbox/objects/", &headers, bundle)?;
-    let status = format!("/api/ops/status/{}/", text(&status.expect_status(202)?, "id"));
+    let bundle = json!({"type": "bundle", "objects": [indicator("Open", 1, CLEAR), secret]})
+        .to_string()
+        .into_bytes();
+    let headers = [
+        ("content-type", "application/stix+json; version=2.1"),
+        ("accept", "*/*"),
+    ];
+    let status = tool.send_with(
+        Method::POST,
+        "/api/ops/collections/inbox/objects/",
+        &headers,
+        bundle,
+    )?;
+    let status = format!(
+        "/api/ops/status/{}/",
+        text(&status.expect_status(202)?, "id")
+    );
 
-    let waiting = |client: &Client| client.get("/api/v1/attention").map(|it| it.json()["inbox"][0]["drafts"].clone());
-    assert_eq!(json!([waiting(ua)?, waiting(&junior)?, waiting(&tool)?]), json!([2, 1, null]));
+    let waiting = |client: &Client| {
+        client
+            .get("/api/v1/attention")
+            .map(|it| it.json()["inbox"][0]["drafts"].clone())
+    };
+    assert_eq!(
+        json!([waiting(ua)?, waiting(&junior)?, waiting(&tool)?]),
+        json!([2, 1, null])
+    );
     for command in [&["duty"][..], &["duty", "handover"]] {
         let shown = lab.cli(UA).run(command)?.stdout;
-        assert!(shown.contains("Inbox: 2 drafts from tool") && !shown.contains("Secret"), "{shown}");
+        assert!(
+            shown.contains("Inbox: 2 drafts from tool") && !shown.contains("Secret"),
+            "{shown}"
+        );
     }
     assert!(!ua.get("/api/v1/doctor")?.text.contains("old-copy"));
 
     let items = ua.get("/api/v1/inbox")?.json()["items"].take();
     let [open, secret] = [0, 1].map(|index| text(&items[index], "id"));
-    ua.post(&format!("/api/v1/inbox/{secret}/release"), &json!({}))?.expect_status(422)?;
-    let open = junior.post(&format!("/api/v1/inbox/{open}/release"), &json!({}))?.expect_status(200)?;
-    let status = tool.send_with(Method::GET, &status, &[("accept", "*/*")], Vec::new())?.expect_status(200)?;
-    assert_eq!(json!([status["status"], status["success_count"], status["pending_count"]]), json!(["pending", 1, 1]));
+    ua.post(&format!("/api/v1/inbox/{secret}/release"), &json!({}))?
+        .expect_status(422)?;
+    let open = junior
+        .post(&format!("/api/v1/inbox/{open}/release"), &json!({}))?
+        .expect_status(200)?;
+    let status = tool
+        .send_with(Method::GET, &status, &[("accept", "*/*")], Vec::new())?
+        .expect_status(200)?;
+    assert_eq!(
+        json!([
+            status["status"],
+            status["success_count"],
+            status["pending_count"]
+        ]),
+        json!(["pending", 1, 1])
+    );
     let secret = release(ua, &secret, "LT", 200)?;
-    let audience = |it: &Value| ua.alert(it["alerts"][0].as_str().unwrap_or_default()).map(|it| it["audience"].clone());
-    assert_eq!(json!([audience(&open)?, audience(&secret)?, waiting(ua)?]), json!([null, ["LT", "UA"], null]));
+    let audience = |it: &Value| {
+        ua.alert(it["alerts"][0].as_str().unwrap_or_default())
+            .map(|it| it["audience"].clone())
+    };
+    assert_eq!(
+        json!([audience(&open)?, audience(&secret)?, waiting(ua)?]),
+        json!([null, ["LT", "UA"], null])
+    );
     Ok(())
 }

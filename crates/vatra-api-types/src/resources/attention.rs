@@ -30,7 +30,9 @@ pub struct WaitingDrafts {
 }
 
 /// The reason why an alert needs attention.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum AttentionKind {
     /// Another member published a flash or priority alert, or a request.
@@ -124,7 +126,9 @@ impl AttentionItem {
     pub fn headline(&self) -> String {
         let (member, severity) = (self.member.unwrap_or(self.owner), self.severity);
         match self.kind {
-            AttentionKind::New if self.status.is_terminal() => format!("New {severity} alert, since {}", self.status),
+            AttentionKind::New if self.status.is_terminal() => {
+                format!("New {severity} alert, since {}", self.status)
+            }
             AttentionKind::New => format!("New {severity} alert"),
             AttentionKind::SeverityRaised => format!("Severity raised to {severity}"),
             AttentionKind::InstructionChanged => "Instruction changed".to_owned(),

@@ -40,17 +40,43 @@ impl Diagnosis {
         mut findings: Vec<Finding>,
     ) -> Diagnosis {
         findings.sort_by_key(|finding| finding.severity);
-        let healthy =
-            state == RunState::Running && findings.iter().all(|finding| finding.severity == IssueSeverity::Note);
-        Diagnosis { node, name, member, at, state, healthy, findings }
+        let healthy = state == RunState::Running
+            && findings
+                .iter()
+                .all(|finding| finding.severity == IssueSeverity::Note);
+        Diagnosis {
+            node,
+            name,
+            member,
+            at,
+            state,
+            healthy,
+            findings,
+        }
     }
 
     /// Returns the critical and warning findings, in the form used by the status response.
     #[must_use]
     pub fn issues(self) -> Vec<Issue> {
-        let actionable = self.findings.into_iter().filter(|finding| finding.severity != IssueSeverity::Note);
+        let actionable = self
+            .findings
+            .into_iter()
+            .filter(|finding| finding.severity != IssueSeverity::Note);
         actionable
-            .map(|Finding { severity, code, message, since, .. }| Issue { severity, code, message, since })
+            .map(
+                |Finding {
+                     severity,
+                     code,
+                     message,
+                     since,
+                     ..
+                 }| Issue {
+                    severity,
+                    code,
+                    message,
+                    since,
+                },
+            )
             .collect()
     }
 }
@@ -68,7 +94,9 @@ pub enum RunState {
 }
 
 /// Severity of a health check finding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum IssueSeverity {
     /// The node is failing to accept, store or relay alerts, or soon will be.

@@ -49,7 +49,11 @@ pub enum EventData {
     /// Current state of the record.
     Record(View),
     /// A record that was retracted because the key that created it had already been revoked.
-    Gone { id: RecordId, kind: String, shown: bool },
+    Gone {
+        id: RecordId,
+        kind: String,
+        shown: bool,
+    },
     /// A record whose TLP label now exceeds the subscriber's clearance.
     Hidden { id: RecordId, kind: String },
     /// Payload of `vatra.checkpoint`.
@@ -82,11 +86,20 @@ fn event_types() -> Vec<String> {
         "vatra.claims.changed",
     ];
     let types = types.chain(EventType::LEFT);
-    types.clone().chain(control_types).map(str::to_owned).chain(types.map(EventType::in_exercise)).collect()
+    types
+        .clone()
+        .chain(control_types)
+        .map(str::to_owned)
+        .chain(types.map(EventType::in_exercise))
+        .collect()
 }
 
 /// Accepts only `{}`. The derived implementation would accept any object, and so hide the variants that follow.
 fn no_fields<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<(), D::Error> {
     let is_empty = BTreeMap::<String, serde::de::IgnoredAny>::deserialize(deserializer)?.is_empty();
-    if is_empty { Ok(()) } else { Err(serde::de::Error::custom("expected an empty object")) }
+    if is_empty {
+        Ok(())
+    } else {
+        Err(serde::de::Error::custom("expected an empty object"))
+    }
 }

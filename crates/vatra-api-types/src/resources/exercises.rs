@@ -72,11 +72,16 @@ impl ControlCommand {
     #[must_use]
     pub fn parse(text: &str) -> Option<ControlCommand> {
         Some(match Vec::from_iter(text.split(' '))[..] {
-            ["run", "at", "speed", speed] => {
-                ControlCommand::Run { speed: speed.parse().ok().filter(|speed| (1..=SPEED_MAX).contains(speed))? }
-            }
+            ["run", "at", "speed", speed] => ControlCommand::Run {
+                speed: speed
+                    .parse()
+                    .ok()
+                    .filter(|speed| (1..=SPEED_MAX).contains(speed))?,
+            },
             ["pause"] => ControlCommand::Pause {},
-            ["skip", step] if Exercise::from_name(step).is_ok() => ControlCommand::Skip { step: step.to_owned() },
+            ["skip", step] if Exercise::from_name(step).is_ok() => ControlCommand::Skip {
+                step: step.to_owned(),
+            },
             ["stop"] => ControlCommand::Stop {},
             _ => return None,
         })
@@ -109,14 +114,26 @@ impl ExerciseStatus {
     #[must_use]
     pub fn announced_by(alert: &AlertView, now: WallMs) -> Option<ExerciseStatus> {
         let mut orders = Vec::from_iter(
-            alert.timeline.iter().filter_map(|entry| Some((entry.at, ControlCommand::parse(&entry.text)?))),
+            alert
+                .timeline
+                .iter()
+                .filter_map(|entry| Some((entry.at, ControlCommand::parse(&entry.text)?))),
         );
         // The announcement was closed like an ordinary alert, which implies a stop command.
-        if alert.status != AlertStatus::Active && orders.iter().all(|(_, order)| *order != ControlCommand::Stop {}) {
+        if alert.status != AlertStatus::Active
+            && orders
+                .iter()
+                .all(|(_, order)| *order != ControlCommand::Stop {})
+        {
             orders.push((alert.modified_at.to_ms(), ControlCommand::Stop {}));
         }
         Some(ExerciseStatus {
-            name: alert.exercise.as_ref().filter(|_| alert.external_id.as_deref() == Some(ANNOUNCEMENT))?.name.clone(),
+            name: alert
+                .exercise
+                .as_ref()
+                .filter(|_| alert.external_id.as_deref() == Some(ANNOUNCEMENT))?
+                .name
+                .clone(),
             announcement: alert.id,
             controller: alert.owner,
             members: alert.audience.clone()?,
@@ -134,16 +151,24 @@ impl ExerciseStatus {
     ///
     /// # Errors
     /// Returns [`ServiceErrorKind::NotFound`] if no exercise has this name.
-    pub fn find<'e>(all: &'e [ExerciseStatus], name: &str) -> Result<&'e ExerciseStatus, ServiceError> {
-        all.iter().rfind(|exercise| exercise.name.eq_ignore_ascii_case(name)).ok_or_else(|| Self::not_found(name))
+    pub fn find<'e>(
+        all: &'e [ExerciseStatus],
+        name: &str,
+    ) -> Result<&'e ExerciseStatus, ServiceError> {
+        all.iter()
+            .rfind(|exercise| exercise.name.eq_ignore_ascii_case(name))
+            .ok_or_else(|| Self::not_found(name))
     }
 
     /// Returns the error for an exercise that is unknown or above the client's clearance.
     #[must_use]
     pub fn not_found(name: &str) -> ServiceError {
-        ServiceError::new(ServiceErrorKind::NotFound, format!("exercise {name:.32} not found on this node"))
-            .with_field("exercise")
-            .with_remedy("list exercises with `vatra exercise status`")
+        ServiceError::new(
+            ServiceErrorKind::NotFound,
+            format!("exercise {name:.32} not found on this node"),
+        )
+        .with_field("exercise")
+        .with_remedy("list exercises with `vatra exercise status`")
     }
 
     /// Returns the time of the first stop command or the scheduled end, whichever is earlier.
@@ -160,7 +185,9 @@ impl ExerciseStatus {
     #[must_use]
     pub fn clock(&self, at: WallMs) -> (u64, u32) {
         let (at, mut clock_ms, mut speed, mut since) = (at.min(self.end()), 0_u64, 0, WallMs(0));
-        let elapsed = |from: WallMs, to: WallMs, speed: u32| to.0.saturating_sub(from.0).saturating_mul(speed.into());
+        let elapsed = |from: WallMs, to: WallMs, speed: u32| {
+            to.0.saturating_sub(from.0).saturating_mul(speed.into())
+        };
         for (time, command) in self.orders.iter().take_while(|(time, _)| *time <= at) {
             (clock_ms, since) = (clock_ms.saturating_add(elapsed(since, *time, speed)), *time);
             speed = match command {

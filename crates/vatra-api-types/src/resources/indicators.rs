@@ -39,7 +39,10 @@ pub struct IndicatorCursor {
 /// Position of an indicator within its alert.
 #[derive(JsonSchema)]
 #[schemars(inline)]
-#[expect(dead_code, reason = "schema only: cursors are formatted by IndicatorCursor")]
+#[expect(
+    dead_code,
+    reason = "schema only: cursors are formatted by IndicatorCursor"
+)]
 pub(crate) struct IndicatorCursorText(
     #[schemars(regex(pattern = "^([A-Z][A-Z0-9]{1,7}\\.[0-9]{1,5}\\.)?([0-9a-f]{2})*$"))] String,
 );
@@ -60,8 +63,12 @@ impl Serialize for IndicatorCursor {
 }
 
 impl<'de> Deserialize<'de> for IndicatorCursor {
-    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<IndicatorCursor, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+    fn deserialize<D: serde::Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<IndicatorCursor, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(serde::de::Error::custom)
     }
 }
 
@@ -79,15 +86,23 @@ impl FromStr for IndicatorCursor {
             Some((part, iid)) => {
                 let (owner, number) = part.split_once('.').ok_or(ParseIndicatorCursorError)?;
                 let owner = owner.parse().map_err(|_| ParseIndicatorCursorError)?;
-                (Some((owner, number.parse().map_err(|_| ParseIndicatorCursorError)?)), iid)
+                (
+                    Some((
+                        owner,
+                        number.parse().map_err(|_| ParseIndicatorCursorError)?,
+                    )),
+                    iid,
+                )
             }
         };
         // A character takes up to four bytes in UTF-8, and each byte takes two hex digits.
         if iid.len() > 8 * ID_CHARS_MAX {
             return Err(ParseIndicatorCursorError);
         }
-        let iid =
-            hex::decode(iid).ok().and_then(|bytes| String::from_utf8(bytes).ok()).ok_or(ParseIndicatorCursorError)?;
+        let iid = hex::decode(iid)
+            .ok()
+            .and_then(|bytes| String::from_utf8(bytes).ok())
+            .ok_or(ParseIndicatorCursorError)?;
         Ok(IndicatorCursor { part, iid })
     }
 }

@@ -39,7 +39,10 @@ pub enum CutTarget {
 
 #[derive(JsonSchema)]
 #[schemars(untagged, inline)]
-#[expect(dead_code, reason = "schema only: parsed by hand for better error messages")]
+#[expect(
+    dead_code,
+    reason = "schema only: parsed by hand for better error messages"
+)]
 enum Members {
     /// All other members.
     #[schemars(extend("const" = "all"))]
@@ -66,13 +69,24 @@ impl CutRequest {
             reason: String,
         }
 
-        let Fields { members, seconds, reason } = json::parse(body, &[])?;
-        let seconds = seconds.as_u64().filter(|seconds| (1..=CUT_SECONDS_MAX).contains(seconds)).ok_or_else(|| {
-            let detail = format!("seconds must be an integer from 1 to {CUT_SECONDS_MAX}");
-            Problem::field("seconds", detail).with_limit(CUT_SECONDS_MAX)
-        })?;
+        let Fields {
+            members,
+            seconds,
+            reason,
+        } = json::parse(body, &[])?;
+        let seconds = seconds
+            .as_u64()
+            .filter(|seconds| (1..=CUT_SECONDS_MAX).contains(seconds))
+            .ok_or_else(|| {
+                let detail = format!("seconds must be an integer from 1 to {CUT_SECONDS_MAX}");
+                Problem::field("seconds", detail).with_limit(CUT_SECONDS_MAX)
+            })?;
         check_reason(&reason)?;
-        Ok(CutRequest { members: parse_target(members)?, seconds, reason })
+        Ok(CutRequest {
+            members: parse_target(members)?,
+            seconds,
+            reason,
+        })
     }
 }
 
@@ -82,12 +96,17 @@ fn parse_target(members: Value) -> Result<CutTarget, Problem> {
         Value::String(all) if all == "all" => Ok(CutTarget::All),
         Value::Array(items) if (1..=CUT_MEMBERS_MAX).contains(&items.len()) => {
             let codes = items.iter().map(|item| {
-                let code = item.as_str().ok_or_else(|| invalid("members must contain only member codes".to_owned()))?;
-                code.parse::<MemberCode>().map_err(|error| invalid(format!("members: {error}")))
+                let code = item
+                    .as_str()
+                    .ok_or_else(|| invalid("members must contain only member codes".to_owned()))?;
+                code.parse::<MemberCode>()
+                    .map_err(|error| invalid(format!("members: {error}")))
             });
             Ok(CutTarget::Members(codes.collect::<Result<_, _>>()?))
         }
-        _ => Err(invalid(format!("members must be \"all\" or a list of 1 to {CUT_MEMBERS_MAX} member codes"))),
+        _ => Err(invalid(format!(
+            "members must be \"all\" or a list of 1 to {CUT_MEMBERS_MAX} member codes"
+        ))),
     }
 }
 
@@ -97,9 +116,18 @@ mod tests {
 
     #[test]
     fn cut_request_is_validated_strictly() {
-        let request = CutRequest::from_json(br#"{"members":["LT","PL"],"seconds":30,"reason":"drill"}"#).unwrap();
+        let request =
+            CutRequest::from_json(br#"{"members":["LT","PL"],"seconds":30,"reason":"drill"}"#)
+                .unwrap();
         let members = ["LT", "PL"].map(|code| code.parse().unwrap()).to_vec();
-        assert_eq!(request, CutRequest { members: CutTarget::Members(members), seconds: 30, reason: "drill".into() });
+        assert_eq!(
+            request,
+            CutRequest {
+                members: CutTarget::Members(members),
+                seconds: 30,
+                reason: "drill".into()
+            }
+        );
         let all = CutRequest::from_json(br#"{"members":"all","seconds":1,"reason":"x"}"#).unwrap();
         assert_eq!(all.members, CutTarget::All);
         for (bad, field) in [
@@ -110,15 +138,28 @@ mod tests {
             (r#"{"members":"all","seconds":0,"reason":"x"}"#, "seconds"),
             (r#"{"members":"all","seconds":-1,"reason":"x"}"#, "seconds"),
             (r#"{"members":"all","seconds":1.5,"reason":"x"}"#, "seconds"),
-            (r#"{"members":"all","seconds":86401,"reason":"x"}"#, "seconds"),
+            (
+                r#"{"members":"all","seconds":86401,"reason":"x"}"#,
+                "seconds",
+            ),
             (r#"{"members":"all","seconds":1,"reason":" "}"#, "reason"),
             (r#"{"members":"all","seconds":1,"reason":"a\nb"}"#, "reason"),
             (r#"{"members":"all","seconds":1}"#, "reason"),
-            (r#"{"members":"all","seconds":1,"reason":"x","colour":"red"}"#, "colour"),
+            (
+                r#"{"members":"all","seconds":1,"reason":"x","colour":"red"}"#,
+                "colour",
+            ),
         ] {
             let problem = CutRequest::from_json(bad.as_bytes()).unwrap_err();
-            assert_eq!((problem.status.as_u16(), problem.field.as_deref()), (422, Some(field)), "{bad}");
+            assert_eq!(
+                (problem.status.as_u16(), problem.field.as_deref()),
+                (422, Some(field)),
+                "{bad}"
+            );
         }
-        assert_eq!(CutRequest::from_json(b"{").unwrap_err().status.as_u16(), 400);
+        assert_eq!(
+            CutRequest::from_json(b"{").unwrap_err().status.as_u16(),
+            400
+        );
     }
 }

@@ -9,7 +9,9 @@ use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq, WallMs
 use crate::ReplicationLag;
 
 /// Reachability of a member or node from this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Reachability {
     /// Not reachable, either directly or through other nodes.

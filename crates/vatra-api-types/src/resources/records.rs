@@ -9,7 +9,9 @@ use vatra_model::change::Source;
 use vatra_model::schema::enums::{AlertStatus, Severity};
 use vatra_model::schema::string_schemas::Line;
 use vatra_model::view::{AlertView, ContactView};
-use vatra_model::{ChangeId, LogId, MemberCode, NodeKey, Op, Position, RecordId, SectionId, Seq, WallMs};
+use vatra_model::{
+    ChangeId, LogId, MemberCode, NodeKey, Op, Position, RecordId, SectionId, Seq, WallMs,
+};
 
 use crate::{Claim, ConflictWriters, CursorText, MemberProgress, Preview, Problem};
 
@@ -239,11 +241,18 @@ impl HistoryOp {
             written == value || (time_ms.is_some() && written.as_u64() == time_ms)
         };
         match self {
-            HistoryOp::Set { field, value: written } => field == path && is_same(written),
-            HistoryOp::Add { field, key, value: written } => {
-                path.split_once('/') == Some((field, key)) && is_same(written)
+            HistoryOp::Set {
+                field,
+                value: written,
+            } => field == path && is_same(written),
+            HistoryOp::Add {
+                field,
+                key,
+                value: written,
+            } => path.split_once('/') == Some((field, key)) && is_same(written),
+            HistoryOp::Remove { field, key } => {
+                path.split_once('/') == Some((field, key)) && value.is_null()
             }
-            HistoryOp::Remove { field, key } => path.split_once('/') == Some((field, key)) && value.is_null(),
             HistoryOp::Unknown => false,
         }
     }
@@ -252,11 +261,19 @@ impl HistoryOp {
 impl From<&Op> for HistoryOp {
     fn from(op: &Op) -> HistoryOp {
         match op {
-            Op::Set { field, value } => HistoryOp::Set { field: field.clone(), value: to_json(value) },
-            Op::Add { set, key, value } => {
-                HistoryOp::Add { field: set.clone(), key: key.clone(), value: to_json(value) }
-            }
-            Op::Remove { set, key } => HistoryOp::Remove { field: set.clone(), key: key.clone() },
+            Op::Set { field, value } => HistoryOp::Set {
+                field: field.clone(),
+                value: to_json(value),
+            },
+            Op::Add { set, key, value } => HistoryOp::Add {
+                field: set.clone(),
+                key: key.clone(),
+                value: to_json(value),
+            },
+            Op::Remove { set, key } => HistoryOp::Remove {
+                field: set.clone(),
+                key: key.clone(),
+            },
             Op::Unknown { .. } => HistoryOp::Unknown,
         }
     }

@@ -114,7 +114,9 @@ impl SinkConfig {
     /// secret.
     #[must_use]
     pub fn receiver(&self) -> String {
-        Url::parse(&self.url).map(|url| url[..url::Position::AfterPort].to_owned()).unwrap_or_default()
+        Url::parse(&self.url)
+            .map(|url| url[..url::Position::AfterPort].to_owned())
+            .unwrap_or_default()
     }
 }
 

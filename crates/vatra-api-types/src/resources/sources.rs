@@ -109,7 +109,9 @@ impl SourceConfig {
     /// Returns the scheme, host and port of the source. The rest of the URL is omitted, because it may be secret.
     #[must_use]
     pub fn origin(&self) -> String {
-        Url::parse(&self.url).map(|url| url.origin().ascii_serialization()).unwrap_or_default()
+        Url::parse(&self.url)
+            .map(|url| url.origin().ascii_serialization())
+            .unwrap_or_default()
     }
 
     /// Returns the configured time between polls, or the default for this kind of source.
@@ -155,11 +157,26 @@ pub struct PollCounts {
 
 impl fmt::Display for PollCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let PollCounts { new, updated, withdrawn, unchanged, submitted, skipped, rejected } = *self;
+        let PollCounts {
+            new,
+            updated,
+            withdrawn,
+            unchanged,
+            submitted,
+            skipped,
+            rejected,
+        } = *self;
         write!(f, "{new} new, {updated} updated, {unchanged} unchanged")?;
-        let others =
-            [(withdrawn, "withdrawn"), (submitted, "for review"), (skipped, "skipped"), (rejected, "rejected")];
-        others.iter().filter(|(count, _)| *count > 0).try_for_each(|(count, outcome)| write!(f, ", {count} {outcome}"))
+        let others = [
+            (withdrawn, "withdrawn"),
+            (submitted, "for review"),
+            (skipped, "skipped"),
+            (rejected, "rejected"),
+        ];
+        others
+            .iter()
+            .filter(|(count, _)| *count > 0)
+            .try_for_each(|(count, outcome)| write!(f, ", {count} {outcome}"))
     }
 }
 

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use vatra_model::view::Digest;
 use vatra_model::{Incarnation, MemberCode, NodeKey, Position, WallMs};
 
-use crate::{ForkStatus, IncarnationStatus, IssueSeverity, MemberStatus, QuarantineStatus, RunState};
+use crate::{
+    ForkStatus, IncarnationStatus, IssueSeverity, MemberStatus, QuarantineStatus, RunState,
+};
 
 /// Node status.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

@@ -45,17 +45,28 @@ impl IndexEntry {
     /// Appends the event's member of the manifest object, after a comma. `kept` is its source UUID, if it keeps one.
     pub(crate) fn write_manifest(&self, kept: Option<Uuid>, text: &mut String) {
         let mut buffer = Uuid::encode_buffer();
-        let uuid: &str = kept.unwrap_or(self.derived_uuid).hyphenated().encode_lower(&mut buffer);
+        let uuid: &str = kept
+            .unwrap_or(self.derived_uuid)
+            .hyphenated()
+            .encode_lower(&mut buffer);
         text.extend([",\"", uuid, "\":", &self.manifest]);
     }
 
     /// Appends the event's lines of `hashes.csv`.
     pub(crate) fn write_hashes(&self, kept: Option<Uuid>, text: &mut String) {
         let (mut buffer, mut digits) = (Uuid::encode_buffer(), Uuid::encode_buffer());
-        let uuid: &str = kept.unwrap_or(self.derived_uuid).hyphenated().encode_lower(&mut buffer);
+        let uuid: &str = kept
+            .unwrap_or(self.derived_uuid)
+            .hyphenated()
+            .encode_lower(&mut buffer);
         for hash in &self.hashes {
             // An MD5 hash has the size of a UUID, whose encoder does not allocate.
-            text.extend([Uuid::from_bytes(*hash).simple().encode_lower(&mut digits), ",", uuid, "\n"]);
+            text.extend([
+                Uuid::from_bytes(*hash).simple().encode_lower(&mut digits),
+                ",",
+                uuid,
+                "\n",
+            ]);
         }
     }
 
@@ -82,13 +93,26 @@ impl MispIndex {
     pub(crate) fn expire(&self, now: WallMs) {
         let (mut entries, hour) = (self.0.lock(), now.0 / 3_600_000);
         if std::mem::replace(&mut entries.hour, hour) != hour {
-            entries.by_record.retain(|_, (_, used)| used.abs_diff(hour) <= UNUSED_HOURS_MAX);
-            entries.bytes = entries.by_record.values().map(|(entry, _)| entry.bytes()).sum();
+            entries
+                .by_record
+                .retain(|_, (_, used)| used.abs_diff(hour) <= UNUSED_HOURS_MAX);
+            entries.bytes = entries
+                .by_record
+                .values()
+                .map(|(entry, _)| entry.bytes())
+                .sum();
         }
     }
 
-    pub(crate) fn get(&self, record: RecordId, version: Version, clearance: Tlp) -> Option<Arc<IndexEntry>> {
-        let Entries { by_record, hour, .. } = &mut *self.0.lock();
+    pub(crate) fn get(
+        &self,
+        record: RecordId,
+        version: Version,
+        clearance: Tlp,
+    ) -> Option<Arc<IndexEntry>> {
+        let Entries {
+            by_record, hour, ..
+        } = &mut *self.0.lock();
         let (entry, used) = by_record.get_mut(&record)?;
         *used = *hour;
         (entry.version == version && entry.label <= clearance).then(|| entry.clone())
@@ -96,7 +120,11 @@ impl MispIndex {
 
     /// Replaces the entry of `record`, or only removes it if the new one does not fit.
     pub(crate) fn insert(&self, record: RecordId, entry: Arc<IndexEntry>) {
-        let Entries { by_record, bytes, hour } = &mut *self.0.lock();
+        let Entries {
+            by_record,
+            bytes,
+            hour,
+        } = &mut *self.0.lock();
         *bytes -= by_record.remove(&record).map_or(0, |(old, _)| old.bytes());
         if *bytes + entry.bytes() <= BYTES_MAX {
             *bytes += entry.bytes();
@@ -114,15 +142,31 @@ mod tests {
         let (index, version) = (MispIndex::default(), (WallMs(1), 0));
         let insert = |number: u8| {
             let (manifest, hashes) = ("x".repeat(700).into(), Box::default());
-            let entry = IndexEntry { version, label: Tlp::Amber, derived_uuid: Uuid::nil(), manifest, hashes };
+            let entry = IndexEntry {
+                version,
+                label: Tlp::Amber,
+                derived_uuid: Uuid::nil(),
+                manifest,
+                hashes,
+            };
             index.insert(RecordId([number; 16]), Arc::new(entry));
         };
-        let has = |number: u8, version, clearance| index.get(RecordId([number; 16]), version, clearance).is_some();
+        let has = |number: u8, version, clearance| {
+            index
+                .get(RecordId([number; 16]), version, clearance)
+                .is_some()
+        };
         [1, 2, 1, 3].into_iter().for_each(insert);
-        assert_eq!([1, 2, 3].map(|number| has(number, version, Tlp::Amber)), [true, true, false]);
+        assert_eq!(
+            [1, 2, 3].map(|number| has(number, version, Tlp::Amber)),
+            [true, true, false]
+        );
         assert!(!has(1, version, Tlp::Green) && !has(1, (WallMs(2), 0), Tlp::Amber));
         index.expire(WallMs((UNUSED_HOURS_MAX + 1) * 3_600_000));
         insert(3);
-        assert_eq!([1, 2, 3].map(|number| has(number, version, Tlp::Amber)), [false, false, true]);
+        assert_eq!(
+            [1, 2, 3].map(|number| has(number, version, Tlp::Amber)),
+            [false, false, true]
+        );
     }
 }

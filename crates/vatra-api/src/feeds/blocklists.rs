@@ -17,7 +17,9 @@ use crate::context::Call;
 use crate::feed_cache::{CachedContent, CachedFile};
 use crate::middleware::audit::audit_reads;
 use crate::response::filter_problem;
-use crate::service::{Archive, ArchiveEntry, ArchiveQuery, Dating, Service, blocking, is_restricted};
+use crate::service::{
+    Archive, ArchiveEntry, ArchiveQuery, Dating, Service, blocking, is_restricted,
+};
 
 /// Everything apart from the records that determines the content of a blocklist.
 #[derive(Debug)]
@@ -29,20 +31,30 @@ struct Request {
     allowlist: Arc<Allowlist>,
 }
 
-pub(super) async fn serve<S: Service>(call: Call<S>, format: Format, is_exercise: bool) -> Result<Response, Problem> {
+pub(super) async fn serve<S: Service>(
+    call: Call<S>,
+    format: Format,
+    is_exercise: bool,
+) -> Result<Response, Problem> {
     let mut query = call.query()?;
     let conditions = query.take_all(&FILTER_KEYS);
     query.take::<String>("token")?;
     query.finish()?;
-    let mut filter =
-        Filter::parse(conditions.iter().map(|(name, value)| (&**name, &**value))).map_err(filter_problem)?;
+    let mut filter = Filter::parse(conditions.iter().map(|(name, value)| (&**name, &**value)))
+        .map_err(filter_problem)?;
     if is_exercise {
         filter.add("realm", "exercise").map_err(filter_problem)?;
     }
     let (archive, clearance) = (call.service().archive(), call.caller.clearance());
     let (allowlist_generation, allowlist) = call.api.shared.allowlist.lock().clone();
     let key = format!("{format:?} {is_exercise} {clearance} {allowlist_generation} {filter:?}");
-    let request = Request { format, is_exercise, clearance, filter, allowlist };
+    let request = Request {
+        format,
+        is_exercise,
+        clearance,
+        filter,
+        allowlist,
+    };
 
     let api = call.api.clone();
     let request_headers = call.request.headers().clone();
@@ -50,8 +62,13 @@ pub(super) async fn serve<S: Service>(call: Call<S>, format: Format, is_exercise
     let cached = Arc::new({
         let (api, key) = (api.clone(), key.clone());
         move |now: WallMs| {
-            let file = api.shared.feeds.get(&key).filter(|file| file.valid_until.is_none_or(|until| now < until))?;
-            Some(file).filter(|file| file.content.is_some() || has_etag(&request_headers, &file.etag))
+            let file = api
+                .shared
+                .feeds
+                .get(&key)
+                .filter(|file| file.valid_until.is_none_or(|until| now < until))?;
+            Some(file)
+                .filter(|file| file.content.is_some() || has_etag(&request_headers, &file.etag))
         }
     });
     let file = match cached(archive.now()).filter(|file| file.generation == archive.generation()) {
@@ -70,9 +87,17 @@ pub(super) async fn serve<S: Service>(call: Call<S>, format: Format, is_exercise
         }
     };
     let headers = headers(&file.etag, format.media_type(), file.tlp);
-    match file.content.filter(|_| !has_etag(call.request.headers(), &file.etag)) {
+    match file
+        .content
+        .filter(|_| !has_etag(call.request.headers(), &file.etag))
+    {
         Some(CachedContent { body, sources }) => {
-            audit_reads(call.service(), &call.caller, "readBlocklist", sources.iter().copied());
+            audit_reads(
+                call.service(),
+                &call.caller,
+                "readBlocklist",
+                sources.iter().copied(),
+            );
             Ok((headers, body).into_response())
         }
         None => Ok((StatusCode::NOT_MODIFIED, headers).into_response()),
@@ -81,7 +106,11 @@ pub(super) async fn serve<S: Service>(call: Call<S>, format: Format, is_exercise
 
 impl Request {
     /// Builds the list, unless none of its alerts has changed since `cached` was built.
-    fn refresh(&self, archive: &dyn Archive, cached: Option<CachedFile>) -> Result<CachedFile, Problem> {
+    fn refresh(
+        &self,
+        archive: &dyn Archive,
+        cached: Option<CachedFile>,
+    ) -> Result<CachedFile, Problem> {
         let (generation, now) = (archive.generation(), archive.now());
         let predicate = |ArchiveEntry { summary, .. }: &ArchiveEntry| {
             summary.contents.has_indicators
@@ -100,19 +129,37 @@ impl Request {
             limit: usize::MAX,
         });
         let mut inputs = Sha256::new_with_prefix(archive.quarantine_rules().to_le_bytes());
-        entries.iter().for_each(|entry| inputs.update(entry.added.0.to_le_bytes()));
-        let inputs = inputs.finalize().iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte));
+        entries
+            .iter()
+            .for_each(|entry| inputs.update(entry.added.0.to_le_bytes()));
+        let inputs = inputs
+            .finalize()
+            .iter()
+            .take(16)
+            .fold(0, |bits, byte| bits << 8 | u128::from(*byte));
         if let Some(file) = cached.filter(|file| file.inputs == inputs) {
             return Ok(CachedFile { generation, ..file });
         }
 
-        let (mut builder, mut sources) =
-            (Builder::new(self.format, &self.allowlist, now, self.is_exercise), Vec::new());
+        let (mut builder, mut sources) = (
+            Builder::new(self.format, &self.allowlist, now, self.is_exercise),
+            Vec::new(),
+        );
         for entry in &entries {
-            let Some(record) = archive.read(entry, self.clearance)? else { continue };
-            let is_match = !self.filter.needs_view() || self.filter.matches_view(&record.view.canonical_bytes());
-            if is_match && record.view.as_alert().is_some_and(|alert| builder.add(alert)) {
-                sources.extend(Some(record.id_and_label(entry)).filter(|(_, label)| is_restricted(*label)));
+            let Some(record) = archive.read(entry, self.clearance)? else {
+                continue;
+            };
+            let is_match = !self.filter.needs_view()
+                || self.filter.matches_view(&record.view.canonical_bytes());
+            if is_match
+                && record
+                    .view
+                    .as_alert()
+                    .is_some_and(|alert| builder.add(alert))
+            {
+                sources.extend(
+                    Some(record.id_and_label(entry)).filter(|(_, label)| is_restricted(*label)),
+                );
             }
         }
         let list = builder.finish();
@@ -123,7 +170,10 @@ impl Request {
             // The tag is weak, because the serial number of a zone differs between builds of the same list.
             etag: format!("W/\"{}\"", hex::encode(list.etag_hash)),
             tlp: list.tlp,
-            content: Some(CachedContent { body: list.body.into(), sources: sources.into() }),
+            content: Some(CachedContent {
+                body: list.body.into(),
+                sources: sources.into(),
+            }),
         })
     }
 }

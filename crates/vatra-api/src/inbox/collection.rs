@@ -23,7 +23,12 @@ pub(super) const OBJECTS_MAX: usize = 10_000;
 /// Maximum size of all groups of one token, in bytes of JSON.
 const BYTES_MAX: usize = 8 << 20;
 /// Types that unrelated objects share. They are copied into a group instead of joining groups together.
-const SHARED_TYPES: [&str; 4] = ["extension-definition", "identity", "location", "marking-definition"];
+const SHARED_TYPES: [&str; 4] = [
+    "extension-definition",
+    "identity",
+    "location",
+    "marking-definition",
+];
 
 /// The groups of one token, least recently changed first.
 #[derive(Default)]
@@ -69,9 +74,17 @@ pub(super) struct CollectedDraft {
 }
 
 impl CollectedDraft {
-    pub(super) fn new(Entry { submission, .. }: &Entry, draft: Option<&AlertDraft>) -> CollectedDraft {
-        let values = draft
-            .map(|draft| draft.indicators.iter().filter_map(|it| it.value.clone().or(it.pattern.clone())).collect());
+    pub(super) fn new(
+        Entry { submission, .. }: &Entry,
+        draft: Option<&AlertDraft>,
+    ) -> CollectedDraft {
+        let values = draft.map(|draft| {
+            draft
+                .indicators
+                .iter()
+                .filter_map(|it| it.value.clone().or(it.pattern.clone()))
+                .collect()
+        });
         CollectedDraft {
             id: submission.id.clone(),
             external_id: submission.external_id.clone(),
@@ -82,7 +95,8 @@ impl CollectedDraft {
 }
 
 fn is_shared(id: &str) -> bool {
-    id.split_once("--").is_some_and(|(kind, _)| SHARED_TYPES.contains(&kind))
+    id.split_once("--")
+        .is_some_and(|(kind, _)| SHARED_TYPES.contains(&kind))
 }
 
 impl Group {
@@ -94,27 +108,42 @@ impl Group {
             #[serde(borrow)]
             objects: Vec<&'a RawValue>,
         }
-        let invalid = || Problem::field("objects", "objects must be a non-empty list of STIX objects, each with an id");
-        let envelope: Envelope<'_> = serde_json::from_slice(body).map_err(|error| match error.is_data() {
-            true => invalid(),
-            false => Problem::bad_request(format!("request body is not valid JSON: {error}")),
-        })?;
+        let invalid = || {
+            Problem::field(
+                "objects",
+                "objects must be a non-empty list of STIX objects, each with an id",
+            )
+        };
+        let envelope: Envelope<'_> =
+            serde_json::from_slice(body).map_err(|error| match error.is_data() {
+                true => invalid(),
+                false => Problem::bad_request(format!("request body is not valid JSON: {error}")),
+            })?;
         let (mut group, mut versions) = (Group::default(), Vec::new());
         for raw in envelope.objects {
-            let fields: BTreeMap<String, &RawValue> = serde_json::from_str(raw.get()).map_err(|_| invalid())?;
+            let fields: BTreeMap<String, &RawValue> =
+                serde_json::from_str(raw.get()).map_err(|_| invalid())?;
             let text = |name: &str| serde_json::from_str::<String>(fields.get(name)?.get()).ok();
             let id = text("id").ok_or_else(invalid)?;
-            let version = text("modified").or_else(|| text("created")).unwrap_or_else(|| at.to_string());
+            let version = text("modified")
+                .or_else(|| text("created"))
+                .unwrap_or_else(|| at.to_string());
             versions.push(json!({"id": id, "version": version}).to_string());
             let mut refs = Vec::new();
             for (name, value) in &fields {
                 if name.ends_with("_ref") {
                     refs.extend(text(name));
                 } else if name.ends_with("_refs") {
-                    refs.extend(serde_json::from_str::<Vec<String>>(value.get()).unwrap_or_default());
+                    refs.extend(
+                        serde_json::from_str::<Vec<String>>(value.get()).unwrap_or_default(),
+                    );
                 }
             }
-            group.objects.push(Arc::new(Object { id, refs, json: raw.get().to_owned() }));
+            group.objects.push(Arc::new(Object {
+                id,
+                refs,
+                json: raw.get().to_owned(),
+            }));
         }
         if versions.is_empty() {
             return Err(invalid());
@@ -127,15 +156,32 @@ impl Group {
     /// Removes repeated objects, and derives `own` and `missing`.
     fn index(&mut self) {
         let (all, mut seen) = (std::mem::take(&mut self.objects), BTreeSet::new());
-        self.objects = all.iter().filter(|object| seen.insert(object.json.as_str())).cloned().collect();
+        self.objects = all
+            .iter()
+            .filter(|object| seen.insert(object.json.as_str()))
+            .cloned()
+            .collect();
         let ids = BTreeSet::from_iter(all.iter().map(|object| &object.id));
-        self.own = ids.iter().filter(|id| !is_shared(id)).map(|id| (*id).clone()).collect();
-        self.missing = all.iter().flat_map(|object| &object.refs).filter(|id| !ids.contains(id)).cloned().collect();
+        self.own = ids
+            .iter()
+            .filter(|id| !is_shared(id))
+            .map(|id| (*id).clone())
+            .collect();
+        self.missing = all
+            .iter()
+            .flat_map(|object| &object.refs)
+            .filter(|id| !ids.contains(id))
+            .cloned()
+            .collect();
     }
 
     fn bytes(&self) -> usize {
         let requests = self.requests.iter().map(|request| request.versions.len());
-        self.objects.iter().map(|object| object.json.len()).chain(requests).sum()
+        self.objects
+            .iter()
+            .map(|object| object.json.len())
+            .chain(requests)
+            .sum()
     }
 
     fn is_within_limits(&self) -> bool {
@@ -144,7 +190,8 @@ impl Group {
 
     /// Returns whether `new` completes or updates this group. Two complete events that only share an object do not.
     fn is_continued_by(&self, new: &Group) -> bool {
-        let is_update = !self.own.is_disjoint(&new.own) && (new.own.len() == 1 || self.own.is_subset(&new.own));
+        let is_update =
+            !self.own.is_disjoint(&new.own) && (new.own.len() == 1 || self.own.is_subset(&new.own));
         is_update || !self.missing.is_disjoint(&new.own) || !new.missing.is_disjoint(&self.own)
     }
 
@@ -153,14 +200,23 @@ impl Group {
     /// An earlier draft that the importer left out, for example because of its stricter label, keeps waiting.
     pub(super) fn replace_drafts(&mut self, new: Vec<CollectedDraft>) -> BTreeSet<String> {
         let external_ids = BTreeSet::from_iter(new.iter().map(|draft| &draft.external_id));
-        let values = BTreeSet::from_iter(new.iter().flat_map(|draft| draft.values.iter().flatten()));
+        let values =
+            BTreeSet::from_iter(new.iter().flat_map(|draft| draft.values.iter().flatten()));
         let label = new.iter().map(|draft| draft.tlp.max(Tlp::Green)).max();
         let is_contained = |old: &Arc<CollectedDraft>| {
-            let has_values = old.values.as_ref().is_some_and(|old| old.iter().all(|value| values.contains(value)));
+            let has_values = old
+                .values
+                .as_ref()
+                .is_some_and(|old| old.iter().all(|value| values.contains(value)));
             external_ids.contains(&old.external_id) || (has_values && Some(old.tlp) <= label)
         };
-        let (contained, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.drafts).into_iter().partition(is_contained);
-        self.drafts = kept.into_iter().chain(new.into_iter().map(Arc::new)).collect();
+        let (contained, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.drafts)
+            .into_iter()
+            .partition(is_contained);
+        self.drafts = kept
+            .into_iter()
+            .chain(new.into_iter().map(Arc::new))
+            .collect();
         contained.iter().map(|draft| draft.id.clone()).collect()
     }
 }
@@ -168,24 +224,42 @@ impl Group {
 impl Collection {
     /// Forgets idle groups, and returns whether any remain.
     pub(super) fn expire(&mut self, now: WallMs) -> bool {
-        self.0.retain(|group| group.requests.last().is_some_and(|last| now <= last.at.plus(GROUP_IDLE_MS)));
+        self.0.retain(|group| {
+            group
+                .requests
+                .last()
+                .is_some_and(|last| now <= last.at.plus(GROUP_IDLE_MS))
+        });
         !self.0.is_empty()
     }
 
     /// Forgets the group of a submission that has been decided, so that its objects are not submitted again.
     pub(super) fn close(&mut self, submission: &str) {
-        self.0.retain(|group| group.drafts.iter().all(|draft| draft.id != submission));
+        self.0
+            .retain(|group| group.drafts.iter().all(|draft| draft.id != submission));
     }
 
     pub(super) fn requests(&self) -> impl Iterator<Item = &Request> {
-        self.0.iter().flat_map(|group| &group.requests).map(|request| &**request)
+        self.0
+            .iter()
+            .flat_map(|group| &group.requests)
+            .map(|request| &**request)
     }
 
     /// Returns `new` together with the objects that are related to it, and their envelope unless it has no others.
     /// Does not change the collection. If the result would exceed the limits, `new` stays alone.
     pub(super) fn combine(&self, new: Group) -> (Group, Option<String>) {
-        let mut all = Group { objects: new.objects.clone(), bundle: new.bundle.clone(), ..Group::default() };
-        for group in self.0.iter().rev().filter(|group| group.is_continued_by(&new)) {
+        let mut all = Group {
+            objects: new.objects.clone(),
+            bundle: new.bundle.clone(),
+            ..Group::default()
+        };
+        for group in self
+            .0
+            .iter()
+            .rev()
+            .filter(|group| group.is_continued_by(&new))
+        {
             all.objects.extend(group.objects.iter().cloned());
             all.requests.extend(group.requests.iter().cloned());
             all.drafts.extend(group.drafts.iter().cloned());
@@ -194,16 +268,22 @@ impl Collection {
         all.index();
         // The second round finds the markings of the identities that the first one adds.
         for _ in 0..2 {
-            let mut wanted = BTreeSet::from_iter(all.missing.iter().filter(|id| is_shared(id)).cloned());
+            let mut wanted =
+                BTreeSet::from_iter(all.missing.iter().filter(|id| is_shared(id)).cloned());
             let known = self.0.iter().rev().flat_map(|group| &group.objects);
-            all.objects.extend(known.filter(|object| wanted.remove(&object.id)).cloned());
+            all.objects
+                .extend(known.filter(|object| wanted.remove(&object.id)).cloned());
             all.index();
         }
         if !all.is_within_limits() {
             return (new, None);
         }
         let envelope = (all.objects.len() > new.objects.len()).then(|| {
-            let id = all.bundle.as_deref().map(|id| format!("\"id\":{},", Value::from(id))).unwrap_or_default();
+            let id = all
+                .bundle
+                .as_deref()
+                .map(|id| format!("\"id\":{},", Value::from(id)))
+                .unwrap_or_default();
             let objects = Vec::from_iter(all.objects.iter().map(|object| object.json.as_str()));
             format!("{{{id}\"objects\":[{}]}}", objects.join(","))
         });

@@ -52,7 +52,8 @@ impl Entry {
     }
 
     fn has_submitter_of(&self, other: &Entry) -> bool {
-        self.submission.by == other.submission.by && self.submission.from_source == other.submission.from_source
+        self.submission.by == other.submission.by
+            && self.submission.from_source == other.submission.from_source
     }
 }
 
@@ -65,19 +66,33 @@ pub(crate) struct InboxStorage {
 }
 
 fn unavailable(error: io::Error) -> Problem {
-    ServiceError::new(ServiceErrorKind::Unavailable, format!("failed to access the inbox directory: {error}"))
-        .with_remedy("check the node's disk")
-        .into()
+    ServiceError::new(
+        ServiceErrorKind::Unavailable,
+        format!("failed to access the inbox directory: {error}"),
+    )
+    .with_remedy("check the node's disk")
+    .into()
 }
 
-fn request_of<'a>(index: &'a Index, submission: &str) -> Result<(&'a String, &'a Vec<Entry>), Problem> {
-    let found = index.iter().find(|(_, entries)| entries.iter().any(|entry| entry.submission.id == submission));
+fn request_of<'a>(
+    index: &'a Index,
+    submission: &str,
+) -> Result<(&'a String, &'a Vec<Entry>), Problem> {
+    let found = index.iter().find(|(_, entries)| {
+        entries
+            .iter()
+            .any(|entry| entry.submission.id == submission)
+    });
     found.ok_or_else(|| Problem::not_found("submission not found in this node's inbox"))
 }
 
 impl InboxStorage {
     pub(crate) fn new(path: PathBuf) -> InboxStorage {
-        InboxStorage { path, index: Mutex::default(), collections: Mutex::default() }
+        InboxStorage {
+            path,
+            index: Mutex::default(),
+            collections: Mutex::default(),
+        }
     }
 
     fn file(&self, request: &str, extension: &str) -> PathBuf {
@@ -89,7 +104,10 @@ impl InboxStorage {
             let mut index = Index::new();
             for item in fs::read_dir(&self.path)? {
                 let path = item?.path();
-                if let Some(request) = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".state")) {
+                if let Some(request) = path
+                    .file_name()
+                    .and_then(|name| name.to_str()?.strip_suffix(".state"))
+                {
                     let bytes = fs::read(&path)?;
                     let entries = serde_json::Deserializer::from_slice(&bytes).into_iter::<Entry>();
                     index.insert(request.to_owned(), entries.map_while(Result::ok).collect());
@@ -105,20 +123,39 @@ impl InboxStorage {
     }
 
     /// Returns the entries whose submissions match, oldest first.
-    pub(super) fn entries(&self, matches: impl Fn(&Submission) -> bool) -> Result<Vec<Entry>, Problem> {
-        let mut found = Vec::from_iter(self.index()?.values().flatten().filter(|it| matches(&it.submission)).cloned());
+    pub(super) fn entries(
+        &self,
+        matches: impl Fn(&Submission) -> bool,
+    ) -> Result<Vec<Entry>, Problem> {
+        let mut found = Vec::from_iter(
+            self.index()?
+                .values()
+                .flatten()
+                .filter(|it| matches(&it.submission))
+                .cloned(),
+        );
         found.sort_by_key(|entry| entry.submission.at);
         Ok(found)
     }
 
     /// Returns all submissions, oldest first.
     pub(crate) fn list(&self) -> Result<Vec<Submission>, Problem> {
-        Ok(self.entries(|_| true)?.into_iter().map(|entry| entry.submission).collect())
+        Ok(self
+            .entries(|_| true)?
+            .into_iter()
+            .map(|entry| entry.submission)
+            .collect())
     }
 
     /// Returns the submissions of a request that have not been replaced.
     pub(super) fn request(&self, request: &str) -> Result<Vec<Submission>, Problem> {
-        Ok(self.index()?.get(request).into_iter().flatten().map(|entry| entry.submission.clone()).collect())
+        Ok(self
+            .index()?
+            .get(request)
+            .into_iter()
+            .flatten()
+            .map(|entry| entry.submission.clone())
+            .collect())
     }
 
     /// Reads the request's file with the given extension.
@@ -133,15 +170,25 @@ impl InboxStorage {
 
     /// Returns the ids of the submissions of which `new` has a later version by the same submitter.
     pub(super) fn superseded_by(&self, new: &[Entry]) -> Result<BTreeSet<String>, Problem> {
-        let new = BTreeMap::from_iter(new.iter().map(|entry| (&entry.submission.external_id, entry)));
+        let new = BTreeMap::from_iter(
+            new.iter()
+                .map(|entry| (&entry.submission.external_id, entry)),
+        );
         let is_superseded = |old: &&Entry| {
             new.get(&old.submission.external_id).is_some_and(|new| {
                 let is_older = new.modified.is_some() && new.modified < old.modified;
-                let needs_old = (new.is_partial && old.has_indicators) || (new.is_update_only && !old.is_update_only);
+                let needs_old = (new.is_partial && old.has_indicators)
+                    || (new.is_update_only && !old.is_update_only);
                 new.has_submitter_of(old) && !is_older && !needs_old
             })
         };
-        Ok(self.index()?.values().flatten().filter(is_superseded).map(|old| old.submission.id.clone()).collect())
+        Ok(self
+            .index()?
+            .values()
+            .flatten()
+            .filter(is_superseded)
+            .map(|old| old.submission.id.clone())
+            .collect())
     }
 
     /// Stores the submissions of one request, if it has any. Then removes those of `replaced` that are pending, and
@@ -159,29 +206,41 @@ impl InboxStorage {
             Some(at) => now <= at.plus(DECIDED_RETENTION_MS),
             None => !replaced.contains(&entry.submission.id),
         };
-        let changed = index.iter().filter(|(_, entries)| !entries.iter().all(stays));
+        let changed = index
+            .iter()
+            .filter(|(_, entries)| !entries.iter().all(stays));
         let changed = Vec::from_iter(changed.map(|(request, entries)| {
-            (request.clone(), Vec::from_iter(entries.iter().filter(|entry| stays(entry)).cloned()))
+            (
+                request.clone(),
+                Vec::from_iter(entries.iter().filter(|entry| stays(entry)).cloned()),
+            )
         }));
         if let Some(first) = new.first() {
             let (mut count, mut bytes) = (new.len(), envelope.len());
             for entries in index.values() {
-                let mut waiting =
-                    entries.iter().filter(|it| it.is_pending() && it.has_submitter_of(first) && stays(it));
+                let mut waiting = entries
+                    .iter()
+                    .filter(|it| it.is_pending() && it.has_submitter_of(first) && stays(it));
                 if let Some(entry) = waiting.next() {
                     (count, bytes) = (count + 1 + waiting.count(), bytes + entry.submission.bytes);
                 }
             }
             if count > PENDING_MAX || bytes > PENDING_BYTES_MAX {
-                let detail = format!("the inbox quota of {PENDING_MAX} drafts or 64 MiB per submitter is exhausted");
-                return Err(Problem::busy(detail).with_remedy("release or reject the pending submissions"));
+                let detail = format!(
+                    "the inbox quota of {PENDING_MAX} drafts or 64 MiB per submitter is exhausted"
+                );
+                return Err(
+                    Problem::busy(detail).with_remedy("release or reject the pending submissions")
+                );
             }
             // Write the state file last, because it makes the submissions visible.
             self.write(request, "envelope", envelope)?;
             self.write(request, "versions", versions)?;
             self.save(&mut index, request, new)?;
         }
-        changed.into_iter().try_for_each(|(request, entries)| self.save(&mut index, &request, entries))
+        changed
+            .into_iter()
+            .try_for_each(|(request, entries)| self.save(&mut index, &request, entries))
     }
 
     pub(crate) fn decide(&self, decided: &Submission) -> Result<(), Problem> {
@@ -191,7 +250,10 @@ impl InboxStorage {
         let mut index = self.index()?;
         let (request, entries) = request_of(&index, &decided.id)?;
         let (request, mut entries) = (request.clone(), entries.clone());
-        for entry in entries.iter_mut().filter(|entry| entry.submission.id == decided.id) {
+        for entry in entries
+            .iter_mut()
+            .filter(|entry| entry.submission.id == decided.id)
+        {
             entry.submission = decided.clone();
         }
         self.save(&mut index, &request, entries)
@@ -203,22 +265,31 @@ impl InboxStorage {
             index.remove(request);
             &["state", "envelope", "versions"]
         } else {
-            let lines = String::from_iter(entries.iter().map(|entry| format!("{}\n", serde_json::json!(entry))));
+            let lines = String::from_iter(
+                entries
+                    .iter()
+                    .map(|entry| format!("{}\n", serde_json::json!(entry))),
+            );
             self.write(request, "state", lines.as_bytes())?;
             let is_pending = entries.iter().any(Entry::is_pending);
             index.insert(request.to_owned(), entries);
             if is_pending { &[] } else { &["envelope"] }
         };
-        unused.iter().try_for_each(|extension| match fs::remove_file(self.file(request, extension)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unavailable(error)),
-            _ => Ok(()),
+        unused.iter().try_for_each(|extension| {
+            match fs::remove_file(self.file(request, extension)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unavailable(error)),
+                _ => Ok(()),
+            }
         })
     }
 
     /// Writes a file atomically and durably, by syncing a temporary file and renaming it. The caller must hold the index.
     fn write(&self, request: &str, extension: &str, bytes: &[u8]) -> Result<(), Problem> {
         let write = || {
-            DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&self.path)?;
             let staged = self.path.join("staged");
             let mut file = File::create(&staged)?;
             file.write_all(bytes)?;

@@ -35,23 +35,46 @@ impl Targets {
         external_ids: BTreeSet<&str>,
     ) -> Result<Targets, Problem> {
         let mut earlier = blocking(storage.clone(), InboxStorage::list).await?;
-        earlier.retain(|other| other.by == submission.by && other.from_source == submission.from_source);
+        earlier.retain(|other| {
+            other.by == submission.by && other.from_source == submission.from_source
+        });
         let member = service.identity().member;
         let alerts = own_alerts(service, member, external_ids).await?;
-        Ok(Targets { alerts, member, reviewer: reviewer.clone(), submission: submission.clone(), earlier })
+        Ok(Targets {
+            alerts,
+            member,
+            reviewer: reviewer.clone(),
+            submission: submission.clone(),
+            earlier,
+        })
     }
 
     fn with_id(&self, external_id: &str) -> impl Iterator<Item = &AlertView> {
-        self.alerts.iter().filter(move |alert| alert.external_id.as_deref() == Some(external_id))
+        self.alerts
+            .iter()
+            .filter(move |alert| alert.external_id.as_deref() == Some(external_id))
     }
 
     /// Describes the alerts within the reviewer's clearance that an item would change. `draft_tlp` is `None` for a
     /// withdrawal.
-    pub(crate) fn preview(&self, external_id: &str, draft_tlp: Option<Tlp>) -> Vec<SubmissionTarget> {
-        let is_affected = |alert: &AlertView| draft_tlp.map_or(!alert.status.is_terminal(), |_| is_updatable(alert));
-        let readable = self.with_id(external_id).filter(|alert| alert.tlp <= self.reviewer.clearance());
+    pub(crate) fn preview(
+        &self,
+        external_id: &str,
+        draft_tlp: Option<Tlp>,
+    ) -> Vec<SubmissionTarget> {
+        let is_affected = |alert: &AlertView| {
+            draft_tlp.map_or(!alert.status.is_terminal(), |_| is_updatable(alert))
+        };
+        let readable = self
+            .with_id(external_id)
+            .filter(|alert| alert.tlp <= self.reviewer.clearance());
         let describe = |alert: &AlertView| SubmissionTarget {
-            action: if draft_tlp.is_some() { "update" } else { "cancel" }.into(),
+            action: if draft_tlp.is_some() {
+                "update"
+            } else {
+                "cancel"
+            }
+            .into(),
             id: alert.id,
             external_id: external_id.to_owned(),
             title: alert.title.clone(),
@@ -61,7 +84,10 @@ impl Targets {
             audience: alert.audience.clone(),
             refusal: self.check(alert).err().map(|error| error.detail),
         };
-        readable.filter(|alert| is_affected(alert)).map(describe).collect()
+        readable
+            .filter(|alert| is_affected(alert))
+            .map(describe)
+            .collect()
     }
 
     /// Returns the alerts that a withdrawal applies to. Fails unless all active ones may be changed.
@@ -78,7 +104,10 @@ impl Targets {
         external_id: &str,
         audience: Option<&Audience>,
     ) -> Result<Option<&AlertView>, ServiceError> {
-        let same = Vec::from_iter(self.with_id(external_id).filter(|alert| alert.audience.as_ref() == audience));
+        let same = Vec::from_iter(
+            self.with_id(external_id)
+                .filter(|alert| alert.audience.as_ref() == audience),
+        );
         // With a different audience, the draft would become a separate alert instead of a new version.
         if same.is_empty()
             && let Some(other) = self.with_id(external_id).min_by_key(|alert| alert.tlp)
@@ -89,42 +118,70 @@ impl Targets {
                 .with_field("audience")
                 .with_remedy("specify the same audience with --to"));
         }
-        same.into_iter().find(|alert| is_updatable(alert)).map(|alert| self.check(alert).map(|()| alert)).transpose()
+        same.into_iter()
+            .find(|alert| is_updatable(alert))
+            .map(|alert| self.check(alert).map(|()| alert))
+            .transpose()
     }
 
     /// Audits the label changes that a refused draft asked for.
     pub(crate) fn audit_refusal(&self, service: &impl Service, external_id: &str, to: Tlp) {
         for alert in self.with_id(external_id).filter(|alert| alert.tlp != to) {
-            service.audit(AuditEvent::label_change(&self.reviewer, alert.id, alert.tlp, to, "forbidden"));
+            service.audit(AuditEvent::label_change(
+                &self.reviewer,
+                alert.id,
+                alert.tlp,
+                to,
+                "forbidden",
+            ));
         }
     }
 
     /// Converts the result of an audience check into a refusal that names the submitting token.
     pub(crate) fn submitter_error(&self, error: DraftError) -> ServiceError {
-        let detail = format!("submitted by token {:?}: {} {}", self.submission.by, error.field, error.problem);
-        ServiceError::new(ServiceErrorKind::NotCleared, detail).with_field(error.field).with_remedy(error.remedy)
+        let detail = format!(
+            "submitted by token {:?}: {} {}",
+            self.submission.by, error.field, error.problem
+        );
+        ServiceError::new(ServiceErrorKind::NotCleared, detail)
+            .with_field(error.field)
+            .with_remedy(error.remedy)
     }
 
     /// Checks that both the reviewer and the submitting token may change `alert`.
     fn check(&self, alert: &AlertView) -> Result<(), ServiceError> {
         self.check_reviewer_clearance(alert)?;
         // A tool may revise what it submitted itself, unless the label has been raised since.
-        let is_own = self.earlier.iter().any(|earlier| earlier.alerts.contains(&alert.id) && earlier.tlp >= alert.tlp);
+        let is_own = self
+            .earlier
+            .iter()
+            .any(|earlier| earlier.alerts.contains(&alert.id) && earlier.tlp >= alert.tlp);
         if alert.tlp > self.submission.clearance && !is_own {
             let Submission { by, clearance, .. } = &self.submission;
             let detail = format!(
                 "the submission would change alert {} with tlp {}, but token {by:?} is only cleared for {clearance}",
                 alert.id, alert.tlp
             );
-            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail).with_field("tlp").with_remedy(
-                format!("reject it, or have it submitted with a token created with --tlp {}", alert.tlp),
-            ));
+            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+                .with_field("tlp")
+                .with_remedy(format!(
+                    "reject it, or have it submitted with a token created with --tlp {}",
+                    alert.tlp
+                )));
         }
         let audience = alert.audience.as_ref();
-        check_addressable(audience, self.member, self.submission.may_address.as_deref())
-            .map_err(|error| self.submitter_error(error))?;
-        check_addressable(audience, self.member, self.reviewer.may_address())
-            .map_err(|error| ServiceError { kind: ServiceErrorKind::NotCleared, ..error.into() })
+        check_addressable(
+            audience,
+            self.member,
+            self.submission.may_address.as_deref(),
+        )
+        .map_err(|error| self.submitter_error(error))?;
+        check_addressable(audience, self.member, self.reviewer.may_address()).map_err(|error| {
+            ServiceError {
+                kind: ServiceErrorKind::NotCleared,
+                ..error.into()
+            }
+        })
     }
 
     /// Rejects an alert that the reviewer cannot read. The error reveals only that the external id is in use (ADR 0044).
@@ -154,8 +211,13 @@ pub(crate) async fn own_alerts(
 ) -> Result<Vec<AlertView>, Problem> {
     // Query by the longest common prefix of the sorted ids, then keep only exact matches.
     let [first, last] = [ids.first(), ids.last()].map(|id| id.copied().unwrap_or_default().chars());
-    let common: String = first.zip(last).map_while(|(one, other)| (one == other).then_some(one)).chain(['*']).collect();
-    let filter = Filter::parse([("external_id", &*common), ("owner", member.as_str())]).map_err(filter_problem)?;
+    let common: String = first
+        .zip(last)
+        .map_while(|(one, other)| (one == other).then_some(one))
+        .chain(['*'])
+        .collect();
+    let filter = Filter::parse([("external_id", &*common), ("owner", member.as_str())])
+        .map_err(filter_problem)?;
     let mut query = ListQuery {
         filter,
         id: None,
@@ -172,8 +234,16 @@ pub(crate) async fn own_alerts(
     let mut found = Vec::new();
     loop {
         let page = service.alerts(query.clone()).await?;
-        let alerts = page.items.iter().filter_map(|item| serde_json::from_slice::<AlertView>(&item.json).ok());
-        found.extend(alerts.filter(|alert| alert.external_id.as_deref().is_some_and(|id| ids.contains(id))));
+        let alerts = page
+            .items
+            .iter()
+            .filter_map(|item| serde_json::from_slice::<AlertView>(&item.json).ok());
+        found.extend(alerts.filter(|alert| {
+            alert
+                .external_id
+                .as_deref()
+                .is_some_and(|id| ids.contains(id))
+        }));
         query.before = page.next;
         if page.next.is_none() {
             return Ok(found);

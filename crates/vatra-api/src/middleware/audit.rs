@@ -22,7 +22,10 @@ pub fn request_source() -> Option<IpAddr> {
 }
 
 /// Runs `work` so that [`request_source`] returns `source`, and so that its audit events carry that address.
-pub(crate) fn with_source<F: Future>(source: Option<IpAddr>, work: F) -> impl Future<Output = F::Output> {
+pub(crate) fn with_source<F: Future>(
+    source: Option<IpAddr>,
+    work: F,
+) -> impl Future<Output = F::Output> {
     SOURCE.scope(source, work)
 }
 
@@ -38,7 +41,9 @@ pub(crate) fn audit_reads(
     if !is_restricted(caller.clearance()) {
         return;
     }
-    let disclosed = records.into_iter().filter(|(_, label)| is_restricted(*label) && *label <= caller.clearance());
+    let disclosed = records
+        .into_iter()
+        .filter(|(_, label)| is_restricted(*label) && *label <= caller.clearance());
     let disclosed = Vec::from_iter(disclosed.map(|(record, _)| record));
     if !disclosed.is_empty() {
         service.audit_reads(caller, action, &disclosed);
@@ -53,8 +58,18 @@ pub(crate) fn audit_reads_by_id(
     records: impl IntoIterator<Item = RecordId>,
 ) {
     // The client was allowed to read each record. If one has since been erased or relabelled, assume the worst.
-    let label = |record| service.summary_of(record).map_or(Tlp::Red, |summary| summary.tlp).min(caller.clearance());
-    audit_reads(service, caller, action, records.into_iter().map(|record| (record, label(record))));
+    let label = |record| {
+        service
+            .summary_of(record)
+            .map_or(Tlp::Red, |summary| summary.tlp)
+            .min(caller.clearance())
+    };
+    audit_reads(
+        service,
+        caller,
+        action,
+        records.into_iter().map(|record| (record, label(record))),
+    );
 }
 
 /// Audits a request that was rejected before a token was accepted. `reason` must not come from the request.
@@ -64,8 +79,19 @@ pub(crate) fn audit_failed_authentication(
     operation: Operation,
     reason: &'static str,
 ) {
-    let event = AuditEvent::done(ANONYMOUS.to_owned(), "authenticate", vec![operation.id(), reason.to_owned()]);
-    service.audit_request(AuditEvent { outcome: "failed", ..event }, AuditClass::Routine, source);
+    let event = AuditEvent::done(
+        ANONYMOUS.to_owned(),
+        "authenticate",
+        vec![operation.id(), reason.to_owned()],
+    );
+    service.audit_request(
+        AuditEvent {
+            outcome: "failed",
+            ..event
+        },
+        AuditClass::Routine,
+        source,
+    );
 }
 
 /// Audits an action of `caller` that is not the outcome of a whole request.
@@ -76,7 +102,12 @@ pub(crate) fn audit_action(
     outcome: &'static str,
     subjects: Vec<String>,
 ) {
-    let event = AuditEvent { actor: caller.actor(), action: operation.id(), outcome, subjects };
+    let event = AuditEvent {
+        actor: caller.actor(),
+        action: operation.id(),
+        outcome,
+        subjects,
+    };
     let class = event.class();
     service.audit_request(event, class, caller.source());
 }

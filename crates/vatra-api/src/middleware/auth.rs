@@ -64,7 +64,16 @@ impl Token {
     #[must_use]
     pub fn new(name: &str, sha256: [u8; 32], role: Role, clearance: Tlp) -> Token {
         let name = name.to_owned();
-        Token { name, sha256, role, clearance, may_address: None, exercises: false, expires: None, operations: None }
+        Token {
+            name,
+            sha256,
+            role,
+            clearance,
+            may_address: None,
+            exercises: false,
+            expires: None,
+            operations: None,
+        }
     }
 
     fn has_expired(&self, now: WallMs) -> bool {
@@ -74,7 +83,10 @@ impl Token {
 
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Token").field("name", &self.name).field("role", &self.role).finish_non_exhaustive()
+        f.debug_struct("Token")
+            .field("name", &self.name)
+            .field("role", &self.role)
+            .finish_non_exhaustive()
     }
 }
 
@@ -94,12 +106,20 @@ pub struct AccessConfig {
 
 impl Default for AccessConfig {
     fn default() -> AccessConfig {
-        AccessConfig { tokens: Vec::new(), oidc: None, session_ms: 16 * 3_600_000, revoked: BTreeMap::new() }
+        AccessConfig {
+            tokens: Vec::new(),
+            oidc: None,
+            session_ms: 16 * 3_600_000,
+            revoked: BTreeMap::new(),
+        }
     }
 }
 
 /// Rate of failed authentications, across all clients, that are rejected without delay.
-const AUTH_FAILURE_RATE: Rate = Rate { per_second: 10, burst: 100 };
+const AUTH_FAILURE_RATE: Rate = Rate {
+    per_second: 10,
+    burst: 100,
+};
 
 /// Delay applied to each failed authentication beyond that rate.
 const AUTH_FAILURE_DELAY: Duration = Duration::from_secs(1);
@@ -155,7 +175,11 @@ fn now() -> MonoMs {
 }
 
 pub(crate) fn wall() -> WallMs {
-    WallMs(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64))
+    WallMs(
+        SystemTime::UNIX_EPOCH
+            .elapsed()
+            .map_or(0, |elapsed| elapsed.as_millis() as u64),
+    )
 }
 
 /// Returns whether `name` has 1 to [`NAME_CHARS_MAX`] printable characters.
@@ -178,33 +202,62 @@ impl State {
     /// Unchanged entries keep their open streams and their rate limit state.
     fn rebuild(&mut self, now: WallMs) {
         self.last_used = self.last_used();
-        let mut valid = Vec::from_iter(self.config.tokens.iter().map(|token| (token.clone(), false)));
+        let mut valid = Vec::from_iter(
+            self.config
+                .tokens
+                .iter()
+                .map(|token| (token.clone(), false)),
+        );
         self.sessions.retain(|hash, session| {
-            let sha256 = hex::decode(hash).ok().and_then(|bytes| bytes.try_into().ok());
+            let sha256 = hex::decode(hash)
+                .ok()
+                .and_then(|bytes| bytes.try_into().ok());
             let token = sha256.and_then(|sha256| session.to_token(sha256, &self.config));
-            token.filter(|token| !token.has_expired(now)).map(|token| valid.push((token, true))).is_some()
+            token
+                .filter(|token| !token.has_expired(now))
+                .map(|token| valid.push((token, true)))
+                .is_some()
         });
         let mut old = std::mem::take(&mut self.entries);
-        for (token, is_session) in valid.into_iter().filter(|(token, _)| !token.has_expired(now)) {
-            let unchanged = old.remove(&token.sha256).filter(|entry| entry.token == token);
-            self.entries.insert(token.sha256, unchanged.unwrap_or_else(|| TokenEntry::new(token, is_session)));
+        for (token, is_session) in valid
+            .into_iter()
+            .filter(|(token, _)| !token.has_expired(now))
+        {
+            let unchanged = old
+                .remove(&token.sha256)
+                .filter(|entry| entry.token == token);
+            self.entries.insert(
+                token.sha256,
+                unchanged.unwrap_or_else(|| TokenEntry::new(token, is_session)),
+            );
         }
     }
 
     /// Returns the last use of each configured token and open session. The use of a session is also a use of its token.
     fn last_used(&self) -> BTreeMap<String, WallMs> {
-        let hashes =
-            self.config.tokens.iter().map(|token| hex::encode(token.sha256)).chain(self.sessions.keys().cloned());
-        let mut times =
-            BTreeMap::from_iter(hashes.filter_map(|hash| Some((hash.clone(), *self.last_used.get(&hash)?))));
+        let hashes = self
+            .config
+            .tokens
+            .iter()
+            .map(|token| hex::encode(token.sha256))
+            .chain(self.sessions.keys().cloned());
+        let mut times = BTreeMap::from_iter(
+            hashes.filter_map(|hash| Some((hash.clone(), *self.last_used.get(&hash)?))),
+        );
         for (sha256, entry) in &self.entries {
-            let (hash, at) = (hex::encode(sha256), WallMs(entry.last_used.load(Ordering::Relaxed)));
+            let (hash, at) = (
+                hex::encode(sha256),
+                WallMs(entry.last_used.load(Ordering::Relaxed)),
+            );
             let parent = match self.sessions.get(&hash).map(|session| &session.credential) {
                 Some(Credential::Token(parent)) => Some(parent.clone()),
                 _ => None,
             };
             for hash in parent.into_iter().chain([hash]).filter(|_| at.0 > 0) {
-                times.entry(hash).and_modify(|known| *known = at.max(*known)).or_insert(at);
+                times
+                    .entry(hash)
+                    .and_modify(|known| *known = at.max(*known))
+                    .or_insert(at);
             }
         }
         times
@@ -215,22 +268,46 @@ impl State {
         if headers.contains_key(AUTHORIZATION) || !headers.contains_key(SESSION_HEADER) {
             return bearer(headers);
         }
-        let cookie = self.config.oidc.as_ref().and_then(|oidc| oidc.read_cookie(Cookie::Session, headers));
-        cookie.map(str::as_bytes).ok_or_else(|| Problem::unauthorized("the session has ended"))
+        let cookie = self
+            .config
+            .oidc
+            .as_ref()
+            .and_then(|oidc| oidc.read_cookie(Cookie::Session, headers));
+        cookie
+            .map(str::as_bytes)
+            .ok_or_else(|| Problem::unauthorized("the session has ended"))
     }
 
     /// Returns the time at which the configured token with this hash expires.
     fn expiry(&self, sha256: [u8; 32]) -> Option<WallMs> {
-        self.config.tokens.iter().find(|token| token.sha256 == sha256)?.expires
+        self.config
+            .tokens
+            .iter()
+            .find(|token| token.sha256 == sha256)?
+            .expires
     }
 }
 
 impl Authenticator {
     pub(crate) fn new(config: AccessConfig, saved: AccessState, rate: Rate) -> Authenticator {
-        let failures = Mutex::new(AuthFailures { bucket: TokenBucket::default(), count: 0, logged_at: None });
-        let mut state = State { config, sessions: saved.sessions, entries: HashMap::new(), last_used: saved.last_used };
+        let failures = Mutex::new(AuthFailures {
+            bucket: TokenBucket::default(),
+            count: 0,
+            logged_at: None,
+        });
+        let mut state = State {
+            config,
+            sessions: saved.sessions,
+            entries: HashMap::new(),
+            last_used: saved.last_used,
+        };
         state.rebuild(wall());
-        Authenticator { state: RwLock::new(state), has_changed: true.into(), rate, failures }
+        Authenticator {
+            state: RwLock::new(state),
+            has_changed: true.into(),
+            rate,
+            failures,
+        }
     }
 
     fn update<T>(&self, now: WallMs, change: impl FnOnce(&mut State) -> T) -> T {
@@ -251,28 +328,46 @@ impl Authenticator {
     }
 
     /// Opens a session, and returns its secret and its end. Returns `None` if `credential` grants no access.
-    pub(crate) fn open_session(&self, name: &str, credential: Credential) -> Result<Option<(String, WallMs)>, Problem> {
+    pub(crate) fn open_session(
+        &self,
+        name: &str,
+        credential: Credential,
+    ) -> Result<Option<(String, WallMs)>, Problem> {
         let (secret, created) = (random_secret()?, wall());
         let sha256: [u8; 32] = Sha256::digest(&secret).into();
         self.update(created, |state| {
-            let session =
-                Session { name: name.to_owned(), created, expires: created.plus(state.config.session_ms), credential };
+            let session = Session {
+                name: name.to_owned(),
+                created,
+                expires: created.plus(state.config.session_ms),
+                credential,
+            };
             if session.to_token(sha256, &state.config).is_some() {
                 sessions::evict(&mut state.sessions);
                 state.sessions.insert(hex::encode(sha256), session);
             }
         });
-        Ok(self.state.read().entries.get(&sha256).and_then(|entry| Some((secret, entry.token.expires?))))
+        Ok(self
+            .state
+            .read()
+            .entries
+            .get(&sha256)
+            .and_then(|entry| Some((secret, entry.token.expires?))))
     }
 
     pub(crate) fn is_session(&self, secret: &str) -> bool {
-        self.state.read().sessions.contains_key(&hex::encode(Sha256::digest(secret)))
+        self.state
+            .read()
+            .sessions
+            .contains_key(&hex::encode(Sha256::digest(secret)))
     }
 
     /// Ends the session of a request. Returns `false` if the request has a token instead.
     pub(crate) fn close_session(&self, headers: &HeaderMap) -> bool {
         self.update(wall(), |state| {
-            let hash = state.secret(headers).map(|secret| hex::encode(Sha256::digest(secret)));
+            let hash = state
+                .secret(headers)
+                .map(|secret| hex::encode(Sha256::digest(secret)));
             hash.is_ok_and(|hash| state.sessions.remove(&hash).is_some())
         })
     }
@@ -280,9 +375,13 @@ impl Authenticator {
     /// Closes the streams of the tokens and sessions that have expired at `now`.
     pub(crate) fn remove_expired(&self, now: WallMs) {
         let state = self.state.read();
-        let has_expired = state.entries.values().any(|entry| entry.token.has_expired(now));
+        let has_expired = state
+            .entries
+            .values()
+            .any(|entry| entry.token.has_expired(now));
         // A clock that was ahead may have been corrected since.
-        let is_valid_again = |token: &Token| !token.has_expired(now) && !state.entries.contains_key(&token.sha256);
+        let is_valid_again =
+            |token: &Token| !token.has_expired(now) && !state.entries.contains_key(&token.sha256);
         if has_expired || state.config.tokens.iter().any(is_valid_again) {
             drop(state);
             self.update(now, |_| {});
@@ -294,7 +393,11 @@ impl Authenticator {
         self.has_changed.swap(false, Ordering::Relaxed).then(|| {
             let state = self.state.read();
             let (sessions, revoked) = (state.sessions.clone(), state.config.revoked.clone());
-            AccessState { sessions, last_used: state.last_used(), revoked }
+            AccessState {
+                sessions,
+                last_used: state.last_used(),
+                revoked,
+            }
         })
     }
 
@@ -302,11 +405,20 @@ impl Authenticator {
     pub(crate) fn throttle_failure(&self) -> Duration {
         let mut failures = self.failures.lock();
         failures.count += 1;
-        if failures.logged_at.is_none_or(|at| at.elapsed() >= AUTH_FAILURE_LOG_INTERVAL) {
-            tracing::warn!(requests = failures.count, "rejected requests without a valid token");
+        if failures
+            .logged_at
+            .is_none_or(|at| at.elapsed() >= AUTH_FAILURE_LOG_INTERVAL)
+        {
+            tracing::warn!(
+                requests = failures.count,
+                "rejected requests without a valid token"
+            );
             (failures.count, failures.logged_at) = (0, Some(Instant::now()));
         }
-        failures.bucket.take(now(), AUTH_FAILURE_RATE, 1).map_or(AUTH_FAILURE_DELAY, |()| Duration::ZERO)
+        failures
+            .bucket
+            .take(now(), AUTH_FAILURE_RATE, 1)
+            .map_or(AUTH_FAILURE_DELAY, |()| Duration::ZERO)
     }
 
     /// Authenticates a request. Fails with 401 if its credentials are missing, unknown or expired, and with 429 if it
@@ -314,7 +426,11 @@ impl Authenticator {
     pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
         let (state, now) = (self.state.read(), wall());
         let sha256: [u8; 32] = Sha256::digest(state.secret(headers)?).into();
-        let Some(entry) = state.entries.get(&sha256).filter(|entry| !entry.token.has_expired(now)) else {
+        let Some(entry) = state
+            .entries
+            .get(&sha256)
+            .filter(|entry| !entry.token.has_expired(now))
+        else {
             return Err(match state.expiry(sha256) {
                 Some(at) => Problem::unauthorized(format!("the token expired at {at}"))
                     .with_remedy("ask an administrator for a new token"),
@@ -331,7 +447,12 @@ impl Authenticator {
 
     /// Describes for the audit log why a request was rejected with 401.
     pub(crate) fn failure_reason(&self, headers: &HeaderMap) -> &'static str {
-        let is_expired = |token: &[u8]| self.state.read().expiry(Sha256::digest(token).into()).is_some();
+        let is_expired = |token: &[u8]| {
+            self.state
+                .read()
+                .expiry(Sha256::digest(token).into())
+                .is_some()
+        };
         match headers.contains_key(AUTHORIZATION) {
             true if bearer(headers).is_ok_and(is_expired) => "expired token",
             true => "invalid token",
@@ -352,7 +473,13 @@ impl TokenEntry {
             is_session,
             ..Caller::new(&token.name, token.role, token.clearance)
         };
-        TokenEntry { token, caller, last_used: 0.into(), bucket: Mutex::default(), _token: sender }
+        TokenEntry {
+            token,
+            caller,
+            last_used: 0.into(),
+            bucket: Mutex::default(),
+            _token: sender,
+        }
     }
 
     fn check_rate(&self, rate: Rate) -> Result<(), Problem> {
@@ -375,8 +502,11 @@ impl TokenEntry {
 /// Many TAXII and feed clients support only Basic authentication. Returns `None` if the header was left unchanged.
 pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) -> Option<()> {
     let value = headers.get_mut(AUTHORIZATION)?;
-    let (_, encoded) =
-        value.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let (_, encoded) = value
+        .to_str()
+        .ok()?
+        .split_once(' ')
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
     let pair = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
     *value = format!("Bearer {}", pair.split_once(':')?.1).parse().ok()?;
     Some(())
@@ -386,9 +516,12 @@ pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) -> Option<()> {
 ///
 /// Resolvers and firewalls often fetch a URL without any way to add a header. Returns `None` if nothing was changed.
 pub(crate) fn parameter_as_bearer(uri: &Uri, headers: &mut HeaderMap) -> Option<()> {
-    let is_blocklist =
-        ["/feeds/indicators/", "/feeds/exercise/indicators/"].iter().any(|it| uri.path().starts_with(it));
-    let query = uri.query().filter(|_| is_blocklist && !headers.contains_key(AUTHORIZATION))?;
+    let is_blocklist = ["/feeds/indicators/", "/feeds/exercise/indicators/"]
+        .iter()
+        .any(|it| uri.path().starts_with(it));
+    let query = uri
+        .query()
+        .filter(|_| is_blocklist && !headers.contains_key(AUTHORIZATION))?;
     let token: String = Query::parse(query).ok()?.take("token").ok()??;
     headers.insert(AUTHORIZATION, format!("Bearer {token}").parse().ok()?);
     Some(())
@@ -397,7 +530,9 @@ pub(crate) fn parameter_as_bearer(uri: &Uri, headers: &mut HeaderMap) -> Option<
 pub(crate) fn bearer(headers: &HeaderMap) -> Result<&[u8], Problem> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let (Some(value), None) = (values.next(), values.next()) else {
-        return Err(Problem::unauthorized("expected exactly one Authorization: Bearer <token> header"));
+        return Err(Problem::unauthorized(
+            "expected exactly one Authorization: Bearer <token> header",
+        ));
     };
     let value = value.as_bytes();
     let token = value
@@ -406,7 +541,9 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Result<&[u8], Problem> {
         .map(|(_, token)| token.trim_ascii());
     match token {
         Some(token) if !token.is_empty() && token.len() <= TOKEN_BYTES_MAX => Ok(token),
-        _ => Err(Problem::unauthorized("invalid Authorization header: expected Bearer <token>")),
+        _ => Err(Problem::unauthorized(
+            "invalid Authorization header: expected Bearer <token>",
+        )),
     }
 }
 

@@ -19,7 +19,9 @@ pub(crate) async fn collect_body(
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_broken| Problem::bad_request("request body was truncated"))?;
-        let Ok(data) = frame.into_data() else { continue };
+        let Ok(data) = frame.into_data() else {
+            continue;
+        };
         if bytes.len() + data.len() > bytes_max {
             return Err(Problem::too_large("request body", bytes_max as u64));
         }
@@ -31,7 +33,10 @@ pub(crate) async fn collect_body(
 
 /// Rejects a request whose `Content-Length` exceeds `bytes_max`, before any of the body is read.
 pub(crate) fn check_content_length(request: &Request, bytes_max: u64) -> Result<(), Problem> {
-    let declared = request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
+    let declared = request
+        .headers()
+        .get(CONTENT_LENGTH)
+        .and_then(|value| value.to_str().ok());
     match declared.and_then(|text| text.parse::<u64>().ok()) {
         Some(bytes) if bytes > bytes_max => Err(Problem::too_large("request body", bytes_max)),
         _ => Ok(()),

@@ -32,7 +32,10 @@ struct EvictionQueue {
 
 impl UnauthenticatedConnections {
     pub(crate) fn new(max: usize) -> Arc<UnauthenticatedConnections> {
-        Arc::new(UnauthenticatedConnections { max, queue: Mutex::default() })
+        Arc::new(UnauthenticatedConnections {
+            max,
+            queue: Mutex::default(),
+        })
     }
 
     /// Registers a new connection. Also returns whether the oldest connection was evicted to admit it.
@@ -46,7 +49,11 @@ impl UnauthenticatedConnections {
         let number = queue.next_number;
         queue.next_number += 1;
         queue.signals.insert(number, Arc::clone(&eviction));
-        let oldest = if queue.signals.len() > self.max { queue.signals.pop_first() } else { None };
+        let oldest = if queue.signals.len() > self.max {
+            queue.signals.pop_first()
+        } else {
+            None
+        };
         drop(queue);
         if let Some((_, eviction)) = &oldest {
             eviction.notify_one();
@@ -99,11 +106,19 @@ impl Connection {
     }
 
     /// Counts the connection against an authenticated client's share and exempts it from eviction.
-    pub(crate) fn assign_to(&self, caller: &Caller, connections: &Arc<Pool>) -> Result<(), Problem> {
+    pub(crate) fn assign_to(
+        &self,
+        caller: &Caller,
+        connections: &Arc<Pool>,
+    ) -> Result<(), Problem> {
         let mut share = self.0.share.lock();
         if !share.as_ref().is_some_and(|share| share.belongs_to(caller)) {
             *share = Some(connections.acquire(caller, 1)?);
-            self.0.unauthenticated.queue().signals.remove(&self.0.number);
+            self.0
+                .unauthenticated
+                .queue()
+                .signals
+                .remove(&self.0.number);
         }
         Ok(())
     }

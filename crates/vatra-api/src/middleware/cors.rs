@@ -13,8 +13,9 @@ use parking_lot::RwLock;
 use vatra_api_types::Problem;
 
 /// Request headers that cross-origin pages may send.
-const REQUEST_HEADERS: HeaderValue =
-    HeaderValue::from_static("authorization, content-type, idempotency-key, if-match, last-event-id");
+const REQUEST_HEADERS: HeaderValue = HeaderValue::from_static(
+    "authorization, content-type, idempotency-key, if-match, last-event-id",
+);
 
 /// Response headers that cross-origin pages may read.
 const EXPOSED_HEADERS: HeaderValue =
@@ -39,15 +40,19 @@ impl AllowedOrigins {
     /// Rejects a request whose `Origin` is neither the API's own nor allowlisted, to prevent cross-site request
     /// forgery.
     pub(crate) fn check(&self, headers: &HeaderMap, is_encrypted: bool) -> Result<(), Problem> {
-        let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
+        let Some(origin) = headers.get(ORIGIN) else {
+            return Ok(());
+        };
         if self.allowed_origin(headers).is_some()
             || is_own_origin(origin.to_str().unwrap_or_default(), headers, is_encrypted)
         {
             return Ok(());
         }
-        Err(Problem::forbidden("cross-origin requests from this origin are not allowed")
-            .with_field("Origin")
-            .with_remedy("add the origin to api.origins in the node's node.toml"))
+        Err(
+            Problem::forbidden("cross-origin requests from this origin are not allowed")
+                .with_field("Origin")
+                .with_remedy("add the origin to api.origins in the node's node.toml"),
+        )
     }
 
     /// Returns the CORS headers for the response. Empty unless the request's origin is allowlisted.
@@ -68,7 +73,10 @@ impl AllowedOrigins {
         *response.status_mut() = StatusCode::NO_CONTENT;
         let cors = response.headers_mut();
         cors.extend(self.response_headers(headers));
-        cors.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_str(methods).ok()?);
+        cors.insert(
+            ACCESS_CONTROL_ALLOW_METHODS,
+            HeaderValue::from_str(methods).ok()?,
+        );
         cors.insert(ACCESS_CONTROL_ALLOW_HEADERS, REQUEST_HEADERS);
         cors.insert(ACCESS_CONTROL_MAX_AGE, MAX_AGE);
         Some(response)
@@ -78,7 +86,10 @@ impl AllowedOrigins {
     fn allowed_origin<'h>(&self, headers: &'h HeaderMap) -> Option<&'h HeaderValue> {
         let origin = headers.get(ORIGIN)?;
         let origins = self.0.read();
-        origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()).then_some(origin)
+        origins
+            .iter()
+            .any(|allowed| allowed.as_bytes() == origin.as_bytes())
+            .then_some(origin)
     }
 }
 
@@ -88,15 +99,27 @@ impl AllowedOrigins {
 /// TLS, the host must also be an IP address or `localhost`, because an attacker's page can make its own name resolve to
 /// this host (DNS rebinding).
 fn is_own_origin(origin: &str, headers: &HeaderMap, is_encrypted: bool) -> bool {
-    let Some(host) = headers.get(HOST).and_then(|host| host.to_str().ok()) else { return false };
+    let Some(host) = headers.get(HOST).and_then(|host| host.to_str().ok()) else {
+        return false;
+    };
     if is_encrypted {
         return origin.strip_prefix("https://") == Some(host);
     }
-    let Some(authority) = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://")) else {
+    let Some(authority) = origin
+        .strip_prefix("http://")
+        .or_else(|| origin.strip_prefix("https://"))
+    else {
         return false;
     };
-    let Ok(uri) = format!("http://{authority}").parse::<Uri>() else { return false };
-    let name = uri.host().unwrap_or_default().trim_start_matches('[').trim_end_matches(']').to_owned();
+    let Ok(uri) = format!("http://{authority}").parse::<Uri>() else {
+        return false;
+    };
+    let name = uri
+        .host()
+        .unwrap_or_default()
+        .trim_start_matches('[')
+        .trim_end_matches(']')
+        .to_owned();
     authority == host && (name == "localhost" || name.parse::<std::net::IpAddr>().is_ok())
 }
 
@@ -110,7 +133,9 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(ORIGIN, origin.parse().unwrap());
             headers.insert(HOST, host.parse().unwrap());
-            AllowedOrigins::new(vec!["https://console.example".to_owned()]).check(&headers, is_encrypted).is_ok()
+            AllowedOrigins::new(vec!["https://console.example".to_owned()])
+                .check(&headers, is_encrypted)
+                .is_ok()
         };
         let check = |origin: &str, host: &str| check_over(false, origin, host);
         assert!(check("http://127.0.0.1:4101", "127.0.0.1:4101"));
@@ -126,9 +151,25 @@ mod tests {
         ] {
             assert!(!check(origin, host), "{origin} at {host}");
         }
-        assert!(AllowedOrigins::new(Vec::new()).check(&HeaderMap::new(), false).is_ok());
-        assert!(check_over(true, "https://vatra.cert.example:4443", "vatra.cert.example:4443"));
-        assert!(!check_over(true, "http://vatra.cert.example:4443", "vatra.cert.example:4443"));
-        assert!(!check_over(true, "https://evil.example", "vatra.cert.example:4443"));
+        assert!(
+            AllowedOrigins::new(Vec::new())
+                .check(&HeaderMap::new(), false)
+                .is_ok()
+        );
+        assert!(check_over(
+            true,
+            "https://vatra.cert.example:4443",
+            "vatra.cert.example:4443"
+        ));
+        assert!(!check_over(
+            true,
+            "http://vatra.cert.example:4443",
+            "vatra.cert.example:4443"
+        ));
+        assert!(!check_over(
+            true,
+            "https://evil.example",
+            "vatra.cert.example:4443"
+        ));
     }
 }

@@ -29,14 +29,20 @@ impl LoginCodes {
         if pending.len() >= CODES_MAX {
             pending.remove(0);
         }
-        pending.push(PendingLogin { sha256: Sha256::digest(code).into(), token, expires_at: now + CODE_TTL });
+        pending.push(PendingLogin {
+            sha256: Sha256::digest(code).into(),
+            token,
+            expires_at: now + CODE_TTL,
+        });
     }
 
     pub(crate) fn redeem(&self, code: &str, now: Instant) -> Option<Requester> {
         let presented: [u8; 32] = Sha256::digest(code).into();
         let mut pending = self.0.lock();
         pending.retain(|login| login.expires_at > now);
-        let index = pending.iter().position(|login| bool::from(login.sha256.ct_eq(&presented)))?;
+        let index = pending
+            .iter()
+            .position(|login| bool::from(login.sha256.ct_eq(&presented)))?;
         Some(pending.remove(index).token)
     }
 }
@@ -60,7 +66,11 @@ mod tests {
         assert_eq!(logins.redeem("one", now), Some(token()));
         assert_eq!(logins.redeem("one", now), None, "code was already used");
         logins.offer("two", token(), now);
-        assert_eq!(logins.redeem("two", now + CODE_TTL), None, "code has expired");
+        assert_eq!(
+            logins.redeem("two", now + CODE_TTL),
+            None,
+            "code has expired"
+        );
         for number in 0..=CODES_MAX {
             logins.offer(&number.to_string(), token(), now);
         }

@@ -15,7 +15,9 @@ use vatra_api_types::Route;
 use vatra_stream::HubStats;
 
 /// Upper bounds of the latency histogram buckets, in seconds.
-const LATENCY_BUCKETS: [f64; 12] = [0.000_25, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0, 30.0];
+const LATENCY_BUCKETS: [f64; 12] = [
+    0.000_25, 0.000_5, 0.001, 0.002, 0.005, 0.01, 0.025, 0.1, 0.5, 1.0, 5.0, 30.0,
+];
 
 /// Labels of the per-route metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -29,7 +31,11 @@ struct RouteLabels {
 impl EncodeLabelSet for RouteLabels {
     fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> Result<(), std::fmt::Error> {
         let class = format!("{}xx", self.status_class);
-        let all = [("method", self.method), ("route", self.route), ("status", class.as_str())];
+        let all = [
+            ("method", self.method),
+            ("route", self.route),
+            ("status", class.as_str()),
+        ];
         let count = if self.status_class == 0 { 2 } else { 3 };
         for (name, value) in all.into_iter().take(count) {
             let mut label = encoder.encode_label();
@@ -63,7 +69,11 @@ pub struct ApiMetrics {
 }
 
 /// Creates a metric and registers it under `name`.
-fn register_metric<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+fn register_metric<M: Metric + Clone + Default>(
+    registry: &mut Registry,
+    name: &str,
+    help: &str,
+) -> M {
     let metric = M::default();
     registry.register(name, help, metric.clone());
     metric
@@ -82,7 +92,11 @@ impl ApiMetrics {
         );
         ApiMetrics {
             latency,
-            responses: register_metric(sub_registry, "answers", "HTTP responses by route and status class"),
+            responses: register_metric(
+                sub_registry,
+                "answers",
+                "HTTP responses by route and status class",
+            ),
             panics: register_metric(sub_registry, "panics", "Requests whose handler panicked"),
             auth_rejections: register_metric(
                 sub_registry,
@@ -90,14 +104,22 @@ impl ApiMetrics {
                 "Requests rejected for a missing or unknown token, an insufficient role or an exceeded rate limit",
             ),
             bulk_lines: register_metric(sub_registry, "bulk_lines", "Bulk request lines accepted"),
-            bulk_lines_rejected: register_metric(sub_registry, "bulk_lines_refused", "Bulk request lines rejected"),
+            bulk_lines_rejected: register_metric(
+                sub_registry,
+                "bulk_lines_refused",
+                "Bulk request lines rejected",
+            ),
             connections: register_metric(sub_registry, "connections", "Open HTTP connections"),
             connections_evicted: register_metric(
                 sub_registry,
                 "connections_displaced",
                 "Unauthenticated connections closed to admit newer connections",
             ),
-            subscribers: register_metric(sub_registry, "stream_subscribers", "Connected stream subscribers"),
+            subscribers: register_metric(
+                sub_registry,
+                "stream_subscribers",
+                "Connected stream subscribers",
+            ),
             lagged: register_metric(
                 sub_registry,
                 "stream_lagged",
@@ -118,20 +140,36 @@ impl ApiMetrics {
 
     /// Records the status and latency of a response. `route` is an index into the route table.
     pub(crate) fn observe(&self, route: &'static Route, status: StatusCode, elapsed: Duration) {
-        let (method, route, status_class) = (route.method.as_str(), route.path, status.as_u16() / 100);
-        self.responses.get_or_create(&RouteLabels { method, route, status_class }).inc();
-        self.latency.get_or_create(&RouteLabels { method, route, status_class: 0 }).observe(elapsed.as_secs_f64());
+        let (method, route, status_class) =
+            (route.method.as_str(), route.path, status.as_u16() / 100);
+        self.responses
+            .get_or_create(&RouteLabels {
+                method,
+                route,
+                status_class,
+            })
+            .inc();
+        self.latency
+            .get_or_create(&RouteLabels {
+                method,
+                route,
+                status_class: 0,
+            })
+            .observe(elapsed.as_secs_f64());
     }
 
     /// Copies the hub's own statistics into the stream metrics.
     pub(crate) fn update_stream_stats(&self, stats: HubStats) {
-        self.subscribers.set(i64::try_from(stats.subscribers).unwrap_or(i64::MAX));
+        self.subscribers
+            .set(i64::try_from(stats.subscribers).unwrap_or(i64::MAX));
         for (counter, count) in [
             (&self.lagged, stats.lagged_count),
             (&self.subscribers_rejected, stats.rejected_count),
             (&self.stream_reads_failed, stats.read_failed_count),
         ] {
-            counter.inner().store(count, std::sync::atomic::Ordering::Relaxed);
+            counter
+                .inner()
+                .store(count, std::sync::atomic::Ordering::Relaxed);
         }
     }
 }

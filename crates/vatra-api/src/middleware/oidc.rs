@@ -14,12 +14,15 @@ use std::{fmt, io};
 use axum::http::header::{COOKIE, HeaderMap};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreGenderClaim, CoreProviderMetadata};
+use openidconnect::core::{
+    CoreAuthenticationFlow, CoreClient, CoreGenderClaim, CoreProviderMetadata,
+};
 use openidconnect::url::Url;
 use openidconnect::{
-    AdditionalClaims, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet,
-    EndpointSet, HttpRequest, HttpResponse, IssuerUrl, Nonce, OAuth2TokenResponse as _, PkceCodeChallenge,
-    PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, TokenResponse as _, UserInfoClaims,
+    AdditionalClaims, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet,
+    EndpointNotSet, EndpointSet, HttpRequest, HttpResponse, IssuerUrl, Nonce,
+    OAuth2TokenResponse as _, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError,
+    Scope, TokenResponse as _, UserInfoClaims,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -75,7 +78,9 @@ pub struct GroupRule {
 
 impl fmt::Debug for OidcConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("OidcConfig").field("issuer", &self.issuer).finish_non_exhaustive()
+        f.debug_struct("OidcConfig")
+            .field("issuer", &self.issuer)
+            .finish_non_exhaustive()
     }
 }
 
@@ -92,7 +97,9 @@ impl OidcConfig {
     /// Returns whether `url` uses HTTPS, or HTTP to a loopback address.
     #[must_use]
     pub fn is_secure_url(url: &str) -> bool {
-        Url::parse(url).is_ok_and(|url| url.scheme() == "https" || (url.scheme() == "http" && is_loopback(&url)))
+        Url::parse(url).is_ok_and(|url| {
+            url.scheme() == "https" || (url.scheme() == "http" && is_loopback(&url))
+        })
     }
 
     pub(crate) fn rule_for(&self, groups: &[String]) -> Option<&GroupRule> {
@@ -101,25 +108,48 @@ impl OidcConfig {
 
     /// Browsers share cookies between the ports of a host, so the name depends on the console's URL.
     fn cookie_name(&self, cookie: Cookie) -> String {
-        let prefix = if self.redirect_url.starts_with("https:") { "__Host-" } else { "" };
+        let prefix = if self.redirect_url.starts_with("https:") {
+            "__Host-"
+        } else {
+            ""
+        };
         let purpose = match cookie {
             Cookie::Login => "login",
             Cookie::Session => "session",
         };
-        format!("{prefix}vatra-{purpose}-{}", hex::encode(&Sha256::digest(&self.redirect_url)[..4]))
+        format!(
+            "{prefix}vatra-{purpose}-{}",
+            hex::encode(&Sha256::digest(&self.redirect_url)[..4])
+        )
     }
 
     /// Returns a `Set-Cookie` value (RFC 6265). A lifetime of 0 seconds deletes the cookie.
     pub(crate) fn set_cookie(&self, cookie: Cookie, value: &str, seconds: u64) -> String {
         let name = self.cookie_name(cookie);
-        let secure = if name.starts_with("__Host-") { "; Secure" } else { "" };
+        let secure = if name.starts_with("__Host-") {
+            "; Secure"
+        } else {
+            ""
+        };
         format!("{name}={value}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Strict{secure}")
     }
 
-    pub(crate) fn read_cookie<'h>(&self, cookie: Cookie, headers: &'h HeaderMap) -> Option<&'h str> {
+    pub(crate) fn read_cookie<'h>(
+        &self,
+        cookie: Cookie,
+        headers: &'h HeaderMap,
+    ) -> Option<&'h str> {
         let name = self.cookie_name(cookie);
-        let mut pairs = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        str::from_utf8(pairs.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?).ok()
+        let mut pairs = headers
+            .get_all(COOKIE)
+            .iter()
+            .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        str::from_utf8(pairs.find_map(|pair| {
+            pair.trim_ascii()
+                .strip_prefix(name.as_bytes())?
+                .strip_prefix(b"=")
+        })?)
+        .ok()
     }
 }
 
@@ -129,7 +159,10 @@ pub(crate) enum SignInError {
     /// The provider is unreachable, or its response is malformed.
     Unavailable(String),
     /// The credentials are invalid. `reason` is safe for the audit log.
-    Rejected { reason: &'static str, detail: String },
+    Rejected {
+        reason: &'static str,
+        detail: String,
+    },
 }
 
 /// A person whom the provider has authenticated.
@@ -140,8 +173,14 @@ pub(crate) struct Person {
     pub(crate) groups: Vec<String>,
 }
 
-type Client =
-    CoreClient<EndpointSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointMaybeSet, EndpointMaybeSet>;
+type Client = CoreClient<
+    EndpointSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointMaybeSet,
+    EndpointMaybeSet,
+>;
 type Discovered = Result<Arc<(Client, reqwest::Client)>, SignInError>;
 
 /// Claims other than the standard ones.
@@ -158,7 +197,10 @@ pub(crate) struct Provider {
 
 impl Provider {
     pub(crate) fn new() -> Provider {
-        Provider { cached: Mutex::default(), exchanges: Semaphore::new(EXCHANGES_MAX) }
+        Provider {
+            cached: Mutex::default(),
+            exchanges: Semaphore::new(EXCHANGES_MAX),
+        }
     }
 
     /// Returns the URL at which the browser that holds `secret` signs in.
@@ -167,12 +209,24 @@ impl Provider {
         config: &Arc<OidcConfig>,
         secret: &str,
     ) -> Result<String, SignInError> {
-        let (state, nonce) = (CsrfToken::new(derive(secret, "state")), Nonce::new(derive(secret, "nonce")));
+        let (state, nonce) = (
+            CsrfToken::new(derive(secret, "state")),
+            Nonce::new(derive(secret, "nonce")),
+        );
         let verifier = PkceCodeVerifier::new(derive(secret, "verifier"));
         let discovered = self.discover(config).await?;
-        let request = discovered.0.authorize_url(CoreAuthenticationFlow::AuthorizationCode, || state, || nonce);
-        let request = request.set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&verifier));
-        Ok(request.add_scopes(config.scopes.iter().cloned().map(Scope::new)).url().0.into())
+        let request = discovered.0.authorize_url(
+            CoreAuthenticationFlow::AuthorizationCode,
+            || state,
+            || nonce,
+        );
+        let request =
+            request.set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&verifier));
+        Ok(request
+            .add_scopes(config.scopes.iter().cloned().map(Scope::new))
+            .url()
+            .0
+            .into())
     }
 
     /// Redeems an authorization code, and verifies the signature, issuer, audience, expiry and nonce of the ID token.
@@ -184,48 +238,96 @@ impl Provider {
         code: String,
     ) -> Result<Person, SignInError> {
         if !bool::from(state.as_bytes().ct_eq(derive(secret, "state").as_bytes())) {
-            return Err(rejected("invalid state", "the sign-in was started in another browser or tab"));
+            return Err(rejected(
+                "invalid state",
+                "the sign-in was started in another browser or tab",
+            ));
         }
-        let _permit = self.exchanges.acquire().await.map_err(|error| unavailable(&error))?;
+        let _permit = self
+            .exchanges
+            .acquire()
+            .await
+            .map_err(|error| unavailable(&error))?;
         let discovered = self.discover(config).await?;
         let (client, http) = &*discovered;
         let send = |request| send(http.clone(), request);
-        let request = client.exchange_code(AuthorizationCode::new(code)).map_err(|error| unavailable(&error))?;
+        let request = client
+            .exchange_code(AuthorizationCode::new(code))
+            .map_err(|error| unavailable(&error))?;
         let request = request.set_pkce_verifier(PkceCodeVerifier::new(derive(secret, "verifier")));
-        let response = request.request_async(&send).await.map_err(|error| match error {
-            RequestTokenError::ServerResponse(response) => rejected("invalid authorization code", response),
-            error => unavailable(&error),
-        })?;
-        let id_token = response.id_token().ok_or_else(|| rejected("invalid ID token", "the provider sent none"))?;
-        let verified = id_token.claims(&client.id_token_verifier(), &Nonce::new(derive(secret, "nonce")));
-        let subject = verified.map_err(|error| rejected("invalid ID token", error))?.subject().clone();
+        let response = request
+            .request_async(&send)
+            .await
+            .map_err(|error| match error {
+                RequestTokenError::ServerResponse(response) => {
+                    rejected("invalid authorization code", response)
+                }
+                error => unavailable(&error),
+            })?;
+        let id_token = response
+            .id_token()
+            .ok_or_else(|| rejected("invalid ID token", "the provider sent none"))?;
+        let verified = id_token.claims(
+            &client.id_token_verifier(),
+            &Nonce::new(derive(secret, "nonce")),
+        );
+        let subject = verified
+            .map_err(|error| rejected("invalid ID token", error))?
+            .subject()
+            .clone();
         // The names of the claims are configurable, so read them from the verified payload.
-        let payload = id_token.to_string().split('.').nth(1).and_then(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
-        let mut sources: Vec<Value> = Vec::from_iter(payload.and_then(|json| serde_json::from_slice(&json).ok()));
+        let payload = id_token
+            .to_string()
+            .split('.')
+            .nth(1)
+            .and_then(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
+        let mut sources: Vec<Value> =
+            Vec::from_iter(payload.and_then(|json| serde_json::from_slice(&json).ok()));
         // With the code flow, a provider may return these claims only from the UserInfo endpoint (Core, section 5.4).
-        if [&config.name_claim, &config.groups_claim].iter().any(|name| claim(&sources, name).is_none())
-            && let Ok(request) = client.user_info(response.access_token().clone(), Some(subject.clone()))
+        if [&config.name_claim, &config.groups_claim]
+            .iter()
+            .any(|name| claim(&sources, name).is_none())
+            && let Ok(request) =
+                client.user_info(response.access_token().clone(), Some(subject.clone()))
         {
-            let info: UserInfoClaims<OtherClaims, CoreGenderClaim> =
-                request.request_async(&send).await.map_err(|error| unavailable(&error))?;
+            let info: UserInfoClaims<OtherClaims, CoreGenderClaim> = request
+                .request_async(&send)
+                .await
+                .map_err(|error| unavailable(&error))?;
             sources.extend(serde_json::to_value(info).ok());
         }
         let groups = match claim(&sources, &config.groups_claim) {
-            Some(Value::Array(groups)) => groups.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            Some(Value::Array(groups)) => groups
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect(),
             single => Vec::from_iter(single.and_then(Value::as_str).map(str::to_owned)),
         };
-        let name = claim(&sources, &config.name_claim).and_then(Value::as_str).unwrap_or(&subject).to_owned();
-        Ok(Person { subject: subject.to_string(), name, groups })
+        let name = claim(&sources, &config.name_claim)
+            .and_then(Value::as_str)
+            .unwrap_or(&subject)
+            .to_owned();
+        Ok(Person {
+            subject: subject.to_string(),
+            name,
+            groups,
+        })
     }
 
     async fn discover(&self, config: &Arc<OidcConfig>) -> Discovered {
         // Concurrent sign-ins wait for one request, so that anonymous clients cannot flood the provider.
         let mut cached = self.cached.lock().await;
         match &*cached {
-            Some((at, used, result)) if at.elapsed() < METADATA_TTL && used == config => result.clone(),
+            Some((at, used, result)) if at.elapsed() < METADATA_TTL && used == config => {
+                result.clone()
+            }
             _ => {
                 let result = discover(config).await;
-                cached.insert((Instant::now(), config.clone(), result)).2.clone()
+                cached
+                    .insert((Instant::now(), config.clone(), result))
+                    .2
+                    .clone()
             }
         }
     }
@@ -234,38 +336,67 @@ impl Provider {
 /// Fetches the provider's metadata and signing keys (OpenID Connect Discovery 1.0).
 async fn discover(config: &Arc<OidcConfig>) -> Discovered {
     let settings = config.clone();
-    let http =
-        tokio::task::spawn_blocking(move || http_client(&settings)).await.map_err(|error| unavailable(&error))?;
+    let http = tokio::task::spawn_blocking(move || http_client(&settings))
+        .await
+        .map_err(|error| unavailable(&error))?;
     let http = http.map_err(|error| unavailable(&*error))?;
     let issuer = IssuerUrl::new(config.issuer.clone()).map_err(|error| unavailable(&error))?;
-    let redirect = RedirectUrl::new(config.redirect_url.clone()).map_err(|error| unavailable(&error))?;
-    let metadata = CoreProviderMetadata::discover_async(issuer, &|request| send(http.clone(), request)).await;
+    let redirect =
+        RedirectUrl::new(config.redirect_url.clone()).map_err(|error| unavailable(&error))?;
+    let metadata =
+        CoreProviderMetadata::discover_async(issuer, &|request| send(http.clone(), request)).await;
     let metadata = metadata.map_err(|error| unavailable(&error))?;
     if !OidcConfig::is_secure_url(metadata.authorization_endpoint()) {
-        return Err(SignInError::Unavailable("its authorization endpoint does not use HTTPS".to_owned()));
+        return Err(SignInError::Unavailable(
+            "its authorization endpoint does not use HTTPS".to_owned(),
+        ));
     }
-    let (id, secret) = (ClientId::new(config.client_id.clone()), config.client_secret.clone().map(ClientSecret::new));
-    Ok(Arc::new((CoreClient::from_provider_metadata(metadata, id, secret).set_redirect_uri(redirect), http)))
+    let (id, secret) = (
+        ClientId::new(config.client_id.clone()),
+        config.client_secret.clone().map(ClientSecret::new),
+    );
+    Ok(Arc::new((
+        CoreClient::from_provider_metadata(metadata, id, secret).set_redirect_uri(redirect),
+        http,
+    )))
 }
 
 fn http_client(config: &OidcConfig) -> Result<reqwest::Client, Box<dyn Error + Send + Sync>> {
-    let read = |path: &PathBuf| std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()));
-    let tls = vatra_sinks::client_config(config.ca_file.as_ref().map(read).transpose()?.as_deref(), None, None)?;
+    let read = |path: &PathBuf| {
+        std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
+    };
+    let tls = vatra_sinks::client_config(
+        config.ca_file.as_ref().map(read).transpose()?.as_deref(),
+        None,
+        None,
+    )?;
     let builder = reqwest::Client::builder().tls_backend_preconfigured((*tls).clone());
-    let builder = builder.redirect(reqwest::redirect::Policy::none()).timeout(REQUEST_TIMEOUT);
-    Ok(if is_loopback(&Url::parse(&config.issuer)?) { builder.no_proxy() } else { builder }.build()?)
+    let builder = builder
+        .redirect(reqwest::redirect::Policy::none())
+        .timeout(REQUEST_TIMEOUT);
+    Ok(if is_loopback(&Url::parse(&config.issuer)?) {
+        builder.no_proxy()
+    } else {
+        builder
+    }
+    .build()?)
 }
 
 async fn send(client: reqwest::Client, request: HttpRequest) -> io::Result<HttpResponse> {
     if !OidcConfig::is_secure_url(&request.uri().to_string()) {
         return Err(io::Error::other("one of its endpoints does not use HTTPS"));
     }
-    let mut response = client.execute(request.try_into().map_err(io::Error::other)?).await.map_err(io::Error::other)?;
+    let mut response = client
+        .execute(request.try_into().map_err(io::Error::other)?)
+        .await
+        .map_err(io::Error::other)?;
     let mut result = HttpResponse::new(Vec::new());
     (*result.status_mut(), *result.headers_mut()) = (response.status(), response.headers().clone());
     while let Some(chunk) = response.chunk().await.map_err(io::Error::other)? {
         if result.body().len() + chunk.len() > RESPONSE_BYTES_MAX {
-            return Err(io::Error::other(format!("its response exceeds {RESPONSE_BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!(
+                "its response exceeds {RESPONSE_BYTES_MAX} bytes"
+            )));
         }
         result.body_mut().extend_from_slice(&chunk);
     }
@@ -274,7 +405,11 @@ async fn send(client: reqwest::Client, request: HttpRequest) -> io::Result<HttpR
 
 /// Returns the claim `name` from the first source that has it. Dots select a nested claim, as in `realm_access.roles`.
 fn claim<'c>(sources: &'c [Value], name: &str) -> Option<&'c Value> {
-    let find = |claims: &'c Value| claims.get(name).or_else(|| name.split('.').try_fold(claims, |it, key| it.get(key)));
+    let find = |claims: &'c Value| {
+        claims
+            .get(name)
+            .or_else(|| name.split('.').try_fold(claims, |it, key| it.get(key)))
+    };
     sources.iter().find_map(find)
 }
 
@@ -288,7 +423,10 @@ fn is_loopback(url: &Url) -> bool {
 }
 
 fn rejected(reason: &'static str, detail: impl ToString) -> SignInError {
-    SignInError::Rejected { reason, detail: format!("{reason}: {}", detail.to_string()) }
+    SignInError::Rejected {
+        reason,
+        detail: format!("{reason}: {}", detail.to_string()),
+    }
 }
 
 fn unavailable(error: &dyn Error) -> SignInError {
@@ -304,27 +442,54 @@ mod tests {
 
     #[test]
     fn claims_are_found_by_name_or_path_in_the_first_source_that_has_them() {
-        let sources =
-            [json!({"a.example/roles": 1, "realm": {"roles": 2}}), json!({"groups": 3, "a.example/roles": 4})];
-        let found = ["a.example/roles", "realm.roles", "groups", "realm.groups"].map(|name| claim(&sources, name));
-        assert_eq!(found, [Some(&json!(1)), Some(&json!(2)), Some(&json!(3)), None]);
+        let sources = [
+            json!({"a.example/roles": 1, "realm": {"roles": 2}}),
+            json!({"groups": 3, "a.example/roles": 4}),
+        ];
+        let found = ["a.example/roles", "realm.roles", "groups", "realm.groups"]
+            .map(|name| claim(&sources, name));
+        assert_eq!(
+            found,
+            [Some(&json!(1)), Some(&json!(2)), Some(&json!(3)), None]
+        );
     }
 
     #[test]
     fn cookie_is_secure_over_https_and_specific_to_its_console() {
-        let config = |url: &str| OidcConfig { redirect_url: url.to_owned(), ..OidcConfig::default() };
-        let (one, other) = (config("https://node.example:4443/"), config("https://node.example:4444/"));
+        let config = |url: &str| OidcConfig {
+            redirect_url: url.to_owned(),
+            ..OidcConfig::default()
+        };
+        let (one, other) = (
+            config("https://node.example:4443/"),
+            config("https://node.example:4444/"),
+        );
         let line = one.set_cookie(Cookie::Session, "secret", 60);
-        assert!(line.starts_with("__Host-") && line.ends_with("HttpOnly; SameSite=Strict; Secure"), "{line}");
+        assert!(
+            line.starts_with("__Host-") && line.ends_with("HttpOnly; SameSite=Strict; Secure"),
+            "{line}"
+        );
         let sent = format!("theme=dark; {}", line.split(';').next().unwrap());
         let headers = HeaderMap::from_iter([(COOKIE, sent.parse().unwrap())]);
         assert_eq!(one.read_cookie(Cookie::Session, &headers), Some("secret"));
-        assert_eq!(one.read_cookie(Cookie::Login, &headers).or(other.read_cookie(Cookie::Session, &headers)), None);
+        assert_eq!(
+            one.read_cookie(Cookie::Login, &headers)
+                .or(other.read_cookie(Cookie::Session, &headers)),
+            None
+        );
     }
 
     #[test]
     fn plain_http_is_accepted_only_on_loopback() {
-        assert!(["https://id.example", "http://127.0.0.1:9/"].into_iter().all(OidcConfig::is_secure_url));
-        assert!(!["http://id.example", "http://localhost.example", "id"].into_iter().any(OidcConfig::is_secure_url));
+        assert!(
+            ["https://id.example", "http://127.0.0.1:9/"]
+                .into_iter()
+                .all(OidcConfig::is_secure_url)
+        );
+        assert!(
+            !["http://id.example", "http://localhost.example", "id"]
+                .into_iter()
+                .any(OidcConfig::is_secure_url)
+        );
     }
 }

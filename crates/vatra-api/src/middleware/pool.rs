@@ -31,7 +31,11 @@ struct Usage {
 
 impl Pool {
     pub(crate) fn new(resource: &'static str, max: usize) -> Arc<Pool> {
-        Arc::new(Pool { resource, max: AtomicUsize::new(max), usage: Mutex::default() })
+        Arc::new(Pool {
+            resource,
+            max: AtomicUsize::new(max),
+            usage: Mutex::default(),
+        })
     }
 
     /// Changes the pool's capacity. Existing reservations are unaffected.
@@ -40,8 +44,16 @@ impl Pool {
     }
 
     /// Reserves `amount` units for a client. Fails with 503 if that would exceed the client's fair share.
-    pub(crate) fn acquire(self: &Arc<Pool>, caller: &Caller, amount: usize) -> Result<Reservation, Problem> {
-        let mut share = Reservation { pool: Arc::clone(self), caller: caller.shared_name(), amount: 0 };
+    pub(crate) fn acquire(
+        self: &Arc<Pool>,
+        caller: &Caller,
+        amount: usize,
+    ) -> Result<Reservation, Problem> {
+        let mut share = Reservation {
+            pool: Arc::clone(self),
+            caller: caller.shared_name(),
+            amount: 0,
+        };
         share.grow(amount)?;
         Ok(share)
     }
@@ -70,7 +82,11 @@ impl Reservation {
     pub(crate) fn grow(&mut self, amount: usize) -> Result<(), Problem> {
         let (resource, max) = (self.pool.resource, self.pool.max.load(Ordering::Relaxed));
         let mut usage = self.pool.usage();
-        let reserved = usage.by_caller.get(&self.caller).copied().unwrap_or_default();
+        let reserved = usage
+            .by_caller
+            .get(&self.caller)
+            .copied()
+            .unwrap_or_default();
         if reserved + amount > max.saturating_sub(usage.total) {
             let detail = format!(
                 "token {:?} has reached its share of the {max} {resource}; the remainder is reserved for other clients",
@@ -79,7 +95,9 @@ impl Reservation {
             return Err(Problem::busy(detail).with_limit(max as u64));
         }
         usage.total += amount;
-        usage.by_caller.insert(Arc::clone(&self.caller), reserved + amount);
+        usage
+            .by_caller
+            .insert(Arc::clone(&self.caller), reserved + amount);
         drop(usage);
         self.amount += amount;
         Ok(())
@@ -94,7 +112,10 @@ impl Reservation {
 
     /// Ties the reservation to `bytes`, so that it is released when the last reference to them is dropped.
     pub(crate) fn attach(self, bytes: Bytes) -> Bytes {
-        Bytes::from_owner(ReservedBytes { bytes, _share: self })
+        Bytes::from_owner(ReservedBytes {
+            bytes,
+            _share: self,
+        })
     }
 }
 
@@ -145,13 +166,20 @@ mod tests {
         }
         assert!(take_all(&pool, "a").is_empty());
         shares.clear();
-        assert_eq!(take_all(&pool, "b").len(), 512, "dropped reservations must be released");
+        assert_eq!(
+            take_all(&pool, "b").len(),
+            512,
+            "dropped reservations must be released"
+        );
     }
 
     #[test]
     fn small_pool_admits_at_least_one_client() {
         for max in 1..4 {
-            assert!(!take_all(&Pool::new("places", max), "a").is_empty(), "{max}");
+            assert!(
+                !take_all(&Pool::new("places", max), "a").is_empty(),
+                "{max}"
+            );
         }
     }
 

@@ -11,7 +11,10 @@ fn generated_reference_is_up_to_date() {
     if std::env::var_os("VATRA_UPDATE_REFERENCE").is_some() {
         std::fs::write(path, &expected).unwrap();
     }
-    assert!(std::fs::read_to_string(path).unwrap() == expected, "{path} is out of date; run `make reference`");
+    assert!(
+        std::fs::read_to_string(path).unwrap() == expected,
+        "{path} is out of date; run `make reference`"
+    );
 }
 
 /// Within `/api/v1`, routes, parameters and fields may be added, but not removed or renamed.
@@ -20,22 +23,38 @@ fn document_contains_everything_that_version_0_1_promised() {
     let (document, mut current) = (document(), BTreeSet::new());
     for (path, methods) in document["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
-            let parameters =
-                operation["parameters"].as_array().into_iter().flatten().filter_map(|it| it["name"].as_str());
+            let parameters = operation["parameters"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|it| it["name"].as_str());
             current.extend(
-                [""].into_iter().chain(parameters).map(|name| format!("{method} {path} {name}").trim().to_owned()),
+                [""].into_iter()
+                    .chain(parameters)
+                    .map(|name| format!("{method} {path} {name}").trim().to_owned()),
             );
         }
     }
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
-        current
-            .extend(schema["properties"].as_object().into_iter().flatten().map(|(field, _)| format!("{name} {field}")));
+        current.extend(
+            schema["properties"]
+                .as_object()
+                .into_iter()
+                .flatten()
+                .map(|(field, _)| format!("{name} {field}")),
+        );
     }
     // Each line is a route or schema, a colon, and its parameters or fields.
-    let lines = include_str!("../../golden/api-0.1.txt").lines().filter_map(|line| line.split_once(':'));
-    let promised = lines
-        .flat_map(|(subject, names)| names.split(' ').map(move |name| format!("{subject} {name}").trim().to_owned()));
-    let missing = Vec::from_iter(promised.filter(|item| !current.contains(item) && item.contains(' ')));
+    let lines = include_str!("../../golden/api-0.1.txt")
+        .lines()
+        .filter_map(|line| line.split_once(':'));
+    let promised = lines.flat_map(|(subject, names)| {
+        names
+            .split(' ')
+            .map(move |name| format!("{subject} {name}").trim().to_owned())
+    });
+    let missing =
+        Vec::from_iter(promised.filter(|item| !current.contains(item) && item.contains(' ')));
     assert!(missing.is_empty(), "removed from the API: {missing:#?}");
 }
 
@@ -45,7 +64,11 @@ fn document_matches_route_table_and_roles() {
     let mut described = BTreeSet::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
-            described.insert((method.to_uppercase(), path.clone(), operation["x-vatra-role"].clone().to_string()));
+            described.insert((
+                method.to_uppercase(),
+                path.clone(),
+                operation["x-vatra-role"].clone().to_string(),
+            ));
         }
     }
     let expected: BTreeSet<_> = ROUTES
@@ -55,7 +78,11 @@ fn document_matches_route_table_and_roles() {
                 Access::Open => Value::Null,
                 Access::Role(role) => json!(role.as_str()),
             };
-            (route.method.to_string(), route.path.to_owned(), role.to_string())
+            (
+                route.method.to_string(),
+                route.path.to_owned(),
+                role.to_string(),
+            )
         })
         .collect();
     assert_eq!(described, expected);
@@ -71,7 +98,10 @@ fn all_references_resolve() {
             Value::Object(fields) => {
                 if let Some(Value::String(target)) = fields.get("$ref") {
                     let pointer = target.strip_prefix('#').unwrap();
-                    assert!(document.pointer(pointer).is_some(), "{target} does not resolve");
+                    assert!(
+                        document.pointer(pointer).is_some(),
+                        "{target} does not resolve"
+                    );
                     count += 1;
                 }
                 pending.extend(fields.values());
@@ -104,15 +134,22 @@ fn string_schemas_agree_with_validation() {
                 false => rejected.set(rejected.get() + 1),
             }
         });
-        assert!(accepted.get() > 20 && rejected.get() > 20, "{accepted:?} accepted, {rejected:?} rejected by {schema}");
+        assert!(
+            accepted.get() > 20 && rejected.get() > 20,
+            "{accepted:?} accepted, {rejected:?} rejected by {schema}"
+        );
     }
     let any = "[a-zA-Z0-9:.@ \t\n\r\u{b}\u{0}\u{7f}\u{85}\u{a0}\u{2028}\u{feff}їк-]{0,6}";
     agree::<Line>(any, |text| check::line("", text));
     agree::<Text<100>>(any, |text| check::text("", text, 100));
     agree::<Id>(any, |text| check::id("", text));
     agree::<Token<100>>(any, |text| check::token("", text, 100));
-    agree::<Url>("[a-z1]{1,3}[:.][a-zї @\n\u{a0}]{0,3}", |text| check::url("", text));
+    agree::<Url>("[a-z1]{1,3}[:.][a-zї @\n\u{a0}]{0,3}", |text| {
+        check::url("", text)
+    });
     agree::<Language>("[a-zA-Z0-9 _-]{0,6}", |text| check::language("", text));
     agree::<Country>("[A-Zaї]{1,3}", |text| check::country("", text));
-    agree::<Sha256Hex>("[0-9a-f]{62,64}[0-9F]?", |text| check::hexadecimal("", text, 64));
+    agree::<Sha256Hex>("[0-9a-f]{62,64}[0-9F]?", |text| {
+        check::hexadecimal("", text, 64)
+    });
 }

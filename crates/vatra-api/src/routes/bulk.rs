@@ -18,11 +18,13 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use http_body_util::BodyExt as _;
 use vatra_api_types::limits::{
-    BULK_BODY_BYTES_MAX, BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT, BULK_LINE_BYTES_MAX,
-    BULK_LINES_MAX, JSON_DEPTH_MAX,
+    BULK_BODY_BYTES_MAX, BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT,
+    BULK_LINE_BYTES_MAX, BULK_LINES_MAX, JSON_DEPTH_MAX,
 };
 use vatra_api_types::routes::{CreateAlerts, Operation};
-use vatra_api_types::{BulkLine, Lines, NDJSON, Problem, Receipt, check_content_type, exceeds_depth};
+use vatra_api_types::{
+    BulkLine, Lines, NDJSON, Problem, Receipt, check_content_type, exceeds_depth,
+};
 use vatra_model::draft::AlertDraft;
 
 use self::lines::{Line, LineSplitter};
@@ -33,13 +35,21 @@ use crate::middleware::body::{check_content_encoding, check_content_length};
 use crate::response::{Handled, Reply};
 use crate::service::{Caller, NewAlert, OnExisting, Service, idempotent_nonce};
 
-const TYPES: &[&str] = &["application/x-ndjson", "application/ndjson", "application/jsonl"];
+const TYPES: &[&str] = &[
+    "application/x-ndjson",
+    "application/ndjson",
+    "application/jsonl",
+];
 
 pub(crate) async fn create<S: Service>(
     mut call: Call<S>,
     CreateAlerts { key, update }: CreateAlerts,
 ) -> Handled<Lines<BulkLine>> {
-    let on_existing = if update { OnExisting::Update } else { OnExisting::Keep };
+    let on_existing = if update {
+        OnExisting::Update
+    } else {
+        OnExisting::Keep
+    };
     let headers = call.request.headers();
     check_content_type(headers, TYPES)?;
     check_content_encoding(headers)?;
@@ -51,7 +61,12 @@ pub(crate) async fn create<S: Service>(
     let body = std::mem::take(call.request.body_mut());
     let intake = BulkTask {
         timeout: call.api.shared.config.body_timeout,
-        publisher: GroupPublisher { api: call.api, caller: call.caller, key, on_existing },
+        publisher: GroupPublisher {
+            api: call.api,
+            caller: call.caller,
+            key,
+            on_existing,
+        },
         body,
         results,
         splitter: LineSplitter::new(BULK_LINE_BYTES_MAX),
@@ -118,10 +133,16 @@ impl<S: Service> BulkTask<S> {
         loop {
             self.fill_group();
             // A group with a very large line waits until no other group of this request is in flight.
-            let in_flight_max = if self.group.bytes > BULK_GROUP_BYTES_MAX { 1 } else { BULK_GROUPS_IN_FLIGHT };
+            let in_flight_max = if self.group.bytes > BULK_GROUP_BYTES_MAX {
+                1
+            } else {
+                BULK_GROUPS_IN_FLIGHT
+            };
             let may_launch = self.in_flight.len() < in_flight_max;
             // Submit a partial group only if the node is idle or the body has ended. Otherwise let it fill up.
-            let is_due = self.group.is_full() || self.in_flight.is_empty() || matches!(self.state, State::Ended(_));
+            let is_due = self.group.is_full()
+                || self.in_flight.is_empty()
+                || matches!(self.state, State::Ended(_));
             if !self.group.lines.is_empty() && is_due && may_launch {
                 let group = std::mem::take(&mut self.group);
                 self.in_flight.push_back(self.publisher.spawn(group));
@@ -150,7 +171,9 @@ impl<S: Service> BulkTask<S> {
             if matches!(self.state, State::Discarding(..) | State::Ended(Some(_))) {
                 return self.splitter.clear();
             }
-            let Some((number, line)) = self.splitter.next_line() else { return };
+            let Some((number, line)) = self.splitter.next_line() else {
+                return;
+            };
             if number > BULK_LINES_MAX {
                 let detail = format!(
                     "a bulk request may have at most {BULK_LINES_MAX} lines; this line and all following lines \
@@ -167,7 +190,10 @@ impl<S: Service> BulkTask<S> {
 
     /// Handles the result of reading the next body frame. The outer `None` is a timeout and the inner `None` is the end
     /// of the body.
-    fn handle_frame(&mut self, frame: Option<Option<Result<hyper::body::Frame<Bytes>, axum::Error>>>) {
+    fn handle_frame(
+        &mut self,
+        frame: Option<Option<Result<hyper::body::Frame<Bytes>, axum::Error>>>,
+    ) {
         let next_line = self.splitter.next_number();
         match frame {
             Some(Some(Ok(frame))) => {
@@ -177,7 +203,10 @@ impl<S: Service> BulkTask<S> {
                     let detail = format!(
                         "a bulk request may have at most {BULK_BODY_BYTES_MAX} bytes; the remainder was ignored"
                     );
-                    self.state = State::Ended(Some((next_line, limit_exceeded(detail, BULK_BODY_BYTES_MAX))));
+                    self.state = State::Ended(Some((
+                        next_line,
+                        limit_exceeded(detail, BULK_BODY_BYTES_MAX),
+                    )));
                 } else if matches!(self.state, State::Reading) {
                     self.splitter.feed(&data);
                 }
@@ -190,12 +219,18 @@ impl<S: Service> BulkTask<S> {
                 };
             }
             Some(Some(Err(_broken))) => {
-                let problem = Problem::bad_request("request body was truncated at or before this line");
+                let problem =
+                    Problem::bad_request("request body was truncated at or before this line");
                 self.state = State::Ended(Some((next_line, problem)));
             }
             None => {
                 let detail = format!("no data received for {} s", self.timeout.as_secs());
-                let problem = Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Request timeout", detail);
+                let problem = Problem::new(
+                    StatusCode::REQUEST_TIMEOUT,
+                    "timeout",
+                    "Request timeout",
+                    detail,
+                );
                 self.state = State::Ended(Some((next_line, problem)));
             }
         }
@@ -204,7 +239,11 @@ impl<S: Service> BulkTask<S> {
     /// Queues the results of a group. If the queue is over its limit, discards all lines not yet submitted.
     fn send_results(&mut self, chunk: Bytes) {
         if let Err(problem) = self.results.push(chunk) {
-            let line = self.group.lines.first().map_or(self.splitter.next_number(), |(number, _)| *number);
+            let line = self
+                .group
+                .lines
+                .first()
+                .map_or(self.splitter.next_number(), |(number, _)| *number);
             self.group = Group::default();
             self.discard_rest(line, problem);
         }
@@ -232,21 +271,34 @@ impl<S: Service> GroupPublisher<S> {
     /// Parses and publishes a group on its own task, so that parsing can use several CPUs.
     fn spawn(&self, group: Group) -> BoxFuture<'static, Bytes> {
         let numbers: Vec<u64> = group.lines.iter().map(|(number, _)| *number).collect();
-        let (api, caller, key, on_existing) =
-            (self.api.clone(), self.caller.clone(), self.key.clone(), self.on_existing);
+        let (api, caller, key, on_existing) = (
+            self.api.clone(),
+            self.caller.clone(),
+            self.key.clone(),
+            self.on_existing,
+        );
         let metrics = api.shared.metrics.clone();
         let task = tokio::spawn(async move {
             // A parsed line takes several times its size in memory, so limit the number of large groups across all
             // requests.
             let is_large = group.bytes > BULK_GROUP_BYTES_MAX;
-            let _permit = if is_large { api.shared.large_groups.acquire().await.ok() } else { None };
+            let _permit = if is_large {
+                api.shared.large_groups.acquire().await.ok()
+            } else {
+                None
+            };
             publish(&api, &caller, key.as_deref(), on_existing, group).await
         });
         Box::pin(async move {
             task.await.unwrap_or_else(|_panic| {
                 metrics.panics.inc();
-                let fault = Problem::fault("internal error while processing this line or another line in its group");
-                numbers.iter().flat_map(|number| rejected_line(*number, &fault)).collect()
+                let fault = Problem::fault(
+                    "internal error while processing this line or another line in its group",
+                );
+                numbers
+                    .iter()
+                    .flat_map(|number| rejected_line(*number, &fault))
+                    .collect()
             })
         })
     }
@@ -266,7 +318,11 @@ async fn publish<S: Service>(
         match parse_line(&line) {
             Ok(draft) => {
                 let nonce = key.map(|key| idempotent_nonce(caller, key, number));
-                alerts.push(NewAlert { draft, nonce, on_existing });
+                alerts.push(NewAlert {
+                    draft,
+                    nonce,
+                    on_existing,
+                });
                 outcomes.push((number, None));
             }
             Err(problem) => outcomes.push((number, Some(problem))),
@@ -296,7 +352,13 @@ async fn publish<S: Service>(
             Err(problem) => {
                 metrics.bulk_lines_rejected.inc();
                 if problem.status == StatusCode::FORBIDDEN {
-                    audit_action(service, caller, Operation::CreateAlerts, "forbidden", Vec::new());
+                    audit_action(
+                        service,
+                        caller,
+                        Operation::CreateAlerts,
+                        "forbidden",
+                        Vec::new(),
+                    );
                 }
                 write_line(&rejected(number, problem), &mut text);
             }
@@ -323,9 +385,14 @@ fn rejected_line(number: u64, problem: &Problem) -> Vec<u8> {
 }
 
 fn limit_exceeded(detail: String, limit: u64) -> Problem {
-    Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Request too large", detail)
-        .with_limit(limit)
-        .with_remedy("send the remaining lines in another request")
+    Problem::new(
+        StatusCode::PAYLOAD_TOO_LARGE,
+        "too-large",
+        "Request too large",
+        detail,
+    )
+    .with_limit(limit)
+    .with_remedy("send the remaining lines in another request")
 }
 
 fn rejected(line: u64, problem: Problem) -> BulkLine {
@@ -341,12 +408,28 @@ fn rejected(line: u64, problem: Problem) -> BulkLine {
 }
 
 fn accepted(line: u64, receipt: Receipt, on_existing: OnExisting) -> BulkLine {
-    let Receipt { id, created, changed, kept, without_key, .. } = receipt;
+    let Receipt {
+        id,
+        created,
+        changed,
+        kept,
+        without_key,
+        ..
+    } = receipt;
     let changed = (on_existing == OnExisting::Update).then_some(changed);
-    BulkLine { line, id: Some(id), created: Some(created), changed, kept, without_key, problem: None }
+    BulkLine {
+        line,
+        id: Some(id),
+        created: Some(created),
+        changed,
+        kept,
+        without_key,
+        problem: None,
+    }
 }
 
 fn write_line(line: &BulkLine, text: &mut Vec<u8>) {
-    serde_json::to_writer(&mut *text, line).expect("result lines have string keys, so serialisation cannot fail");
+    serde_json::to_writer(&mut *text, line)
+        .expect("result lines have string keys, so serialisation cannot fail");
     text.push(b'\n');
 }

@@ -14,15 +14,16 @@ use tokio::sync::{mpsc, oneshot, watch};
 use vatra_api_types::limits::BUNDLE_CHUNKS_BUFFERED;
 use vatra_api_types::routes::{ExportBundle, ImportBundle, ReadFrontier};
 use vatra_api_types::{
-    BUNDLE_TYPE, BundleImportProgress, BundleLine, ENTRIES_HEADER, Lines, NDJSON, Problem, RECEIPT_TYPE, Raw,
-    ServiceError, ServiceErrorKind, check_content_type,
+    BUNDLE_TYPE, BundleImportProgress, BundleLine, ENTRIES_HEADER, Lines, NDJSON, Problem,
+    RECEIPT_TYPE, Raw, ServiceError, ServiceErrorKind, check_content_type,
 };
 
 use crate::context::{Api, Call};
 use crate::middleware::body::{check_content_encoding, check_content_length};
 use crate::response::{Handled, Reply};
 use crate::service::{
-    BundleChunk, BundleRequest, BundleUpload, Caller, LIMIT_FIELD, LIMIT_REMEDY, Service, bundle_too_large,
+    BundleChunk, BundleRequest, BundleUpload, Caller, LIMIT_FIELD, LIMIT_REMEDY, Service,
+    bundle_too_large,
 };
 
 /// Interval between progress lines, which also act as a keep-alive.
@@ -30,7 +31,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn export<S: Service>(
     call: Call<S>,
-    ExportBundle { r#for: receiver, since }: ExportBundle,
+    ExportBundle {
+        r#for: receiver,
+        since,
+    }: ExportBundle,
 ) -> Handled<Raw> {
     if since.is_some() && receiver.is_some() {
         return Err(Problem::parameter(
@@ -39,19 +43,37 @@ pub(crate) async fn export<S: Service>(
         ));
     }
     let slot = call.api.shared.pools.bundles.acquire(&call.caller, 1)?;
-    let export_request = BundleRequest { since: since.map(|file| file.0), receiver };
-    let download = call.service().export_bundle(&call.caller, export_request).await?;
-    tracing::info!(caller = call.caller.name(), entries_max = download.entries_max, "exporting bundle");
+    let export_request = BundleRequest {
+        since: since.map(|file| file.0),
+        receiver,
+    };
+    let download = call
+        .service()
+        .export_bundle(&call.caller, export_request)
+        .await?;
+    tracing::info!(
+        caller = call.caller.name(),
+        entries_max = download.entries_max,
+        "exporting bundle"
+    );
     let chunks = stream::unfold((download.chunks, slot), async |(mut chunks, slot)| {
         let chunk: BundleChunk = chunks.recv().await?;
         Some((chunk, (chunks, slot)))
     });
     let reply = Reply::encoded(BUNDLE_TYPE, Body::from_stream(chunks));
-    let reply = reply.with_header(HeaderName::from_static(ENTRIES_HEADER), download.entries_max);
-    Ok(receiver.iter().fold(reply, |reply, member| reply.with_audit_detail(format!("for {member}"))))
+    let reply = reply.with_header(
+        HeaderName::from_static(ENTRIES_HEADER),
+        download.entries_max,
+    );
+    Ok(receiver.iter().fold(reply, |reply, member| {
+        reply.with_audit_detail(format!("for {member}"))
+    }))
 }
 
-pub(crate) async fn import<S: Service>(mut call: Call<S>, _: ImportBundle) -> Handled<Lines<BundleLine>> {
+pub(crate) async fn import<S: Service>(
+    mut call: Call<S>,
+    _: ImportBundle,
+) -> Handled<Lines<BundleLine>> {
     let bytes_max = call.api.shared.bundle_bytes_max.load(Ordering::Relaxed);
     let headers = call.request.headers();
     check_content_type(headers, &[BUNDLE_TYPE])?;
@@ -63,7 +85,13 @@ pub(crate) async fn import<S: Service>(mut call: Call<S>, _: ImportBundle) -> Ha
     let (api, caller) = (call.api, call.caller);
     let (sender, chunks) = mpsc::channel(BUNDLE_CHUNKS_BUFFERED);
     let (started_tx, started_rx) = oneshot::channel();
-    tokio::spawn(receive(body, sender, started_tx, bytes_max, api.shared.config.body_timeout));
+    tokio::spawn(receive(
+        body,
+        sender,
+        started_tx,
+        bytes_max,
+        api.shared.config.body_timeout,
+    ));
     // Wait for the first body frame before responding. A client that sent `Expect: 100-continue` treats an earlier
     // response as a rejection and never sends the body.
     let _ = started_rx.await;
@@ -81,7 +109,10 @@ pub(crate) async fn import<S: Service>(mut call: Call<S>, _: ImportBundle) -> Ha
 }
 
 pub(crate) async fn frontier<S: Service>(call: Call<S>, _: ReadFrontier) -> Handled<Raw> {
-    Ok(Reply::encoded(RECEIPT_TYPE, call.service().frontier_file(&call.caller).await?))
+    Ok(Reply::encoded(
+        RECEIPT_TYPE,
+        call.service().frontier_file(&call.caller).await?,
+    ))
 }
 
 /// Forwards the request body to the node in chunks, and signals `started` after the first read.
@@ -103,7 +134,9 @@ async fn receive(
         match frame {
             Ok(None) => return,
             Ok(Some(Ok(frame))) => {
-                let Ok(data) = frame.into_data() else { continue };
+                let Ok(data) = frame.into_data() else {
+                    continue;
+                };
                 bytes += data.len() as u64;
                 if bytes > bytes_max {
                     break bundle_too_large(bytes_max);
@@ -111,7 +144,9 @@ async fn receive(
                 // Sending fails if the node has already rejected the bundle. Keep draining the body.
                 let _ = chunks.send(Ok(data)).await;
             }
-            Ok(Some(Err(_broken))) => break ServiceError::new(ServiceErrorKind::Invalid, "request body was truncated"),
+            Ok(Some(Err(_broken))) => {
+                break ServiceError::new(ServiceErrorKind::Invalid, "request body was truncated");
+            }
             Err(_elapsed) => {
                 let detail = format!("no data received for {} s", timeout.as_secs());
                 break ServiceError::new(ServiceErrorKind::Invalid, detail);
@@ -122,7 +157,12 @@ async fn receive(
 }
 
 /// Runs the import and sends progress lines, followed by the result or the problem.
-async fn run_import<S: Service>(api: &Api<S>, caller: &Caller, upload: BundleUpload, lines: &mpsc::Sender<Bytes>) {
+async fn run_import<S: Service>(
+    api: &Api<S>,
+    caller: &Caller,
+    upload: BundleUpload,
+    lines: &mpsc::Sender<Bytes>,
+) {
     let (progress, latest) = watch::channel(None);
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     ticks.reset();
@@ -143,12 +183,25 @@ async fn run_import<S: Service>(api: &Api<S>, caller: &Caller, upload: BundleUpl
     let last = match outcome {
         Ok(imported) => {
             let (new, held, refused) = (imported.new, imported.held, imported.refused);
-            tracing::info!(caller = caller.name(), bundle = imported.bundle, new, held, refused, "imported bundle");
-            encode_line(&BundleLine { result: Some(imported), ..BundleLine::default() })
+            tracing::info!(
+                caller = caller.name(),
+                bundle = imported.bundle,
+                new,
+                held,
+                refused,
+                "imported bundle"
+            );
+            encode_line(&BundleLine {
+                result: Some(imported),
+                ..BundleLine::default()
+            })
         }
         Err(error) => {
             tracing::warn!(caller = caller.name(), %error, "rejected bundle");
-            encode_line(&BundleLine { problem: Some(error.into()), ..BundleLine::default() })
+            encode_line(&BundleLine {
+                problem: Some(error.into()),
+                ..BundleLine::default()
+            })
         }
     };
     // Sending fails only if the client has disconnected.
@@ -156,7 +209,8 @@ async fn run_import<S: Service>(api: &Api<S>, caller: &Caller, upload: BundleUpl
 }
 
 fn encode_line(line: &BundleLine) -> Bytes {
-    let mut text = serde_json::to_vec(line).expect("import lines have string keys, so serialisation cannot fail");
+    let mut text = serde_json::to_vec(line)
+        .expect("import lines have string keys, so serialisation cannot fail");
     text.push(b'\n');
     text.into()
 }

@@ -1,7 +1,9 @@
 //! Handlers for erasing a record on every node, tracking the members' confirmations, and controlling deletion.
 
 use vatra_api_types::routes::{ConfirmDeletions, DeleteNow, Erase, ListDeletions, ReadErasure};
-use vatra_api_types::{DeleteNowBody, EraseBody, Erasure, OpenDeletions, ServiceError, check_reason};
+use vatra_api_types::{
+    DeleteNowBody, EraseBody, Erasure, OpenDeletions, ServiceError, check_reason,
+};
 use vatra_model::draft::DraftError;
 use vatra_model::erasure::STATEMENT_ITEMS_MAX;
 
@@ -11,35 +13,70 @@ use crate::service::Service;
 
 pub(crate) async fn erase<S: Service>(
     call: Call<S>,
-    Erase { id, body: EraseBody { reason } }: Erase,
+    Erase {
+        id,
+        body: EraseBody { reason },
+    }: Erase,
 ) -> Handled<Erasure> {
     check_reason(&reason)?;
-    call.service().erase(&call.caller, id, reason.clone()).await?;
-    Ok(read(call, ReadErasure { id }).await?.with_audit_detail(reason))
+    call.service()
+        .erase(&call.caller, id, reason.clone())
+        .await?;
+    Ok(read(call, ReadErasure { id })
+        .await?
+        .with_audit_detail(reason))
 }
 
-pub(crate) async fn read<S: Service>(call: Call<S>, ReadErasure { id }: ReadErasure) -> Handled<Erasure> {
+pub(crate) async fn read<S: Service>(
+    call: Call<S>,
+    ReadErasure { id }: ReadErasure,
+) -> Handled<Erasure> {
     Ok(Reply::json(&call.service().erasure(id).await?))
 }
 
-pub(crate) async fn delete_now<S: Service>(call: Call<S>, DeleteNow { id, body }: DeleteNow) -> Handled<Erasure> {
-    let DeleteNowBody { statements, signature } = body;
+pub(crate) async fn delete_now<S: Service>(
+    call: Call<S>,
+    DeleteNow { id, body }: DeleteNow,
+) -> Handled<Erasure> {
+    let DeleteNowBody {
+        statements,
+        signature,
+    } = body;
     call.service().erasure(id).await?;
-    let invalid =
-        |field: &str, problem: String| ServiceError::from(DraftError::new(field, problem, "use `vatra erase --now`"));
+    let invalid = |field: &str, problem: String| {
+        ServiceError::from(DraftError::new(field, problem, "use `vatra erase --now`"))
+    };
     if !(1..=STATEMENT_ITEMS_MAX).contains(&statements.len()) {
-        return Err(invalid("statements", format!("expected 1 to {STATEMENT_ITEMS_MAX} ids from the erasure")).into());
+        return Err(invalid(
+            "statements",
+            format!("expected 1 to {STATEMENT_ITEMS_MAX} ids from the erasure"),
+        )
+        .into());
     }
-    let signature = hex::FromHex::from_hex(signature)
-        .map_err(|_| invalid("signature", "expected 128 hexadecimal characters".to_owned()))?;
-    call.service().delete_now(&call.caller, id, statements, signature).await?;
+    let signature = hex::FromHex::from_hex(signature).map_err(|_| {
+        invalid(
+            "signature",
+            "expected 128 hexadecimal characters".to_owned(),
+        )
+    })?;
+    call.service()
+        .delete_now(&call.caller, id, statements, signature)
+        .await?;
     read(call, ReadErasure { id }).await
 }
 
-pub(crate) async fn open_deletions<S: Service>(call: Call<S>, _: ListDeletions) -> Handled<OpenDeletions> {
+pub(crate) async fn open_deletions<S: Service>(
+    call: Call<S>,
+    _: ListDeletions,
+) -> Handled<OpenDeletions> {
     Ok(Reply::json(&call.service().open_deletions()))
 }
 
-pub(crate) async fn confirm_deletions<S: Service>(call: Call<S>, _: ConfirmDeletions) -> Handled<OpenDeletions> {
-    Ok(Reply::json(&call.service().confirm_deletions(&call.caller).await?))
+pub(crate) async fn confirm_deletions<S: Service>(
+    call: Call<S>,
+    _: ConfirmDeletions,
+) -> Handled<OpenDeletions> {
+    Ok(Reply::json(
+        &call.service().confirm_deletions(&call.caller).await?,
+    ))
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use vatra_api_types::limits::{EXTRACT_BYTES_MAX, LOOKUP_VALUES_MAX};
 use vatra_api_types::routes::{ExtractIndicators, LookUpIndicators};
-use vatra_api_types::{ExtractedIndicator, ExtractionResult, LookupResult, Problem, RejectedIndicator};
+use vatra_api_types::{
+    ExtractedIndicator, ExtractionResult, LookupResult, Problem, RejectedIndicator,
+};
 use vatra_formats::indicators::{self, Extraction};
 use vatra_model::schema::PATTERN_BYTES_MAX;
 
@@ -19,24 +21,47 @@ pub(crate) async fn look_up<S: Service>(
     LookUpIndicators { filters, body }: LookUpIndicators,
 ) -> Handled<LookupResult> {
     if body.values.len() > LOOKUP_VALUES_MAX {
-        let detail = format!("values has {} elements; the maximum is {LOOKUP_VALUES_MAX}", body.values.len());
+        let detail = format!(
+            "values has {} elements; the maximum is {LOOKUP_VALUES_MAX}",
+            body.values.len()
+        );
         let problem = Problem::field("values", detail).with_limit(LOOKUP_VALUES_MAX as u64);
         return Err(problem.with_remedy("split the list over several requests"));
     }
-    if let Some(index) = body.values.iter().position(|value| value.len() > PATTERN_BYTES_MAX) {
+    if let Some(index) = body
+        .values
+        .iter()
+        .position(|value| value.len() > PATTERN_BYTES_MAX)
+    {
         let detail = format!("values[{index}] is longer than {PATTERN_BYTES_MAX} bytes");
-        return Err(Problem::field("values", detail).with_limit(PATTERN_BYTES_MAX as u64).with_remedy("remove it"));
+        return Err(Problem::field("values", detail)
+            .with_limit(PATTERN_BYTES_MAX as u64)
+            .with_remedy("remove it"));
     }
     let filter = parse_filters(&filters)?;
     if let Some(name) = filter.first_that_needs_view() {
         let problem = Problem::parameter(name, format!("{name} is not supported in a lookup"));
-        return Err(problem.with_remedy("use GET /api/v1/alerts?indicator=VALUE, which accepts all filters"));
+        return Err(problem
+            .with_remedy("use GET /api/v1/alerts?indicator=VALUE, which accepts all filters"));
     }
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let query = LookupQuery { values: body.values, filter, clearance: call.caller.clearance() };
+    let query = LookupQuery {
+        values: body.values,
+        filter,
+        clearance: call.caller.clearance(),
+    };
     let result = call.service().look_up(query).await?;
-    let alerts = result.items.iter().flat_map(|item| &item.alerts).map(|alert| (alert.id, alert.tlp));
-    audit_reads(call.service(), &call.caller, "lookUpIndicators", std::collections::BTreeMap::from_iter(alerts));
+    let alerts = result
+        .items
+        .iter()
+        .flat_map(|item| &item.alerts)
+        .map(|alert| (alert.id, alert.tlp));
+    audit_reads(
+        call.service(),
+        &call.caller,
+        "lookUpIndicators",
+        std::collections::BTreeMap::from_iter(alerts),
+    );
     Ok(Reply::json(&result))
 }
 
@@ -50,8 +75,11 @@ pub(crate) async fn extract<S: Service>(
         return Err(problem.with_remedy("import it as a file with `vatra alert import`"));
     }
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let Extraction { found, rejected, vulnerabilities } =
-        blocking(Arc::new(body.text), |text| Ok(indicators::extract(text))).await?;
+    let Extraction {
+        found,
+        rejected,
+        vulnerabilities,
+    } = blocking(Arc::new(body.text), |text| Ok(indicators::extract(text))).await?;
     let indicators = found.into_iter().map(|found| ExtractedIndicator {
         kind: found.observable.type_name().into(),
         value: found.observable.to_string(),
@@ -59,8 +87,11 @@ pub(crate) async fn extract<S: Service>(
         line: found.line as u64,
         warning: found.warning,
     });
-    let rejected =
-        rejected.into_iter().map(|it| RejectedIndicator { text: it.text, line: it.line as u64, reason: it.reason });
+    let rejected = rejected.into_iter().map(|it| RejectedIndicator {
+        text: it.text,
+        line: it.line as u64,
+        reason: it.reason,
+    });
     Ok(Reply::json(&ExtractionResult {
         indicators: indicators.collect(),
         rejected: rejected.collect(),

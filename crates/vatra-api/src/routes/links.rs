@@ -8,10 +8,18 @@ use crate::context::Call;
 use crate::response::{Handled, Reply};
 use crate::service::Service;
 
-pub(crate) async fn cut<S: Service>(call: Call<S>, CutLinks { body: cut }: CutLinks) -> Handled<CutRequest> {
+pub(crate) async fn cut<S: Service>(
+    call: Call<S>,
+    CutLinks { body: cut }: CutLinks,
+) -> Handled<CutRequest> {
     tracing::info!(caller = call.caller.name(), ?cut, "cutting links for drill");
     call.service().cut_links(&call.caller, cut.clone()).await?;
-    Ok(Reply::json(&cut).with_audit_detail(format!("{} for {} s: {}", json!(cut.members), cut.seconds, cut.reason)))
+    Ok(Reply::json(&cut).with_audit_detail(format!(
+        "{} for {} s: {}",
+        json!(cut.members),
+        cut.seconds,
+        cut.reason
+    )))
 }
 
 pub(crate) async fn heal<S: Service>(call: Call<S>, _: HealLinks) -> Handled<HealResult> {

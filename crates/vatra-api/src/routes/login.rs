@@ -9,12 +9,15 @@ use vatra_api_types::routes::{
     BeginSso, CompleteSso, Login, OfferLogin, Operation, ReadLoginOptions, RevokeToken, SignOut,
 };
 use vatra_api_types::{
-    LoginBody, LoginCode, LoginOptions, LoginToken, Problem, SessionEnd, SsoCallback, SsoRedirect, TokenRevocation,
+    LoginBody, LoginCode, LoginOptions, LoginToken, Problem, SessionEnd, SsoCallback, SsoRedirect,
+    TokenRevocation,
 };
 
 use crate::context::Call;
 use crate::middleware::audit::audit_failed_authentication;
-use crate::middleware::auth::{Credential, NAME_CHARS_MAX, SSO_PREFIX, bearer, is_valid_name, random_secret, wall};
+use crate::middleware::auth::{
+    Credential, NAME_CHARS_MAX, SSO_PREFIX, bearer, is_valid_name, random_secret, wall,
+};
 use crate::middleware::login_codes::CODE_TTL;
 use crate::middleware::oidc::{Cookie, OidcConfig, SignInError};
 use crate::response::{Handled, Reply};
@@ -26,32 +29,70 @@ const SSO_SECONDS: u64 = 600;
 pub(crate) async fn create_code<S: Service>(call: Call<S>, _: OfferLogin) -> Handled<LoginCode> {
     // Otherwise a session could renew itself forever.
     if call.caller.is_session {
-        return Err(Problem::forbidden("a session cannot open another session").with_remedy("use an API token"));
+        return Err(Problem::forbidden("a session cannot open another session")
+            .with_remedy("use an API token"));
     }
-    let (code, token) = (random_secret()?, hex::encode(Sha256::digest(bearer(call.request.headers())?)));
-    call.api.shared.logins.offer(&code, (call.caller.name().to_owned(), token), Instant::now());
-    Ok(Reply::json(&LoginCode { code, valid_for_seconds: CODE_TTL.as_secs() }))
+    let (code, token) = (
+        random_secret()?,
+        hex::encode(Sha256::digest(bearer(call.request.headers())?)),
+    );
+    call.api.shared.logins.offer(
+        &code,
+        (call.caller.name().to_owned(), token),
+        Instant::now(),
+    );
+    Ok(Reply::json(&LoginCode {
+        code,
+        valid_for_seconds: CODE_TTL.as_secs(),
+    }))
 }
 
 pub(crate) async fn exchange_code<S: Service>(
     call: Call<S>,
-    Login { body: LoginBody { code } }: Login,
+    Login {
+        body: LoginBody { code },
+    }: Login,
 ) -> Handled<LoginToken> {
     let shared = call.api.shared.clone();
-    let open = |(name, hash): (String, String)| shared.authenticator.open_session(&name, Credential::Token(hash));
-    let Some((token, expires)) = shared.logins.redeem(&code, Instant::now()).map_or(Ok(None), open)? else {
+    let open = |(name, hash): (String, String)| {
+        shared
+            .authenticator
+            .open_session(&name, Credential::Token(hash))
+    };
+    let Some((token, expires)) = shared
+        .logins
+        .redeem(&code, Instant::now())
+        .map_or(Ok(None), open)?
+    else {
         let detail = "login code is unknown, already used or expired".to_owned();
-        return Err(fail(call, Operation::Login, SignInError::Rejected { reason: "invalid login code", detail }).await);
+        return Err(fail(
+            call,
+            Operation::Login,
+            SignInError::Rejected {
+                reason: "invalid login code",
+                detail,
+            },
+        )
+        .await);
     };
     shared.save_access_state().await;
     Ok(Reply::json(&LoginToken { token, expires }))
 }
 
-pub(crate) async fn options<S: Service>(call: Call<S>, _: ReadLoginOptions) -> Handled<LoginOptions> {
-    let Some(oidc) = call.api.shared.authenticator.oidc() else { return Ok(Reply::json(&LoginOptions::default())) };
+pub(crate) async fn options<S: Service>(
+    call: Call<S>,
+    _: ReadLoginOptions,
+) -> Handled<LoginOptions> {
+    let Some(oidc) = call.api.shared.authenticator.oidc() else {
+        return Ok(Reply::json(&LoginOptions::default()));
+    };
     let secret = oidc.read_cookie(Cookie::Session, call.request.headers());
-    let is_signed_in = secret.is_some_and(|secret| call.api.shared.authenticator.is_session(secret));
-    Ok(Reply::json(&LoginOptions { sso_console_url: Some(oidc.redirect_url.clone()), is_signed_in }))
+    let is_signed_in =
+        secret.is_some_and(|secret| call.api.shared.authenticator.is_session(secret));
+    Ok(Reply::json(&LoginOptions {
+        sso_console_url: Some(oidc.redirect_url.clone()),
+        is_signed_in,
+    }))
 }
 
 pub(crate) async fn begin_sso<S: Service>(call: Call<S>, _: BeginSso) -> Handled<SsoRedirect> {
@@ -67,15 +108,27 @@ pub(crate) async fn begin_sso<S: Service>(call: Call<S>, _: BeginSso) -> Handled
 
 pub(crate) async fn complete_sso<S: Service>(
     call: Call<S>,
-    CompleteSso { body: SsoCallback { code, state } }: CompleteSso,
+    CompleteSso {
+        body: SsoCallback { code, state },
+    }: CompleteSso,
 ) -> Handled<SessionEnd> {
     let (shared, oidc, source) = (call.api.shared.clone(), oidc(&call)?, call.caller.source());
-    let secret = oidc.read_cookie(Cookie::Login, call.request.headers()).map(str::to_owned);
+    let secret = oidc
+        .read_cookie(Cookie::Login, call.request.headers())
+        .map(str::to_owned);
     let person = match secret {
-        Some(secret) => shared.provider.authenticate(&oidc, &secret, &state, code).await,
+        Some(secret) => {
+            shared
+                .provider
+                .authenticate(&oidc, &secret, &state, code)
+                .await
+        }
         None => {
             let detail = "the sign-in has expired, or was started in another browser".to_owned();
-            Err(SignInError::Rejected { reason: "invalid state", detail })
+            Err(SignInError::Rejected {
+                reason: "invalid state",
+                detail,
+            })
         }
     };
     let mut person = match person {
@@ -84,26 +137,68 @@ pub(crate) async fn complete_sso<S: Service>(
     };
     let name = format!("{SSO_PREFIX}{}", person.name);
     if !is_valid_name(&name) {
-        let detail =
-            format!("the name from the identity provider is not printable or exceeds {NAME_CHARS_MAX} characters");
+        let detail = format!(
+            "the name from the identity provider is not printable or exceeds {NAME_CHARS_MAX} characters"
+        );
         let detail = format!("{detail}; ask an administrator to change api.oidc.name_claim");
-        return Err(fail(call, Operation::CompleteSso, SignInError::Rejected { reason: "invalid name", detail }).await);
+        return Err(fail(
+            call,
+            Operation::CompleteSso,
+            SignInError::Rejected {
+                reason: "invalid name",
+                detail,
+            },
+        )
+        .await);
     }
-    person.groups.retain(|group| oidc.groups.iter().any(|rule| rule.name == *group));
+    person
+        .groups
+        .retain(|group| oidc.groups.iter().any(|rule| rule.name == *group));
     let subjects = [format!("sub={}", person.subject)].into_iter();
-    let subjects = subjects.chain(oidc.rule_for(&person.groups).map(|rule| format!("group={}", rule.name))).collect();
-    let credential = Credential::Provider { issuer: oidc.issuer.clone(), groups: person.groups };
+    let subjects = subjects
+        .chain(
+            oidc.rule_for(&person.groups)
+                .map(|rule| format!("group={}", rule.name)),
+        )
+        .collect();
+    let credential = Credential::Provider {
+        issuer: oidc.issuer.clone(),
+        groups: person.groups,
+    };
     let session = shared.authenticator.open_session(&name, credential)?;
-    let event = AuditEvent::done(format!("user {name}"), &Operation::CompleteSso.id(), subjects);
+    let event = AuditEvent::done(
+        format!("user {name}"),
+        &Operation::CompleteSso.id(),
+        subjects,
+    );
     let Some((secret, expires)) = session else {
-        shared.service.audit_request(AuditEvent { outcome: "forbidden", ..event }, AuditClass::Routine, source);
-        let problem = Problem::forbidden(format!("{} is not in any group that has access to this node", person.name));
+        shared.service.audit_request(
+            AuditEvent {
+                outcome: "forbidden",
+                ..event
+            },
+            AuditClass::Routine,
+            source,
+        );
+        let problem = Problem::forbidden(format!(
+            "{} is not in any group that has access to this node",
+            person.name
+        ));
         return Err(problem.with_remedy("ask an administrator to check the groups in [api.oidc]"));
     };
-    shared.service.audit_request(event, AuditClass::Essential, source);
+    shared
+        .service
+        .audit_request(event, AuditClass::Essential, source);
     shared.save_access_state().await;
-    let cookie = oidc.set_cookie(Cookie::Session, &secret, expires.0.saturating_sub(wall().0) / 1000);
-    let reply = Reply::json(&SessionEnd { expires: Some(expires) }).with_header(SET_COOKIE, cookie);
+    let cookie = oidc.set_cookie(
+        Cookie::Session,
+        &secret,
+        expires.0.saturating_sub(wall().0) / 1000,
+    );
+    let reply = Reply::json(&SessionEnd {
+        expires: Some(expires),
+    })
+    .with_header(SET_COOKIE, cookie);
     Ok(reply.with_header(SET_COOKIE, oidc.set_cookie(Cookie::Login, "", 0)))
 }
 
@@ -111,24 +206,44 @@ pub(crate) async fn sign_out<S: Service>(call: Call<S>, _: SignOut) -> Handled<S
     let shared = call.api.shared.clone();
     let has_ended = shared.authenticator.close_session(call.request.headers());
     // The browser may have a cookie of its own while this tab uses a token.
-    let oidc = shared.authenticator.oidc().filter(|_| call.caller.name().starts_with(SSO_PREFIX));
+    let oidc = shared
+        .authenticator
+        .oidc()
+        .filter(|_| call.caller.name().starts_with(SSO_PREFIX));
     shared.save_access_state().await;
-    let reply = Reply::json(&SessionEnd { expires: has_ended.then(wall) });
-    Ok(oidc.into_iter().fold(reply, |reply, it| reply.with_header(SET_COOKIE, it.set_cookie(Cookie::Session, "", 0))))
+    let reply = Reply::json(&SessionEnd {
+        expires: has_ended.then(wall),
+    });
+    Ok(oidc.into_iter().fold(reply, |reply, it| {
+        reply.with_header(SET_COOKIE, it.set_cookie(Cookie::Session, "", 0))
+    }))
 }
 
-pub(crate) async fn revoke<S: Service>(call: Call<S>, RevokeToken { body }: RevokeToken) -> Handled<TokenRevocation> {
+pub(crate) async fn revoke<S: Service>(
+    call: Call<S>,
+    RevokeToken { body }: RevokeToken,
+) -> Handled<TokenRevocation> {
     let name = body.name;
     if !is_valid_name(&name) {
-        return Err(Problem::field("name", format!("must have 1 to {NAME_CHARS_MAX} printable characters")));
+        return Err(Problem::field(
+            "name",
+            format!("must have 1 to {NAME_CHARS_MAX} printable characters"),
+        ));
     }
     let revoked = call.service().revoke_token(name.clone()).await?;
     call.api.shared.save_access_state().await;
-    Ok(Reply::json(&TokenRevocation { name: name.clone(), revoked }).with_audit_detail(name))
+    Ok(Reply::json(&TokenRevocation {
+        name: name.clone(),
+        revoked,
+    })
+    .with_audit_detail(name))
 }
 
 fn oidc<S: Service>(call: &Call<S>) -> Result<Arc<OidcConfig>, Problem> {
-    let missing = || Problem::not_found("single sign-on is not configured").with_remedy("sign in with an API token");
+    let missing = || {
+        Problem::not_found("single sign-on is not configured")
+            .with_remedy("sign in with an API token")
+    };
     call.api.shared.authenticator.oidc().ok_or_else(missing)
 }
 
@@ -138,7 +253,10 @@ async fn fail<S: Service>(call: Call<S>, operation: Operation, error: SignInErro
         SignInError::Rejected { reason, detail } => (reason, Problem::unauthorized(detail)),
         SignInError::Unavailable(cause) => {
             let problem = Problem::busy(format!("the identity provider is not available: {cause}"));
-            ("identity provider unavailable", problem.with_remedy("sign in with an API token, or try again later"))
+            (
+                "identity provider unavailable",
+                problem.with_remedy("sign in with an API token, or try again later"),
+            )
         }
     };
     audit_failed_authentication(call.service(), call.caller.source(), operation, reason);

@@ -23,7 +23,11 @@ const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn status<S: Service>(call: Call<S>, _: ReadStatus) -> Handled<StatusResponse> {
     let status = call.service().status(&call.caller).await?;
     let hub = call.api.shared.hub.stats();
-    let streams = StreamsStatus { subscribers: hub.subscribers, lagged: hub.lagged_count, refused: hub.rejected_count };
+    let streams = StreamsStatus {
+        subscribers: hub.subscribers,
+        lagged: hub.lagged_count,
+        refused: hub.rejected_count,
+    };
     Ok(Reply::json(&StatusResponse { status, streams }))
 }
 
@@ -31,13 +35,35 @@ pub(crate) async fn diagnose<S: Service>(call: Call<S>, _: Diagnose) -> Handled<
     Ok(Reply::json(&call.service().diagnosis(&call.caller).await?))
 }
 
-pub(crate) async fn logs<S: Service>(call: Call<S>, ListLogs { node, log, seq, from }: ListLogs) -> Handled<Logs> {
+pub(crate) async fn logs<S: Service>(
+    call: Call<S>,
+    ListLogs {
+        node,
+        log,
+        seq,
+        from,
+    }: ListLogs,
+) -> Handled<Logs> {
     match (log, seq.or(from)) {
-        (Some(_), None) => return Err(Problem::parameter("seq", "seq or from is required when log is given")),
-        (None, Some(_)) => return Err(Problem::parameter("log", "log is required when seq or from is given")),
+        (Some(_), None) => {
+            return Err(Problem::parameter(
+                "seq",
+                "seq or from is required when log is given",
+            ));
+        }
+        (None, Some(_)) => {
+            return Err(Problem::parameter(
+                "log",
+                "log is required when seq or from is given",
+            ));
+        }
         _ => {}
     }
-    let query = LogsQuery { node, entry: log.zip(seq.map(Seq)), count_from: log.zip(from.map(Seq)) };
+    let query = LogsQuery {
+        node,
+        entry: log.zip(seq.map(Seq)),
+        count_from: log.zip(from.map(Seq)),
+    };
     let logs = call.service().logs(query).await?;
     Ok(Reply::json(&Logs { logs }))
 }
@@ -62,11 +88,22 @@ pub(crate) async fn metrics<S: Service>(call: Call<S>, _: ReadMetrics) -> Handle
     let shared = &call.api.shared;
     shared.metrics.update_stream_stats(shared.hub.stats());
     // Serve the registered metrics even if the node cannot report its status.
-    let status = call.service().status(&call.caller).await.map(|status| status_metrics(&status)).unwrap_or_default();
+    let status = call
+        .service()
+        .status(&call.caller)
+        .await
+        .map(|status| status_metrics(&status))
+        .unwrap_or_default();
     let format = Format::negotiate(call.request.headers());
-    let (sinks, sources) = (sink_metrics(call.service().subscriptions()), source_metrics(call.service().sources()));
+    let (sinks, sources) = (
+        sink_metrics(call.service().subscriptions()),
+        source_metrics(call.service().sources()),
+    );
     let text = format.encode(&[&shared.registry, &status, &sinks, &sources]);
-    Ok(Reply::encoded(format.media_type(), text.map_err(|_| Problem::fault("failed to encode metrics"))?))
+    Ok(Reply::encoded(
+        format.media_type(),
+        text.map_err(|_| Problem::fault("failed to encode metrics"))?,
+    ))
 }
 
 pub(crate) async fn live<S: Service>(_: Call<S>, _: Live) -> Handled<Raw> {
@@ -75,20 +112,28 @@ pub(crate) async fn live<S: Service>(_: Call<S>, _: Live) -> Handled<Raw> {
 
 pub(crate) async fn ready<S: Service>(call: Call<S>, Ready { max_lag }: Ready) -> Handled<Raw> {
     let Ok(readiness) = tokio::time::timeout(READINESS_TIMEOUT, call.api.readiness()).await else {
-        return Err(not_ready("timed out waiting for the node's readiness state".to_owned()));
+        return Err(not_ready(
+            "timed out waiting for the node's readiness state".to_owned(),
+        ));
     };
     let behind = readiness.behind_seconds;
     if !readiness.is_serving {
         return Err(not_ready("the node is not serving requests".to_owned()));
     }
     match max_lag {
-        Some(max) if behind > max => {
-            Err(not_ready(format!("replication lag is {behind} s, which exceeds max_lag of {max} s")))
-        }
+        Some(max) if behind > max => Err(not_ready(format!(
+            "replication lag is {behind} s, which exceeds max_lag of {max} s"
+        ))),
         _ => Ok(Reply::encoded("text/plain", "ready\n")),
     }
 }
 
 fn not_ready(detail: String) -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", "Not ready", detail).with_retry_after(1)
+    Problem::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "not-ready",
+        "Not ready",
+        detail,
+    )
+    .with_retry_after(1)
 }

@@ -24,7 +24,8 @@ use crate::service::{Caller, ListQuery, Page, Service, ViewJson};
 pub(crate) type Chunk = Page<Bytes>;
 
 /// Callback that reads the chunk following a position, with at most the given number of items.
-pub(crate) type ReadChunk = Box<dyn Fn(Position, usize) -> BoxFuture<'static, Result<Chunk, Problem>> + Send>;
+pub(crate) type ReadChunk =
+    Box<dyn Fn(Position, usize) -> BoxFuture<'static, Result<Chunk, Problem>> + Send>;
 
 /// State of a page that is being streamed to a client.
 struct PageWriter<S> {
@@ -128,14 +129,29 @@ impl<S: Service> PageWriter<S> {
 
     fn write_trailer(&self, text: &mut Vec<u8>) {
         let store = self.api.shared.hub.store_id();
-        let next = Value::from(self.next.map(|position| Cursor { store, position }.to_string()));
-        let behind = if self.is_index_behind { ",\"index_behind\":true" } else { "" };
-        text.extend_from_slice(format!("],\"next\":{next},\"total\":{}{behind}}}", self.total).as_bytes());
+        let next = Value::from(
+            self.next
+                .map(|position| Cursor { store, position }.to_string()),
+        );
+        let behind = if self.is_index_behind {
+            ",\"index_behind\":true"
+        } else {
+            ""
+        };
+        text.extend_from_slice(
+            format!("],\"next\":{next},\"total\":{}{behind}}}", self.total).as_bytes(),
+        );
     }
 
     /// Charges a chunk to the client's memory share until it has been sent.
     fn charge(&self, text: Vec<u8>) -> Result<Bytes, Problem> {
-        Ok(self.api.shared.pools.memory.acquire(&self.caller, text.len())?.attach(text.into()))
+        Ok(self
+            .api
+            .shared
+            .pools
+            .memory
+            .acquire(&self.caller, text.len())?
+            .attach(text.into()))
     }
 }
 
@@ -156,16 +172,33 @@ pub(crate) fn record_page<S: Service, T>(
     let (api, caller) = (call.api.clone(), call.caller.clone());
     async move {
         let first = read_records(&api, &caller, list, query.clone()).await?;
-        page_reply(&api, &caller, "{", query.limit, first, more_records(&api, &caller, list, query))
+        page_reply(
+            &api,
+            &caller,
+            "{",
+            query.limit,
+            first,
+            more_records(&api, &caller, list, query),
+        )
     }
 }
 
 /// Returns the callback that reads the remaining chunks of a page of records.
-pub(crate) fn more_records<S: Service>(api: &Api<S>, caller: &Caller, list: RecordList, query: ListQuery) -> ReadChunk {
+pub(crate) fn more_records<S: Service>(
+    api: &Api<S>,
+    caller: &Caller,
+    list: RecordList,
+    query: ListQuery,
+) -> ReadChunk {
     let (api, caller) = (api.clone(), caller.clone());
     Box::new(move |before, limit| {
         // A grouped list needs a full scan to know which items it has already returned.
-        let query = ListQuery { before: Some(before), limit, wants_total: query.is_grouped, ..query.clone() };
+        let query = ListQuery {
+            before: Some(before),
+            limit,
+            wants_total: query.is_grouped,
+            ..query.clone()
+        };
         let (api, caller) = (api.clone(), caller.clone());
         async move { read_records(&api, &caller, list, query).await }.boxed()
     })
@@ -178,7 +211,9 @@ async fn read_records<S: Service>(
     query: ListQuery,
 ) -> Result<Chunk, Problem> {
     let is_search = query.filter.needs_view() || query.indicator.is_some();
-    let _slot = is_search.then(|| api.shared.pools.searches.acquire(caller, 1)).transpose()?;
+    let _slot = is_search
+        .then(|| api.shared.pools.searches.acquire(caller, 1))
+        .transpose()?;
     let service = &api.shared.service;
     let (action, page) = match list {
         RecordList::Alerts => ("listAlerts", service.alerts(query).await?),
@@ -189,15 +224,42 @@ async fn read_records<S: Service>(
 }
 
 /// Converts a page of views into a chunk without copying their JSON, and audits them as read through `action`.
-pub(crate) fn to_chunk(service: &impl Service, caller: &Caller, action: &'static str, page: Page<ViewJson>) -> Chunk {
-    let grouped = page.items.iter().flat_map(|view| view.same_item.iter().copied());
-    audit_reads(service, caller, action, page.items.iter().map(|view| (view.id, view.summary.tlp)).chain(grouped));
+pub(crate) fn to_chunk(
+    service: &impl Service,
+    caller: &Caller,
+    action: &'static str,
+    page: Page<ViewJson>,
+) -> Chunk {
+    let grouped = page
+        .items
+        .iter()
+        .flat_map(|view| view.same_item.iter().copied());
+    audit_reads(
+        service,
+        caller,
+        action,
+        page.items
+            .iter()
+            .map(|view| (view.id, view.summary.tlp))
+            .chain(grouped),
+    );
     page.map(|view| Bytes::from_owner(view.json))
 }
 
 /// Validates the parameters of a list.
-pub(crate) fn list_query<S: Service>(call: &Call<S>, parameters: ListParameters) -> Result<ListQuery, Problem> {
-    let ListParameters { limit, cursor, since, grouped, id, indicator, filters } = parameters;
+pub(crate) fn list_query<S: Service>(
+    call: &Call<S>,
+    parameters: ListParameters,
+) -> Result<ListQuery, Problem> {
+    let ListParameters {
+        limit,
+        cursor,
+        since,
+        grouped,
+        id,
+        indicator,
+        filters,
+    } = parameters;
     Ok(ListQuery {
         limit: limit.unwrap_or_default().0,
         before: page_position(call, cursor)?,
@@ -209,20 +271,36 @@ pub(crate) fn list_query<S: Service>(call: &Call<S>, parameters: ListParameters)
         is_grouped: grouped,
         is_by_urgency: false,
         // Grouping scans the whole list, so read the page in one chunk instead of repeating the scan.
-        bytes_max: if grouped { PAGE_BYTES_MAX } else { PAGE_CHUNK_BYTES },
+        bytes_max: if grouped {
+            PAGE_BYTES_MAX
+        } else {
+            PAGE_CHUNK_BYTES
+        },
         wants_total: true,
     })
 }
 
 pub(crate) fn parse_filters(filters: &Filters) -> Result<Filter, Problem> {
-    Filter::parse(filters.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))).map_err(filter_problem)
+    Filter::parse(
+        filters
+            .0
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str())),
+    )
+    .map_err(filter_problem)
 }
 
 /// Returns the position of a page's cursor. Fails if the cursor was issued by a different store.
-pub(crate) fn page_position<S>(call: &Call<S>, cursor: Option<CursorText>) -> Result<Option<Position>, Problem> {
+pub(crate) fn page_position<S>(
+    call: &Call<S>,
+    cursor: Option<CursorText>,
+) -> Result<Option<Position>, Problem> {
     // Any position is valid for a page, so check only the store id.
-    let resolve =
-        |text: CursorText| text.0.parse::<Cursor>()?.resolve(call.api.shared.hub.store_id(), Position(u64::MAX));
+    let resolve = |text: CursorText| {
+        text.0
+            .parse::<Cursor>()?
+            .resolve(call.api.shared.hub.store_id(), Position(u64::MAX))
+    };
     cursor.map(resolve).transpose().map_err(cursor_problem)
 }
 

@@ -7,7 +7,10 @@ use crate::context::Call;
 use crate::response::{Handled, Reply};
 use crate::service::Service;
 
-pub(crate) async fn list<S: Service>(call: Call<S>, _: ListQuarantine) -> Handled<QuarantinedOrigins> {
+pub(crate) async fn list<S: Service>(
+    call: Call<S>,
+    _: ListQuarantine,
+) -> Handled<QuarantinedOrigins> {
     let items = call.service().quarantined(&call.caller).await?;
     Ok(Reply::json(&QuarantinedOrigins { items }))
 }
@@ -17,8 +20,12 @@ pub(crate) async fn add<S: Service>(
     QuarantineOrigin { body }: QuarantineOrigin,
 ) -> Handled<QuarantinedOrigins> {
     let detail = audit_detail(&body)?;
-    call.service().quarantine(&call.caller, &body.origin, body.reason.unwrap_or_default()).await?;
-    Ok(list(call, ListQuarantine {}).await?.with_audit_detail(detail))
+    call.service()
+        .quarantine(&call.caller, &body.origin, body.reason.unwrap_or_default())
+        .await?;
+    Ok(list(call, ListQuarantine {})
+        .await?
+        .with_audit_detail(detail))
 }
 
 pub(crate) async fn release<S: Service>(
@@ -27,11 +34,15 @@ pub(crate) async fn release<S: Service>(
 ) -> Handled<QuarantinedOrigins> {
     let detail = audit_detail(&body)?;
     call.service().release_origin(&body.origin).await?;
-    Ok(list(call, ListQuarantine {}).await?.with_audit_detail(detail))
+    Ok(list(call, ListQuarantine {})
+        .await?
+        .with_audit_detail(detail))
 }
 
 /// Validates the reason, and describes the request for the audit log.
 fn audit_detail(QuarantineBody { origin, reason }: &QuarantineBody) -> Result<String, Problem> {
-    let Some(reason) = reason else { return Ok(origin.clone()) };
+    let Some(reason) = reason else {
+        return Ok(origin.clone());
+    };
     check_reason(reason).map(|()| format!("{origin}: {reason}"))
 }

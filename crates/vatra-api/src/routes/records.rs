@@ -20,8 +20,14 @@ where
 {
     match outcome {
         Ok(receipt) => {
-            let current = if if_match.0.is_some() { read().await? } else { None };
-            Ok(current.iter().fold(Reply::json(&receipt), |reply, view| reply.with_header(ETAG, etag(view))))
+            let current = if if_match.0.is_some() {
+                read().await?
+            } else {
+                None
+            };
+            Ok(current.iter().fold(Reply::json(&receipt), |reply, view| {
+                reply.with_header(ETAG, etag(view))
+            }))
         }
         Err(error) if error.kind == ServiceErrorKind::Stale => {
             let current = read().await?;
@@ -30,7 +36,9 @@ where
                 Some(view) => etag(&view)
                     .parse()
                     .into_iter()
-                    .fold(problem.with_current(&view.json), |problem, tag| problem.with_header(ETAG, tag)),
+                    .fold(problem.with_current(&view.json), |problem, tag| {
+                        problem.with_header(ETAG, tag)
+                    }),
                 None => problem,
             })
         }
@@ -52,5 +60,7 @@ fn etag(view: &ViewJson) -> String {
 
 /// Completes the response to a create request with the record's location, and with status 201 if the record is new.
 pub(crate) fn located<T>(reply: Reply<T>, collection: &str, receipt: &Receipt) -> Reply<T> {
-    reply.created(receipt.created).with_header(LOCATION, format!("{collection}/{}", receipt.id))
+    reply
+        .created(receipt.created)
+        .with_header(LOCATION, format!("{collection}/{}", receipt.id))
 }

@@ -44,34 +44,102 @@ pub(crate) async fn lines<S: Service>(
     follow(call, query, Framing::Ndjson).await
 }
 
-async fn follow<S: Service, T>(call: Call<S>, query: StreamParameters, framing: Framing) -> Handled<T> {
+async fn follow<S: Service, T>(
+    call: Call<S>,
+    query: StreamParameters,
+    framing: Framing,
+) -> Handled<T> {
     let (start, filter) = (start(&query)?, parse_filters(&query.filters)?);
-    let StreamParameters { name, grouped: is_grouped, status_changes: wants_status, .. } = query;
+    let StreamParameters {
+        name,
+        grouped: is_grouped,
+        status_changes: wants_status,
+        ..
+    } = query;
     let (hub, clearance) = (&call.api.shared.hub, call.caller.clearance());
     let (subscription, changed) = match name {
         Some(name) => {
-            let opened = call.service().open_subscription(&call.caller, name.checked()?, start).await?;
+            let opened = call
+                .service()
+                .open_subscription(&call.caller, name.checked()?, start)
+                .await?;
             let subscription = hub
-                .subscribe(&opened.start, filter.with(&opened.filter).map_err(filter_problem)?, clearance)
+                .subscribe(
+                    &opened.start,
+                    filter.with(&opened.filter).map_err(filter_problem)?,
+                    clearance,
+                )
                 .map_err(subscribe_problem)?;
-            let subscription = opened.incomplete.into_iter().fold(subscription, Subscription::incomplete);
+            let subscription = opened
+                .incomplete
+                .into_iter()
+                .fold(subscription, Subscription::incomplete);
             // Grouping picks each item's representative alert by stream order, so flash alerts must not be reordered.
-            (if is_grouped { subscription } else { subscription.flash_first() }, opened.changed)
+            (
+                if is_grouped {
+                    subscription
+                } else {
+                    subscription.flash_first()
+                },
+                opened.changed,
+            )
         }
-        None => (hub.subscribe(&start, filter, clearance).map_err(subscribe_problem)?, std::future::pending().boxed()),
+        None => (
+            hub.subscribe(&start, filter, clearance)
+                .map_err(subscribe_problem)?,
+            std::future::pending().boxed(),
+        ),
     };
-    let subscription = if is_grouped { subscription.once_per_item() } else { subscription };
-    let subscription = if wants_status { subscription.with_node_changes() } else { subscription };
-    let writer = EventWriter { subscription, framing, needs_retry_field: framing == Framing::Sse, records: Vec::new() };
-    let action = if framing == Framing::Sse { "followStream" } else { "followStreamLines" };
-    let chunks =
-        stream::unfold((writer, call.api.clone(), call.caller.clone()), move |(mut writer, api, caller)| async move {
+    let subscription = if is_grouped {
+        subscription.once_per_item()
+    } else {
+        subscription
+    };
+    let subscription = if wants_status {
+        subscription.with_node_changes()
+    } else {
+        subscription
+    };
+    let writer = EventWriter {
+        subscription,
+        framing,
+        needs_retry_field: framing == Framing::Sse,
+        records: Vec::new(),
+    };
+    let action = if framing == Framing::Sse {
+        "followStream"
+    } else {
+        "followStreamLines"
+    };
+    let chunks = stream::unfold(
+        (writer, call.api.clone(), call.caller.clone()),
+        move |(mut writer, api, caller)| async move {
             let chunk = writer.next_chunk().await?;
-            audit_reads(&api.shared.service, &caller, action, writer.records.drain(..));
-            Some((Ok::<_, std::convert::Infallible>(chunk), (writer, api, caller)))
-        });
-    let body = Body::from_stream(chunks.take_until(changed).take_until(call.caller.clone().revoked()));
-    let reply = Reply::encoded(if framing == Framing::Sse { "text/event-stream" } else { NDJSON }, body);
+            audit_reads(
+                &api.shared.service,
+                &caller,
+                action,
+                writer.records.drain(..),
+            );
+            Some((
+                Ok::<_, std::convert::Infallible>(chunk),
+                (writer, api, caller),
+            ))
+        },
+    );
+    let body = Body::from_stream(
+        chunks
+            .take_until(changed)
+            .take_until(call.caller.clone().revoked()),
+    );
+    let reply = Reply::encoded(
+        if framing == Framing::Sse {
+            "text/event-stream"
+        } else {
+            NDJSON
+        },
+        body,
+    );
     // Disable response buffering in reverse proxies that support this header.
     Ok(reply.with_header(HeaderName::from_static("x-accel-buffering"), "no"))
 }
@@ -81,8 +149,14 @@ async fn follow<S: Service, T>(call: Call<S>, query: StreamParameters, framing: 
 /// `Last-Event-ID` overrides the query parameters, because a reconnecting browser repeats its original URL.
 fn start(query: &StreamParameters) -> Result<Start, Problem> {
     match (&query.last_event_id, &query.cursor, query.from) {
-        (_, Some(_), Some(_)) => Err(Problem::parameter("from", "from and cursor are mutually exclusive")),
-        (Some(last), _, _) => Ok(last.0.parse().map_or_else(Start::InvalidCursor, Start::After)),
+        (_, Some(_), Some(_)) => Err(Problem::parameter(
+            "from",
+            "from and cursor are mutually exclusive",
+        )),
+        (Some(last), _, _) => Ok(last
+            .0
+            .parse()
+            .map_or_else(Start::InvalidCursor, Start::After)),
         (None, Some(cursor), None) => cursor.0.parse().map(Start::After).map_err(cursor_problem),
         (None, None, Some(StreamStart::Beginning)) => Ok(Start::Beginning),
         (None, None, Some(StreamStart::Now) | None) => Ok(Start::Now),
@@ -107,12 +181,16 @@ impl EventWriter {
         if std::mem::take(&mut self.needs_retry_field) {
             first = [SSE_RETRY, &first[..]].concat().into();
         }
-        let Some(second) = self.try_next_frame() else { return Some(first) };
+        let Some(second) = self.try_next_frame() else {
+            return Some(first);
+        };
         let mut chunk = BytesMut::with_capacity(first.len().max(STREAM_CHUNK_BYTES) + second.len());
         chunk.extend_from_slice(&first);
         chunk.extend_from_slice(&second);
         while chunk.len() < STREAM_CHUNK_BYTES {
-            let Some(more) = self.try_next_frame() else { break };
+            let Some(more) = self.try_next_frame() else {
+                break;
+            };
             chunk.extend_from_slice(&more);
         }
         Some(chunk.freeze())
@@ -124,7 +202,11 @@ impl EventWriter {
     }
 
     fn frame(&mut self, event: &EncodedEvent) -> Bytes {
-        self.records.extend(event.visible_record().zip(event.summary().map(|summary| summary.tlp)));
+        self.records.extend(
+            event
+                .visible_record()
+                .zip(event.summary().map(|summary| summary.tlp)),
+        );
         match self.framing {
             Framing::Sse => event.sse(),
             Framing::Ndjson => event.line(),

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use vatra_api_types::routes::{ListSubmissions, Operation, ReadSubmission, RejectSubmission, ReleaseSubmission};
+use vatra_api_types::routes::{
+    ListSubmissions, Operation, ReadSubmission, RejectSubmission, ReleaseSubmission,
+};
 use vatra_api_types::{
-    Drafts, IfMatch, Problem, RejectBody, ReleaseBody, ServiceError, ServiceErrorKind, Submission, SubmissionId,
-    SubmissionState, Submissions,
+    Drafts, IfMatch, Problem, RejectBody, ReleaseBody, ServiceError, ServiceErrorKind, Submission,
+    SubmissionId, SubmissionState, Submissions,
 };
 use vatra_formats::origin::federation_id;
 use vatra_model::audience::check_addressable;
@@ -30,11 +32,20 @@ impl<S: Service> Api<S> {
     /// # Errors
     /// Fails, and stores nothing, if a draft has no external id, if more than 5,000 drafts or 64 MiB of this submitter
     /// would be waiting, or if the inbox cannot be written.
-    pub async fn submit_for_review(&self, submitter: &str, drafts: Vec<AlertDraft>) -> Result<(), Problem> {
-        let items = drafts.into_iter().map(|draft| Some((draft.external_id.clone()?, Some(draft))));
+    pub async fn submit_for_review(
+        &self,
+        submitter: &str,
+        drafts: Vec<AlertDraft>,
+    ) -> Result<(), Problem> {
+        let items = drafts
+            .into_iter()
+            .map(|draft| Some((draft.external_id.clone()?, Some(draft))));
         let items = items.collect::<Option<Items>>();
-        self.submit_items(submitter, items.ok_or_else(|| Problem::field("external_id", "external_id is missing"))?)
-            .await
+        self.submit_items(
+            submitter,
+            items.ok_or_else(|| Problem::field("external_id", "external_id is missing"))?,
+        )
+        .await
     }
 
     /// Removes the waiting drafts of the source `submitter` that have these external ids. For each that has an active
@@ -42,16 +53,31 @@ impl<S: Service> Api<S> {
     ///
     /// # Errors
     /// Fails like [`Api::submit_for_review`], or if the alerts cannot be read.
-    pub async fn submit_withdrawals(&self, submitter: &str, external_ids: Vec<String>) -> Result<(), Problem> {
-        self.submit_items(submitter, external_ids.into_iter().map(|id| (id, None)).collect()).await
+    pub async fn submit_withdrawals(
+        &self,
+        submitter: &str,
+        external_ids: Vec<String>,
+    ) -> Result<(), Problem> {
+        self.submit_items(
+            submitter,
+            external_ids.into_iter().map(|id| (id, None)).collect(),
+        )
+        .await
     }
 
     /// Removes the waiting submissions of the source `submitter` that have these external ids.
     ///
     /// # Errors
     /// Fails if the inbox cannot be written.
-    pub async fn discard_drafts(&self, submitter: &str, external_ids: Vec<String>) -> Result<(), Problem> {
-        let (source, items) = (submitter.to_owned(), Items::from_iter(external_ids.into_iter().map(|id| (id, None))));
+    pub async fn discard_drafts(
+        &self,
+        submitter: &str,
+        external_ids: Vec<String>,
+    ) -> Result<(), Problem> {
+        let (source, items) = (
+            submitter.to_owned(),
+            Items::from_iter(external_ids.into_iter().map(|id| (id, None))),
+        );
         let permit = self.shared.decisions.clone().acquire_owned().await;
         blocking(self.shared.inbox.clone(), move |storage| {
             let _permit = permit;
@@ -61,12 +87,25 @@ impl<S: Service> Api<S> {
     }
 
     async fn submit_items(&self, source: &str, items: Items) -> Result<(), Problem> {
-        let (service, permit) = (&self.shared.service, self.shared.decisions.clone().acquire_owned().await);
-        let withdrawn = BTreeSet::from_iter(items.iter().filter(|(_, draft)| draft.is_none()).map(|(id, _)| &**id));
+        let (service, permit) = (
+            &self.shared.service,
+            self.shared.decisions.clone().acquire_owned().await,
+        );
+        let withdrawn = BTreeSet::from_iter(
+            items
+                .iter()
+                .filter(|(_, draft)| draft.is_none())
+                .map(|(id, _)| &**id),
+        );
         let mut published = BTreeSet::new();
         if !withdrawn.is_empty() {
             let alerts = own_alerts(service, service.identity().member, withdrawn).await?;
-            published.extend(alerts.into_iter().filter(|it| !it.status.is_terminal()).filter_map(|it| it.external_id));
+            published.extend(
+                alerts
+                    .into_iter()
+                    .filter(|it| !it.status.is_terminal())
+                    .filter_map(|it| it.external_id),
+            );
         }
         let source = source.to_owned();
         blocking(self.shared.inbox.clone(), move |storage| {
@@ -77,10 +116,17 @@ impl<S: Service> Api<S> {
     }
 
     /// Stores the body of a TAXII request, and returns its status resource.
-    pub(crate) async fn submit_envelope(&self, caller: &Caller, body: Bytes) -> Result<Value, Problem> {
+    pub(crate) async fn submit_envelope(
+        &self,
+        caller: &Caller,
+        body: Bytes,
+    ) -> Result<Value, Problem> {
         let federation = federation_id(&self.shared.service.charter().await?.founding_hash);
         // A submission must not be replaced while it is being released.
-        let (permit, caller) = (self.shared.decisions.clone().acquire_owned().await, caller.clone());
+        let (permit, caller) = (
+            self.shared.decisions.clone().acquire_owned().await,
+            caller.clone(),
+        );
         blocking(self.shared.inbox.clone(), move |storage| {
             let _permit = permit;
             inbox::submit(storage, &caller, &federation, &body)
@@ -95,10 +141,18 @@ pub(crate) async fn list<S: Service>(call: Call<S>, _: ListSubmissions) -> Handl
     Ok(Reply::json(&Submissions { items }))
 }
 
-pub(crate) async fn read<S: Service>(call: Call<S>, ReadSubmission { submission }: ReadSubmission) -> Handled<Drafts> {
+pub(crate) async fn read<S: Service>(
+    call: Call<S>,
+    ReadSubmission { submission }: ReadSubmission,
+) -> Handled<Drafts> {
     let submission = pending_submission(&call.api, &call.caller, &submission).await?;
-    audit_submissions(&call, Operation::ReadSubmission, std::slice::from_ref(&submission));
-    let Parsed { items, left_out } = content(&call.api, submission.clone(), Some(Tlp::Green)).await?;
+    audit_submissions(
+        &call,
+        Operation::ReadSubmission,
+        std::slice::from_ref(&submission),
+    );
+    let Parsed { items, left_out } =
+        content(&call.api, submission.clone(), Some(Tlp::Green)).await?;
     let targets = Targets::find(
         call.service(),
         &call.api.shared.inbox,
@@ -107,9 +161,14 @@ pub(crate) async fn read<S: Service>(call: Call<S>, ReadSubmission { submission 
         items.iter().map(|(id, _)| id.as_str()).collect(),
     )
     .await?;
-    let mut parsed = Drafts { left_out, ..Drafts::default() };
+    let mut parsed = Drafts {
+        left_out,
+        ..Drafts::default()
+    };
     for (external_id, draft) in items {
-        parsed.changes.extend(targets.preview(&external_id, draft.as_ref().map(|draft| draft.tlp)));
+        parsed
+            .changes
+            .extend(targets.preview(&external_id, draft.as_ref().map(|draft| draft.tlp)));
         match draft {
             Some(draft) => parsed.drafts.push(json!(draft)),
             None => parsed.withdrawn.push(external_id),
@@ -133,10 +192,15 @@ pub(crate) async fn release<S: Service>(
     call: Call<S>,
     ReleaseSubmission { submission, body }: ReleaseSubmission,
 ) -> Handled<Submission> {
-    let ReleaseBody { audience, unlabelled_tlp } = body;
+    let ReleaseBody {
+        audience,
+        unlabelled_tlp,
+    } = body;
     let _permit = call.api.shared.decisions.clone().acquire_owned().await;
     let mut submission = pending_submission(&call.api, &call.caller, &submission).await?;
-    let items = content(&call.api, submission.clone(), unlabelled_tlp).await?.items;
+    let items = content(&call.api, submission.clone(), unlabelled_tlp)
+        .await?
+        .items;
     let (service, caller) = (call.service(), &call.caller);
     let targets = Targets::find(
         call.service(),
@@ -160,13 +224,23 @@ pub(crate) async fn release<S: Service>(
         let checked = async {
             let audience = service.preview_alert(caller, draft.clone()).await?.audience;
             let audience = audience.as_ref();
-            check_addressable(audience, service.identity().member, submission.may_address.as_deref())
-                .map_err(|error| targets.submitter_error(error))?;
+            check_addressable(
+                audience,
+                service.identity().member,
+                submission.may_address.as_deref(),
+            )
+            .map_err(|error| targets.submitter_error(error))?;
             targets.to_update(&external_id, audience)
         };
-        let target = checked.await.inspect_err(|_| targets.audit_refusal(service, &external_id, draft.tlp))?;
+        let target = checked
+            .await
+            .inspect_err(|_| targets.audit_refusal(service, &external_id, draft.tlp))?;
         label = label.max(target.map_or(draft.tlp, |alert| alert.tlp.max(draft.tlp)));
-        alerts.push(NewAlert { draft, nonce: None, on_existing: OnExisting::Update });
+        alerts.push(NewAlert {
+            draft,
+            nonce: None,
+            on_existing: OnExisting::Update,
+        });
     }
     if alerts.is_empty() && withdrawn.is_empty() {
         return Err(ServiceError::new(
@@ -177,9 +251,22 @@ pub(crate) async fn release<S: Service>(
         .into());
     }
     let mut receipts = Vec::new();
-    for alert in withdrawn.into_iter().filter(|alert| !alert.status.is_terminal()) {
+    for alert in withdrawn
+        .into_iter()
+        .filter(|alert| !alert.status.is_terminal())
+    {
         let reason = Some("Withdrawn by its source".to_owned());
-        receipts.push(service.close_alert(caller, alert.id, CloseAction::Cancel, reason, IfMatch::default()).await?);
+        receipts.push(
+            service
+                .close_alert(
+                    caller,
+                    alert.id,
+                    CloseAction::Cancel,
+                    reason,
+                    IfMatch::default(),
+                )
+                .await?,
+        );
         label = label.max(alert.tlp);
     }
     for receipt in service.create_alerts(caller, alerts).await {
@@ -188,27 +275,54 @@ pub(crate) async fn release<S: Service>(
     submission.tlp = label;
     submission.alerts = receipts.iter().map(|receipt| receipt.id).collect();
     receipts.retain(|receipt| !receipt.kept.is_empty());
-    submission.kept = receipts.into_iter().map(|receipt| (receipt.id.to_string(), receipt.kept)).collect();
-    decide(&call.api, submission, SubmissionState::Released, format!("released by {}", caller.name())).await
+    submission.kept = receipts
+        .into_iter()
+        .map(|receipt| (receipt.id.to_string(), receipt.kept))
+        .collect();
+    decide(
+        &call.api,
+        submission,
+        SubmissionState::Released,
+        format!("released by {}", caller.name()),
+    )
+    .await
 }
 
 pub(crate) async fn reject<S: Service>(
     call: Call<S>,
-    RejectSubmission { submission, body: RejectBody { reason } }: RejectSubmission,
+    RejectSubmission {
+        submission,
+        body: RejectBody { reason },
+    }: RejectSubmission,
 ) -> Handled<Submission> {
     vatra_model::schema::check::line("reason", &reason)?;
     let _permit = call.api.shared.decisions.clone().acquire_owned().await;
     let submission = pending_submission(&call.api, &call.caller, &submission).await?;
-    decide(&call.api, submission, SubmissionState::Rejected, format!("rejected by {}: {reason}", call.caller.name()))
-        .await
+    decide(
+        &call.api,
+        submission,
+        SubmissionState::Rejected,
+        format!("rejected by {}: {reason}", call.caller.name()),
+    )
+    .await
 }
 
-async fn content<S: Service>(api: &Api<S>, submission: Submission, unlabelled: Option<Tlp>) -> Result<Parsed, Problem> {
+async fn content<S: Service>(
+    api: &Api<S>,
+    submission: Submission,
+    unlabelled: Option<Tlp>,
+) -> Result<Parsed, Problem> {
     let federation = federation_id(&api.shared.service.charter().await?.founding_hash);
-    blocking(api.shared.inbox.clone(), move |storage| read_items(storage, &submission, &federation, unlabelled)).await
+    blocking(api.shared.inbox.clone(), move |storage| {
+        read_items(storage, &submission, &federation, unlabelled)
+    })
+    .await
 }
 
-async fn readable_submissions<S>(api: &Api<S>, caller: &Caller) -> Result<Vec<Submission>, Problem> {
+async fn readable_submissions<S>(
+    api: &Api<S>,
+    caller: &Caller,
+) -> Result<Vec<Submission>, Problem> {
     let mut all = blocking(api.shared.inbox.clone(), InboxStorage::list).await?;
     all.retain(|submission| submission.tlp <= caller.clearance());
     Ok(all)
@@ -216,8 +330,9 @@ async fn readable_submissions<S>(api: &Api<S>, caller: &Caller) -> Result<Vec<Su
 
 /// Audits the restricted submissions that a response discloses. A decided submission no longer has a title or drafts.
 fn audit_submissions<S: Service>(call: &Call<S>, operation: Operation, submissions: &[Submission]) {
-    let restricted =
-        submissions.iter().filter(|item| is_restricted(item.tlp) && item.state == SubmissionState::Pending);
+    let restricted = submissions
+        .iter()
+        .filter(|item| is_restricted(item.tlp) && item.state == SubmissionState::Pending);
     let ids = Vec::from_iter(restricted.map(|item| item.id.clone()));
     if !ids.is_empty() {
         audit_action(call.service(), &call.caller, operation, "done", ids);
@@ -225,17 +340,28 @@ fn audit_submissions<S: Service>(call: &Call<S>, operation: Operation, submissio
 }
 
 /// Returns the submission with this id. Fails with 409 if it has already been released or rejected.
-async fn pending_submission<S>(api: &Api<S>, caller: &Caller, id: &SubmissionId) -> Result<Submission, Problem> {
-    let id: uuid::Uuid = id.0.parse().map_err(|_| Problem::parameter("submission", "submission id must be a UUID"))?;
-    let found = readable_submissions(api, caller).await?.into_iter().find(|candidate| candidate.id == id.to_string());
+async fn pending_submission<S>(
+    api: &Api<S>,
+    caller: &Caller,
+    id: &SubmissionId,
+) -> Result<Submission, Problem> {
+    let id: uuid::Uuid =
+        id.0.parse()
+            .map_err(|_| Problem::parameter("submission", "submission id must be a UUID"))?;
+    let found = readable_submissions(api, caller)
+        .await?
+        .into_iter()
+        .find(|candidate| candidate.id == id.to_string());
     let submission = found.ok_or_else(|| {
         Problem::not_found("submission not found in this node's inbox")
             .with_remedy("list the inbox again; a newer version of a draft has another id")
     })?;
     match &submission.decision {
-        Some(decision) => {
-            Err(ServiceError::new(ServiceErrorKind::Conflict, format!("submission was already {decision}")).into())
-        }
+        Some(decision) => Err(ServiceError::new(
+            ServiceErrorKind::Conflict,
+            format!("submission was already {decision}"),
+        )
+        .into()),
         None => Ok(submission),
     }
 }
@@ -247,7 +373,20 @@ async fn decide<S>(
     decision: String,
 ) -> Handled<Submission> {
     // Do not keep the title of a restricted submission on disk in plaintext.
-    let title = if submission.tlp > Tlp::Green { String::new() } else { submission.title };
-    let decided = Submission { state, title, decided_at: Some(now()), decision: Some(decision), ..submission };
-    blocking(api.shared.inbox.clone(), move |storage| storage.decide(&decided).map(|()| Reply::json(&decided))).await
+    let title = if submission.tlp > Tlp::Green {
+        String::new()
+    } else {
+        submission.title
+    };
+    let decided = Submission {
+        state,
+        title,
+        decided_at: Some(now()),
+        decision: Some(decision),
+        ..submission
+    };
+    blocking(api.shared.inbox.clone(), move |storage| {
+        storage.decide(&decided).map(|()| Reply::json(&decided))
+    })
+    .await
 }

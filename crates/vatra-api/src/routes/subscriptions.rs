@@ -1,10 +1,12 @@
 //! Handlers for named subscriptions and sinks.
 
 use vatra_api_types::routes::{
-    AcknowledgeStream, DiscardDeadLetters, ListSubscriptions, PauseSubscription, PutSubscription, RemoveSubscription,
-    ReplaySubscription, ResumeSubscription,
+    AcknowledgeStream, DiscardDeadLetters, ListSubscriptions, PauseSubscription, PutSubscription,
+    RemoveSubscription, ReplaySubscription, ResumeSubscription,
 };
-use vatra_api_types::{NamedSubscription, Problem, Role, SinkKind, SubscriptionList, SubscriptionName};
+use vatra_api_types::{
+    NamedSubscription, Problem, Role, SinkKind, SubscriptionList, SubscriptionName,
+};
 use vatra_model::RecordId;
 use vatra_model::schema::enums::Tlp;
 use vatra_sinks::Sink;
@@ -14,7 +16,10 @@ use crate::context::Call;
 use crate::response::{Handled, Reply, cursor_problem};
 use crate::service::{Caller, Service, SubscriptionAction};
 
-pub(crate) async fn list<S: Service>(call: Call<S>, _: ListSubscriptions) -> Handled<SubscriptionList> {
+pub(crate) async fn list<S: Service>(
+    call: Call<S>,
+    _: ListSubscriptions,
+) -> Handled<SubscriptionList> {
     let is_visible = |item: &NamedSubscription| {
         call.caller.role() >= Role::Operator || item.token.as_deref() == Some(call.caller.name())
     };
@@ -30,12 +35,20 @@ pub(crate) async fn list<S: Service>(call: Call<S>, _: ListSubscriptions) -> Han
 
 pub(crate) async fn put<S: Service>(
     call: Call<S>,
-    PutSubscription { name, body: mut request }: PutSubscription,
+    PutSubscription {
+        name,
+        body: mut request,
+    }: PutSubscription,
 ) -> Handled<NamedSubscription> {
     let name = name.checked()?;
-    Filter::default().with(&request.filter).map_err(|error| Problem::field("filter", error.to_string()))?;
+    Filter::default()
+        .with(&request.filter)
+        .map_err(|error| Problem::field("filter", error.to_string()))?;
     if request.token.is_some() == request.sink.is_some() {
-        return Err(Problem::field("token", "exactly one of token and sink is required"));
+        return Err(Problem::field(
+            "token",
+            "exactly one of token and sink is required",
+        ));
     }
     if let Some(sink) = &request.sink {
         if sink.tlp > call.caller.clearance() {
@@ -48,7 +61,8 @@ pub(crate) async fn put<S: Service>(
         }
         if sink.audit && !request.filter.is_empty() {
             return Err(
-                Problem::field("filter", "an audit sink receives the whole audit log").with_remedy("remove the filter")
+                Problem::field("filter", "an audit sink receives the whole audit log")
+                    .with_remedy("remove the filter"),
             );
         }
         // Build the sink only to validate its configuration.
@@ -57,7 +71,12 @@ pub(crate) async fn put<S: Service>(
             request.filter.push("class=flash".to_owned());
         }
     }
-    Ok(Reply::json(&redact_for(&call.caller, call.service().put_subscription(&call.caller, name, request).await?)))
+    Ok(Reply::json(&redact_for(
+        &call.caller,
+        call.service()
+            .put_subscription(&call.caller, name, request)
+            .await?,
+    )))
 }
 
 pub(crate) async fn acknowledge<S: Service>(
@@ -66,7 +85,9 @@ pub(crate) async fn acknowledge<S: Service>(
 ) -> Handled<NamedSubscription> {
     let cursor: Cursor = body.cursor.0.parse().map_err(cursor_problem)?;
     let hub = &call.api.shared.hub;
-    cursor.resolve(hub.store_id(), hub.last_position()).map_err(cursor_problem)?;
+    cursor
+        .resolve(hub.store_id(), hub.last_position())
+        .map_err(cursor_problem)?;
     control(call, name, SubscriptionAction::Acknowledge(cursor)).await
 }
 
@@ -95,7 +116,14 @@ pub(crate) async fn discard<S: Service>(
     call: Call<S>,
     DiscardDeadLetters { name, body }: DiscardDeadLetters,
 ) -> Handled<NamedSubscription> {
-    control(call, name, SubscriptionAction::Discard { withdrawals: body.withdrawals }).await
+    control(
+        call,
+        name,
+        SubscriptionAction::Discard {
+            withdrawals: body.withdrawals,
+        },
+    )
+    .await
 }
 
 pub(crate) async fn remove<S: Service>(
@@ -111,24 +139,38 @@ async fn control<S: Service>(
     action: SubscriptionAction,
 ) -> Handled<NamedSubscription> {
     let name = name.checked()?;
-    let is_audit_sink =
-        |item: &NamedSubscription| item.name == name && item.sink.as_ref().is_some_and(|sink| sink.audit);
+    let is_audit_sink = |item: &NamedSubscription| {
+        item.name == name && item.sink.as_ref().is_some_and(|sink| sink.audit)
+    };
     // Otherwise a lesser token could stop the forwarding of its own actions.
-    if call.caller.role() >= Role::Operator && call.service().subscriptions().iter().any(is_audit_sink) {
+    if call.caller.role() >= Role::Operator
+        && call.service().subscriptions().iter().any(is_audit_sink)
+    {
         call.caller.check_role(Role::Admin)?;
         if call.caller.clearance() < Tlp::Red {
-            return Err(Problem::forbidden("changing an audit sink requires a token that is cleared for tlp red"));
+            return Err(Problem::forbidden(
+                "changing an audit sink requires a token that is cleared for tlp red",
+            ));
         }
     }
-    let subscription = call.service().control_subscription(&call.caller, name, action).await?;
+    let subscription = call
+        .service()
+        .control_subscription(&call.caller, name, action)
+        .await?;
     Ok(Reply::json(&redact_for(&call.caller, subscription)))
 }
 
 /// Replaces the record ids of dead letters with placeholders if the client's clearance is lower than the sink's.
 fn redact_for(caller: &Caller, mut subscription: NamedSubscription) -> NamedSubscription {
-    if let Some(sink) = subscription.sink.as_mut().filter(|sink| sink.tlp > caller.clearance()) {
+    if let Some(sink) = subscription
+        .sink
+        .as_mut()
+        .filter(|sink| sink.tlp > caller.clearance())
+    {
         let placeholders = (0_u128..).map(|number| RecordId(number.to_be_bytes()));
-        sink.dead_letters = placeholders.zip(std::mem::take(&mut sink.dead_letters).into_values()).collect();
+        sink.dead_letters = placeholders
+            .zip(std::mem::take(&mut sink.dead_letters).into_values())
+            .collect();
     }
     subscription
 }

@@ -32,7 +32,10 @@ impl<'s, S: Service> AuditGuard<'s, S> {
         let is_pending = match route.operation {
             // The console requests this route first after any kind of sign-in.
             Operation::ReadMe => true,
-            Operation::Login | Operation::BeginSso | Operation::CompleteSso | Operation::AcknowledgeStream => false,
+            Operation::Login
+            | Operation::BeginSso
+            | Operation::CompleteSso
+            | Operation::AcknowledgeStream => false,
             // These requests only read. A lookup audits the restricted alerts that it returns.
             Operation::LookUpIndicators | Operation::ExtractIndicators => false,
             _ => !call.request.method().is_safe(),
@@ -41,12 +44,27 @@ impl<'s, S: Service> AuditGuard<'s, S> {
             // Omit external ids, which could reveal the subject of a sealed alert.
             Operation::PutAlert => Vec::new(),
             Operation::FollowStream | Operation::FollowStreamLines => {
-                let name = call.query().and_then(|mut query| query.take::<String>("name"));
-                name.iter().flatten().map(|name| object_name(name)).collect()
+                let name = call
+                    .query()
+                    .and_then(|mut query| query.take::<String>("name"));
+                name.iter()
+                    .flatten()
+                    .map(|name| object_name(name))
+                    .collect()
             }
-            _ => call.params.iter().map(|(_, value)| object_name(value)).collect(),
+            _ => call
+                .params
+                .iter()
+                .map(|(_, value)| object_name(value))
+                .collect(),
         };
-        AuditGuard { state, route, caller: call.caller.clone(), objects, is_pending }
+        AuditGuard {
+            state,
+            route,
+            caller: call.caller.clone(),
+            objects,
+            is_pending,
+        }
     }
 
     /// Logs the outcome of the request. Malformed requests and requests for objects that do not exist are not logged.
@@ -58,11 +76,27 @@ impl<'s, S: Service> AuditGuard<'s, S> {
         match result {
             Ok(response) if !response.status().is_success() => {}
             // The node audits these itself, with the record ids.
-            Ok(_) if matches!(self.route.operation, Operation::CreateAlert | Operation::PutAlert) => {}
+            Ok(_)
+                if matches!(
+                    self.route.operation,
+                    Operation::CreateAlert | Operation::PutAlert
+                ) => {}
             Ok(response) if is_pending => {
-                let location = response.headers().get("location").and_then(|path| path.to_str().ok());
-                self.objects.extend(location.and_then(|path| path.rsplit('/').next()).map(str::to_owned));
-                self.objects.extend(response.extensions_mut().remove().map(|AuditDetail(detail)| detail));
+                let location = response
+                    .headers()
+                    .get("location")
+                    .and_then(|path| path.to_str().ok());
+                self.objects.extend(
+                    location
+                        .and_then(|path| path.rsplit('/').next())
+                        .map(str::to_owned),
+                );
+                self.objects.extend(
+                    response
+                        .extensions_mut()
+                        .remove()
+                        .map(|AuditDetail(detail)| detail),
+                );
                 self.log_action("done");
                 if self.requires(Role::Operator) {
                     self.state.service.flush_audit().await;
@@ -77,14 +111,21 @@ impl<'s, S: Service> AuditGuard<'s, S> {
                 StatusCode::NOT_FOUND => {
                     let (operation, path) = (self.route.operation, self.objects.first());
                     let Some(path) = path else { return };
-                    if let Some(object) = super::hidden_objects::find(self.state, &self.caller, operation, path).await {
+                    if let Some(object) =
+                        super::hidden_objects::find(self.state, &self.caller, operation, path).await
+                    {
                         self.objects = vec![object];
                         self.log("forbidden", AuditClass::Restricted);
                     }
                 }
                 // This response contains the current state of the record.
                 StatusCode::PRECONDITION_FAILED => {
-                    audit_reads_by_id(&self.state.service, &self.caller, "readCurrentVersion", self.record());
+                    audit_reads_by_id(
+                        &self.state.service,
+                        &self.caller,
+                        "readCurrentVersion",
+                        self.record(),
+                    );
                 }
                 status if status.is_server_error() && is_pending => self.log_action("unknown"),
                 _ => {}
@@ -113,12 +154,21 @@ impl<'s, S: Service> AuditGuard<'s, S> {
             Operation::ReadContact => "readContact",
             _ => return,
         };
-        let (service, Some(record)) = (&self.state.service, self.record()) else { return };
+        let (service, Some(record)) = (&self.state.service, self.record()) else {
+            return;
+        };
         // The history of a sealed alert can contain changes that were made under a stricter label than the current one.
         if self.route.operation == Operation::ReadAlertHistory
-            && service.summary_of(record).is_some_and(|summary| summary.is_sealed)
+            && service
+                .summary_of(record)
+                .is_some_and(|summary| summary.is_sealed)
         {
-            audit_reads(service, &self.caller, action, [(record, self.caller.clearance())]);
+            audit_reads(
+                service,
+                &self.caller,
+                action,
+                [(record, self.caller.clearance())],
+            );
         } else {
             audit_reads_by_id(service, &self.caller, action, [record]);
         }
@@ -129,15 +179,33 @@ impl<'s, S: Service> AuditGuard<'s, S> {
         let is_plausible = outcome == "done"
             || self.objects.is_empty()
             || self.requires(Role::Operator)
-            || self.record().is_some_and(|record| self.state.service.summary_of(record).is_some());
+            || self
+                .record()
+                .is_some_and(|record| self.state.service.summary_of(record).is_some());
         let is_essential = is_plausible && self.requires(Role::Contributor);
-        self.log(outcome, if is_essential { AuditClass::Essential } else { AuditClass::Routine });
+        self.log(
+            outcome,
+            if is_essential {
+                AuditClass::Essential
+            } else {
+                AuditClass::Routine
+            },
+        );
     }
 
     fn log_refusal(&mut self, outcome: &'static str) {
-        let summary = self.record().and_then(|record| self.state.service.summary_of(record));
+        let summary = self
+            .record()
+            .and_then(|record| self.state.service.summary_of(record));
         let is_restricted = summary.is_some_and(|summary| is_restricted(summary.tlp));
-        self.log(outcome, if is_restricted { AuditClass::Restricted } else { AuditClass::Routine });
+        self.log(
+            outcome,
+            if is_restricted {
+                AuditClass::Restricted
+            } else {
+                AuditClass::Routine
+            },
+        );
     }
 
     fn log(&mut self, outcome: &'static str, class: AuditClass) {
@@ -145,9 +213,15 @@ impl<'s, S: Service> AuditGuard<'s, S> {
             Operation::ReadMe => "signIn".to_owned(),
             operation => operation.id(),
         };
-        let event =
-            AuditEvent { actor: self.caller.actor(), action, outcome, subjects: std::mem::take(&mut self.objects) };
-        self.state.service.audit_request(event, class, self.caller.source());
+        let event = AuditEvent {
+            actor: self.caller.actor(),
+            action,
+            outcome,
+            subjects: std::mem::take(&mut self.objects),
+        };
+        self.state
+            .service
+            .audit_request(event, class, self.caller.source());
     }
 }
 
@@ -165,7 +239,9 @@ fn object_name(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
     match text.parse::<RecordId>() {
         Ok(record) => record.to_string(),
-        Err(_) if text.len() <= PARAMETER_BYTES_MAX && text.bytes().all(is_plain) => text.to_owned(),
+        Err(_) if text.len() <= PARAMETER_BYTES_MAX && text.bytes().all(is_plain) => {
+            text.to_owned()
+        }
         Err(_) => "(invalid)".to_owned(),
     }
 }

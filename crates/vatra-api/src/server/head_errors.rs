@@ -30,14 +30,24 @@ pub(super) struct HeadErrorRewriter<T> {
 
 impl<T> HeadErrorRewriter<T> {
     pub(super) fn new(io: T) -> HeadErrorRewriter<T> {
-        HeadErrorRewriter { io, is_at_start: true, replacement: Bytes::new(), has_partial_request: false }
+        HeadErrorRewriter {
+            io,
+            is_at_start: true,
+            replacement: Bytes::new(),
+            has_partial_request: false,
+        }
     }
 
     /// Returns a 408 response if the client has started a request, or `None` if the connection was idle.
     pub(super) fn timeout_response(&self) -> Option<Bytes> {
         let detail = "timed out waiting for the request line and headers";
         self.has_partial_request.then(|| {
-            raw_problem_response(&Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Request timeout", detail))
+            raw_problem_response(&Problem::new(
+                StatusCode::REQUEST_TIMEOUT,
+                "timeout",
+                "Request timeout",
+                detail,
+            ))
         })
     }
 }
@@ -45,18 +55,25 @@ impl<T> HeadErrorRewriter<T> {
 /// Returns the replacement for an empty 400, 414 or 431 response from hyper, or `None` for any other bytes.
 fn replacement_for(response: &[u8]) -> Option<Bytes> {
     let status = response.strip_prefix(b"HTTP/1.1 ")?.get(..3)?;
-    let has_no_body =
-        response.windows(21).take(256).any(|part| part.eq_ignore_ascii_case(b"\r\ncontent-length: 0\r\n"));
+    let has_no_body = response
+        .windows(21)
+        .take(256)
+        .any(|part| part.eq_ignore_ascii_case(b"\r\ncontent-length: 0\r\n"));
     let too_large = |status, subject: &str| {
-        let detail =
-            format!("{subject} is too large: the request line and headers may total at most {HEADER_BYTES_MAX} bytes");
-        Problem::new(status, "too-large", "Request too large", detail).with_limit(HEADER_BYTES_MAX as u64)
+        let detail = format!(
+            "{subject} is too large: the request line and headers may total at most {HEADER_BYTES_MAX} bytes"
+        );
+        Problem::new(status, "too-large", "Request too large", detail)
+            .with_limit(HEADER_BYTES_MAX as u64)
     };
     let problem = match status {
         _ if !has_no_body => return None,
         b"400" => Problem::bad_request("request line or header is not valid HTTP/1.1"),
         b"414" => too_large(StatusCode::URI_TOO_LONG, "request URI"),
-        b"431" => too_large(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "request header section"),
+        b"431" => too_large(
+            StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            "request header section",
+        ),
         _ => return None,
     };
     Some(raw_problem_response(&problem))
@@ -64,9 +81,16 @@ fn replacement_for(response: &[u8]) -> Option<Bytes> {
 
 impl<T: AsyncWrite + Unpin> HeadErrorRewriter<T> {
     /// Writes `parts`, or their replacement. The first part must not be empty.
-    fn write(&mut self, context: &mut Context<'_>, parts: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn write(
+        &mut self,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         if self.is_at_start && self.replacement.is_empty() {
-            self.replacement = parts.first().and_then(|part| replacement_for(part)).unwrap_or_default();
+            self.replacement = parts
+                .first()
+                .and_then(|part| replacement_for(part))
+                .unwrap_or_default();
         }
         self.has_partial_request = false;
         if self.replacement.is_empty() {
@@ -100,7 +124,11 @@ impl<T: AsyncRead + Unpin> AsyncRead for HeadErrorRewriter<T> {
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for HeadErrorRewriter<T> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.write(context, &[IoSlice::new(bytes)])
     }
 

@@ -43,7 +43,15 @@ const PREFIX_ROUTES: &[Route] = &[
 
 const fn prefix_route(path: &'static str, operation: Operation) -> Route {
     let (access, class) = (Access::Role(Role::Subscriber), RequestClass::Standard);
-    Route { method: Method::GET, path, access, operation, class, summary: "", describe: |_| {} }
+    Route {
+        method: Method::GET,
+        path,
+        access,
+        operation,
+        class,
+        summary: "",
+        describe: |_| {},
+    }
 }
 
 impl<S: Service> Api<S> {
@@ -52,23 +60,27 @@ impl<S: Service> Api<S> {
     pub(crate) fn router(&self) -> Router {
         let mut paths: BTreeMap<&str, MethodRouter<Api<S>>> = BTreeMap::new();
         let handler = |route| {
-            move |State(api): State<Api<S>>, params: Result<RawPathParams, RawPathParamsRejection>, request: Request| {
-                api.handle(route, params, request)
-            }
+            move |State(api): State<Api<S>>,
+                  params: Result<RawPathParams, RawPathParamsRejection>,
+                  request: Request| { api.handle(route, params, request) }
         };
         for &route in ROUTES {
-            let filter =
-                MethodFilter::try_from(route.method.clone()).expect("the route table uses only standard methods");
+            let filter = MethodFilter::try_from(route.method.clone())
+                .expect("the route table uses only standard methods");
             let methods = paths.remove(route.path).unwrap_or_default();
             paths.insert(route.path, methods.merge(on(filter, handler(route))));
         }
         let mut router = Router::new();
         for (path, methods) in paths {
             let allowed = allowed_methods(path);
-            let other_method = async move |State(api): State<Api<S>>, method: Method, headers: HeaderMap| {
-                let preflight = (method == Method::OPTIONS).then(|| api.shared.origins.preflight(&headers, &allowed));
-                preflight.flatten().ok_or_else(|| problem_response(&Problem::method_not_allowed(&allowed)))
-            };
+            let other_method =
+                async move |State(api): State<Api<S>>, method: Method, headers: HeaderMap| {
+                    let preflight = (method == Method::OPTIONS)
+                        .then(|| api.shared.origins.preflight(&headers, &allowed));
+                    preflight
+                        .flatten()
+                        .ok_or_else(|| problem_response(&Problem::method_not_allowed(&allowed)))
+                };
             router = router.route(path, methods.fallback(other_method));
         }
         for tree in PREFIX_ROUTES {
@@ -76,7 +88,10 @@ impl<S: Service> Api<S> {
                 router = router.route(&format!("{}{end}", tree.path), any(handler(tree)));
             }
         }
-        router.merge(crate::console::router()).fallback(no_such_route).with_state(self.clone())
+        router
+            .merge(crate::console::router())
+            .fallback(no_such_route)
+            .with_state(self.clone())
     }
 
     /// Handles a request to `route`, converting errors and panics into responses.
@@ -93,7 +108,9 @@ impl<S: Service> Api<S> {
         let started = Instant::now();
         let shared = Arc::clone(&self.shared);
         let cors_headers = shared.origins.response_headers(request.headers());
-        let outcome = AssertUnwindSafe(self.authenticate_and_execute(route, params, request)).catch_unwind().await;
+        let outcome = AssertUnwindSafe(self.authenticate_and_execute(route, params, request))
+            .catch_unwind()
+            .await;
         let mut response = match outcome {
             Ok(Ok(response)) => response,
             Ok(Err(problem)) => {
@@ -113,12 +130,15 @@ impl<S: Service> Api<S> {
             }
         };
         if accepts_basic_auth && response.status() == StatusCode::UNAUTHORIZED {
-            response
-                .headers_mut()
-                .append("www-authenticate", axum::http::HeaderValue::from_static("Basic realm=\"vatra\""));
+            response.headers_mut().append(
+                "www-authenticate",
+                axum::http::HeaderValue::from_static("Basic realm=\"vatra\""),
+            );
         }
         response.headers_mut().extend(cors_headers);
-        shared.metrics.observe(route, response.status(), started.elapsed());
+        shared
+            .metrics
+            .observe(route, response.status(), started.elapsed());
         response
     }
 
@@ -131,27 +151,49 @@ impl<S: Service> Api<S> {
     ) -> Result<Response, Problem> {
         let shared = Arc::clone(&self.shared);
         let uri = (route.operation == Operation::Feed).then(|| request.uri().clone());
-        let is_token_in_url = uri.is_some_and(|uri| parameter_as_bearer(&uri, request.headers_mut()).is_some());
+        let is_token_in_url =
+            uri.is_some_and(|uri| parameter_as_bearer(&uri, request.headers_mut()).is_some());
         let connection: Option<Connection> = request.extensions().get().cloned();
         let is_encrypted = connection.as_ref().is_some_and(Connection::is_encrypted);
         let source = connection.as_ref().map(Connection::source);
-        shared.origins.check(request.headers(), is_encrypted).inspect_err(|_| {
-            audit_failed_authentication(&shared.service, source, route.operation, "origin not allowed");
-        })?;
+        shared
+            .origins
+            .check(request.headers(), is_encrypted)
+            .inspect_err(|_| {
+                audit_failed_authentication(
+                    &shared.service,
+                    source,
+                    route.operation,
+                    "origin not allowed",
+                );
+            })?;
         let caller = match route.access {
             Access::Open => Caller::new("", Role::Subscriber, Tlp::Clear),
-            Access::Role(_) => shared.authenticate_client(route, request.headers(), connection).await?,
+            Access::Role(_) => {
+                shared
+                    .authenticate_client(route, request.headers(), connection)
+                    .await?
+            }
         };
         // Proxies and resolvers log URLs, so do not let operators get used to putting a powerful token there.
         if is_token_in_url && caller.role() > Role::Subscriber {
             let problem = Problem::forbidden("only a subscriber token may be sent in the URL");
-            return Err(
-                problem.with_remedy("revoke this token, and create one with `vatra token add --role subscriber`")
-            );
+            return Err(problem.with_remedy(
+                "revoke this token, and create one with `vatra token add --role subscriber`",
+            ));
         }
         let params = params.map_err(|_| Problem::bad_request("request path is not valid UTF-8"))?;
-        let params = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let call = Call { api: self, caller: caller.connected_from(source), params, request, body: None };
+        let params = params
+            .iter()
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        let call = Call {
+            api: self,
+            caller: caller.connected_from(source),
+            params,
+            request,
+            body: None,
+        };
         let audit = AuditGuard::begin(&shared, route, &call);
         let mut result = with_source(source, Api::execute(&shared, route, call)).await;
         audit.end(&mut result).await;
@@ -159,10 +201,16 @@ impl<S: Service> Api<S> {
     }
 
     /// Checks the client's role, applies the route's concurrency limit and timeout, and runs the handler.
-    async fn execute(shared: &ApiState<S>, route: &Route, mut call: Call<S>) -> Result<Response, Problem> {
+    async fn execute(
+        shared: &ApiState<S>,
+        route: &Route,
+        mut call: Call<S>,
+    ) -> Result<Response, Problem> {
         let caller = call.caller.clone();
         if let Access::Role(role) = route.access
-            && let Err(problem) = caller.check_role(role).and_then(|()| caller.check_operation(route.operation))
+            && let Err(problem) = caller
+                .check_role(role)
+                .and_then(|()| caller.check_operation(route.operation))
         {
             shared.metrics.auth_rejections.inc();
             return Err(problem);
@@ -183,14 +231,22 @@ impl<S: Service> Api<S> {
                 let slot = shared.pools.subscribers.acquire(&caller, 1)?;
                 let response = dispatch(call, route.operation).await?;
                 // The body owns the slot, so the slot is released when the stream ends.
-                return Ok(response.map(|body| Body::new(body.map_frame(move |frame| slot.while_held(frame)))));
+                return Ok(response
+                    .map(|body| Body::new(body.map_frame(move |frame| slot.while_held(frame)))));
             }
         };
-        match tokio::time::timeout(shared.config.request_timeout, dispatch(call, route.operation)).await {
+        match tokio::time::timeout(
+            shared.config.request_timeout,
+            dispatch(call, route.operation),
+        )
+        .await
+        {
             Ok(result) => shared.pools.charge_response(&caller, result?).await,
             Err(_elapsed) => {
                 let seconds = shared.config.request_timeout.as_secs();
-                let detail = format!("request timed out after {seconds} s; a write may or may not have been committed");
+                let detail = format!(
+                    "request timed out after {seconds} s; a write may or may not have been committed"
+                );
                 Err(Problem::busy(detail).with_remedy("retry with the same Idempotency-Key"))
             }
         }
@@ -230,13 +286,29 @@ impl<S: Service> ApiState<S> {
 
 impl Pools {
     /// Charges a large buffered response to the client's memory share until it has been sent.
-    async fn charge_response(&self, caller: &Caller, response: Response) -> Result<Response, Problem> {
-        let bytes = response.body().size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-        let Some(bytes) = bytes.filter(|bytes| *bytes > SMALL_RESPONSE_BYTES) else { return Ok(response) };
+    async fn charge_response(
+        &self,
+        caller: &Caller,
+        response: Response,
+    ) -> Result<Response, Problem> {
+        let bytes = response
+            .body()
+            .size_hint()
+            .exact()
+            .and_then(|bytes| usize::try_from(bytes).ok());
+        let Some(bytes) = bytes.filter(|bytes| *bytes > SMALL_RESPONSE_BYTES) else {
+            return Ok(response);
+        };
         let share = self.memory.acquire(caller, bytes)?;
         let (head, body) = response.into_parts();
-        let body = body.collect().await.map_err(|_| Problem::fault("failed to read the response body"))?;
-        Ok(Response::from_parts(head, share.attach(body.to_bytes()).into()))
+        let body = body
+            .collect()
+            .await
+            .map_err(|_| Problem::fault("failed to read the response body"))?;
+        Ok(Response::from_parts(
+            head,
+            share.attach(body.to_bytes()).into(),
+        ))
     }
 }
 
@@ -268,11 +340,18 @@ async fn run<S: Service, E: Endpoint, F: Future<Output = Handled<E::Response>>>(
 }
 
 fn allowed_methods(path: &str) -> String {
-    let methods: Vec<&str> = ROUTES.iter().filter(|route| route.path == path).map(|r| r.method.as_str()).collect();
+    let methods: Vec<&str> = ROUTES
+        .iter()
+        .filter(|route| route.path == path)
+        .map(|r| r.method.as_str())
+        .collect();
     methods.join(", ")
 }
 
 async fn no_such_route(uri: Uri) -> Response {
     let path: String = uri.path().chars().take(120).collect();
-    problem_response(&Problem::not_found(format!("no route matches {path}")).with_remedy("see /api/v1/openapi.json"))
+    problem_response(
+        &Problem::not_found(format!("no route matches {path}"))
+            .with_remedy("see /api/v1/openapi.json"),
+    )
 }

@@ -19,7 +19,11 @@ pub(super) struct StallGuard<T> {
 
 impl<T: Unpin> StallGuard<T> {
     pub(super) fn new(io: T, timeout: Duration) -> StallGuard<T> {
-        StallGuard { io, timeout, timer: None }
+        StallGuard {
+            io,
+            timeout,
+            timer: None,
+        }
     }
 
     pub(super) fn into_inner(self) -> T {
@@ -34,7 +38,11 @@ impl<T: Unpin> StallGuard<T> {
     }
 
     /// Passes a completed write through. For a blocked write, runs the stall timer and fails when it expires.
-    fn check_stall<R>(&mut self, context: &mut Context<'_>, written: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
+    fn check_stall<R>(
+        &mut self,
+        context: &mut Context<'_>,
+        written: Poll<io::Result<R>>,
+    ) -> Poll<io::Result<R>> {
         if written.is_ready() {
             self.timer = None;
             return written;
@@ -42,7 +50,10 @@ impl<T: Unpin> StallGuard<T> {
         let timeout = self.timeout;
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
         ready!(timer.as_mut().poll(context));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "client stopped reading the response")))
+        Poll::Ready(Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "client stopped reading the response",
+        )))
     }
 }
 
@@ -61,7 +72,11 @@ impl<T: Read + Unpin> Read for StallGuard<T> {
 }
 
 impl<T: Write + Unpin> Write for StallGuard<T> {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.io).poll_write(context, bytes);
         self.check_stall(context, written)
     }

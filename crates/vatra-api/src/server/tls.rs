@@ -92,8 +92,16 @@ impl Tls {
     /// failure, and loading is retried at every check.
     #[must_use]
     pub fn open(files: TlsFiles) -> Tls {
-        let state = TlsState { loaded: None, versions: Vec::new(), checked_at: Instant::now(), error: None };
-        let tls = Tls { files, state: Mutex::new(state) };
+        let state = TlsState {
+            loaded: None,
+            versions: Vec::new(),
+            checked_at: Instant::now(),
+            error: None,
+        };
+        let tls = Tls {
+            files,
+            state: Mutex::new(state),
+        };
         tls.refresh();
         tls
     }
@@ -107,7 +115,10 @@ impl Tls {
     /// Returns the start and end of the served certificate's validity period, or `None` if no certificate has loaded.
     #[must_use]
     pub fn validity(&self) -> Option<(WallMs, WallMs)> {
-        self.current().loaded.as_ref().map(|loaded| (loaded.not_before, loaded.not_after))
+        self.current()
+            .loaded
+            .as_ref()
+            .map(|loaded| (loaded.not_before, loaded.not_after))
     }
 
     /// Returns the error from the latest attempt to load the files. The previous certificate, if any, remains in use.
@@ -119,7 +130,10 @@ impl Tls {
     /// Returns the configuration for a new connection, or `None` if no certificate has loaded. It may read the files.
     #[must_use]
     pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
-        self.current().loaded.as_ref().map(|loaded| Arc::clone(&loaded.config))
+        self.current()
+            .loaded
+            .as_ref()
+            .map(|loaded| Arc::clone(&loaded.config))
     }
 
     /// Checks the files immediately and reloads them if they have changed.
@@ -151,7 +165,10 @@ impl Tls {
             Err(error) => {
                 let error = Some(error.to_string());
                 if error != current.error {
-                    tracing::warn!(error, "failed to load TLS certificate, keeping the previous one if any");
+                    tracing::warn!(
+                        error,
+                        "failed to load TLS certificate, keeping the previous one if any"
+                    );
                 }
                 current.error = error;
             }
@@ -160,17 +177,28 @@ impl Tls {
     }
 
     /// Performs the TLS handshake. Returns `None` if it fails. A plaintext HTTP client receives a 400 response.
-    pub(super) async fn accept(self: Arc<Tls>, mut stream: TcpStream) -> Option<TlsStream<TcpStream>> {
+    pub(super) async fn accept(
+        self: Arc<Tls>,
+        mut stream: TcpStream,
+    ) -> Option<TlsStream<TcpStream>> {
         let mut first = [0];
-        stream.peek(&mut first).await.ok().filter(|bytes| *bytes == 1)?;
+        stream
+            .peek(&mut first)
+            .await
+            .ok()
+            .filter(|bytes| *bytes == 1)?;
         if first != [HANDSHAKE] {
             let problem = Problem::bad_request("this port requires TLS: use https://");
             let _best_effort = stream.write_all(&raw_problem_response(&problem)).await;
             return None;
         }
-        let config = tokio::task::spawn_blocking(move || self.server_config()).await.ok()??;
+        let config = tokio::task::spawn_blocking(move || self.server_config())
+            .await
+            .ok()??;
         let handshake = TlsAcceptor::from(config).accept(stream).await;
-        handshake.inspect_err(|error| tracing::debug!(%error, "TLS handshake with API client failed")).ok()
+        handshake
+            .inspect_err(|error| tracing::debug!(%error, "TLS handshake with API client failed"))
+            .ok()
     }
 }
 
@@ -180,14 +208,23 @@ impl TlsFiles {
             let file = fs::metadata(path).ok()?;
             Some((file.ctime(), file.ctime_nsec(), file.ino()))
         };
-        [&self.certificate, &self.key].into_iter().chain(&self.client_ca).map(version).collect()
+        [&self.certificate, &self.key]
+            .into_iter()
+            .chain(&self.client_ca)
+            .map(version)
+            .collect()
     }
 
     fn load(&self) -> Result<LoadedConfig, TlsError> {
         let chain = certificates(&self.certificate)?;
-        let (not_before, not_after) = validity(&chain[0]).map_err(|reason| file_error(&self.certificate, reason))?;
-        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?)
-            .map_err(|error| file_error(&self.key, format!("no valid PEM private key found: {error}")))?;
+        let (not_before, not_after) =
+            validity(&chain[0]).map_err(|reason| file_error(&self.certificate, reason))?;
+        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?).map_err(|error| {
+            file_error(
+                &self.key,
+                format!("no valid PEM private key found: {error}"),
+            )
+        })?;
         let provider = Arc::new(ring::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
@@ -197,32 +234,53 @@ impl TlsFiles {
             Some(file) => {
                 let mut roots = RootCertStore::empty();
                 for certificate in certificates(file)? {
-                    roots.add(certificate).map_err(|error| file_error(file, error))?;
+                    roots
+                        .add(certificate)
+                        .map_err(|error| file_error(file, error))?;
                 }
-                let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
-                builder.with_client_cert_verifier(verifier.map_err(|error| file_error(file, error))?)
+                let verifier =
+                    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+                builder
+                    .with_client_cert_verifier(verifier.map_err(|error| file_error(file, error))?)
             }
         };
-        let mut config = builder.with_single_cert(chain, key).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => file_error(
-                &self.key,
-                format!("private key does not match the certificate in {}", self.certificate.display()),
-            ),
-            error => file_error(&self.certificate, error),
-        })?;
+        let mut config = builder
+            .with_single_cert(chain, key)
+            .map_err(|error| match error {
+                rustls::Error::InconsistentKeys(_) => file_error(
+                    &self.key,
+                    format!(
+                        "private key does not match the certificate in {}",
+                        self.certificate.display()
+                    ),
+                ),
+                error => file_error(&self.certificate, error),
+            })?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(LoadedConfig { config: Arc::new(config), not_before, not_after })
+        Ok(LoadedConfig {
+            config: Arc::new(config),
+            not_before,
+            not_after,
+        })
     }
 }
 
 fn file_error(file: &Path, reason: impl ToString) -> TlsError {
-    TlsError { file: file.to_owned(), reason: reason.to_string() }
+    TlsError {
+        file: file.to_owned(),
+        reason: reason.to_string(),
+    }
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
-    let bytes = fs::metadata(file).map_err(|error| file_error(file, error))?.len();
+    let bytes = fs::metadata(file)
+        .map_err(|error| file_error(file, error))?
+        .len();
     if bytes > FILE_BYTES_MAX {
-        return Err(file_error(file, format!("PEM file is too large: {bytes} bytes, maximum {FILE_BYTES_MAX}")));
+        return Err(file_error(
+            file,
+            format!("PEM file is too large: {bytes} bytes, maximum {FILE_BYTES_MAX}"),
+        ));
     }
     fs::read(file).map_err(|error| file_error(file, error))
 }
@@ -234,13 +292,20 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     match chain {
         Ok(chain) if !chain.is_empty() => Ok(chain),
         Ok(_) => Err(file_error(file, "no PEM certificate found")),
-        Err(error) => Err(file_error(file, format!("no valid PEM certificate found: {error}"))),
+        Err(error) => Err(file_error(
+            file,
+            format!("no valid PEM certificate found: {error}"),
+        )),
     }
 }
 
 fn validity(certificate: &CertificateDer<'_>) -> Result<(WallMs, WallMs), String> {
-    let parsed = CertificateInner::<Raw>::from_der(certificate).map_err(|error| error.to_string())?;
+    let parsed =
+        CertificateInner::<Raw>::from_der(certificate).map_err(|error| error.to_string())?;
     let to_wall_ms = |time: Time| WallMs(time.to_unix_duration().as_secs().saturating_mul(1000));
     let validity = parsed.tbs_certificate().validity();
-    Ok((to_wall_ms(validity.not_before), to_wall_ms(validity.not_after)))
+    Ok((
+        to_wall_ms(validity.not_before),
+        to_wall_ms(validity.not_after),
+    ))
 }

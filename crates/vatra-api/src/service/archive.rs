@@ -58,7 +58,11 @@ pub trait Archive: Send + Sync {
     ///
     /// # Errors
     /// Returns an error if the disk read fails.
-    fn read(&self, entry: &ArchiveEntry, clearance: Tlp) -> Result<Option<ExportedRecord>, ServiceError>;
+    fn read(
+        &self,
+        entry: &ArchiveEntry,
+        clearance: Tlp,
+    ) -> Result<Option<ExportedRecord>, ServiceError>;
 }
 
 /// Query for [`Archive::select`].
@@ -114,7 +118,10 @@ impl EventUuids {
 
     /// Returns the source UUID of `record` if its event keeps it.
     pub(crate) fn kept(&self, record: RecordId) -> Option<Uuid> {
-        self.sources.get(&record).copied().filter(|source| self.holder(*source) == Some(record))
+        self.sources
+            .get(&record)
+            .copied()
+            .filter(|source| self.holder(*source) == Some(record))
     }
 
     pub(crate) fn of(&self, record: RecordId) -> Uuid {
@@ -128,7 +135,9 @@ impl EventUuids {
 
     /// Returns whether `record` is a copy of an event that `member` has imported.
     pub(crate) fn is_imported_by(&self, record: RecordId, member: MemberCode) -> bool {
-        self.sources.get(&record).is_some_and(|source| self.importers.contains(&(*source, member)))
+        self.sources
+            .get(&record)
+            .is_some_and(|source| self.importers.contains(&(*source, member)))
     }
 }
 
@@ -154,7 +163,9 @@ pub struct ArchiveEntry {
 impl ArchiveEntry {
     /// Returns whether an exported object with this UUID could belong to the record, judging by the id prefix.
     pub(crate) fn may_contain(&self, uuid: &Uuid) -> bool {
-        self.record.0.starts_with(&uuid.as_bytes()[..RECORD_PREFIX_BYTES])
+        self.record
+            .0
+            .starts_with(&uuid.as_bytes()[..RECORD_PREFIX_BYTES])
     }
 }
 
@@ -172,12 +183,23 @@ impl ExportedRecord {
     /// Returns the id and label of the record that was read for `entry`. A tombstone has the label of the record that
     /// it replaces.
     pub(crate) fn id_and_label(&self, entry: &ArchiveEntry) -> (RecordId, Tlp) {
-        let label = self.view.as_alert().map(|alert| alert.tlp).or(self.view.as_contact().map(|contact| contact.tlp));
-        (entry.record, entry.summary.tlp.max(label.unwrap_or(Tlp::Clear)))
+        let label = self
+            .view
+            .as_alert()
+            .map(|alert| alert.tlp)
+            .or(self.view.as_contact().map(|contact| contact.tlp));
+        (
+            entry.record,
+            entry.summary.tlp.max(label.unwrap_or(Tlp::Clear)),
+        )
     }
 
     pub(crate) fn alert<'a>(&'a self, publisher: &'a Publisher) -> Option<Publication<'a>> {
-        Some(Publication { alert: self.view.as_alert()?, history: &self.history, publisher })
+        Some(Publication {
+            alert: self.view.as_alert()?,
+            history: &self.history,
+            publisher,
+        })
     }
 }
 

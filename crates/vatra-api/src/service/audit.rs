@@ -49,23 +49,45 @@ impl AuditEvent {
     /// Creates an event with the outcome `done`.
     #[must_use]
     pub fn done(actor: String, action: &str, subjects: Vec<String>) -> AuditEvent {
-        AuditEvent { actor, action: action.to_owned(), outcome: "done", subjects }
+        AuditEvent {
+            actor,
+            action: action.to_owned(),
+            outcome: "done",
+            subjects,
+        }
     }
 
     /// Returns the class of this event when nothing else is known about its request.
     #[must_use]
     pub fn class(&self) -> AuditClass {
         let is_refusal = matches!(self.outcome, "forbidden" | "failed");
-        if is_refusal && self.action != "changeLabel" { AuditClass::Routine } else { AuditClass::Essential }
+        if is_refusal && self.action != "changeLabel" {
+            AuditClass::Routine
+        } else {
+            AuditClass::Essential
+        }
     }
 }
 
 impl AuditEvent {
     /// Creates the event for a request by `caller` to change the label of `record`.
     #[must_use]
-    pub fn label_change(caller: &Caller, record: RecordId, from: Tlp, to: Tlp, outcome: &'static str) -> AuditEvent {
-        let subjects = vec![record.to_string(), format!("from={from}"), format!("to={to}")];
-        AuditEvent { outcome, ..AuditEvent::done(caller.actor(), "changeLabel", subjects) }
+    pub fn label_change(
+        caller: &Caller,
+        record: RecordId,
+        from: Tlp,
+        to: Tlp,
+        outcome: &'static str,
+    ) -> AuditEvent {
+        let subjects = vec![
+            record.to_string(),
+            format!("from={from}"),
+            format!("to={to}"),
+        ];
+        AuditEvent {
+            outcome,
+            ..AuditEvent::done(caller.actor(), "changeLabel", subjects)
+        }
     }
 }
 

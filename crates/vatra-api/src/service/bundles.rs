@@ -25,7 +25,10 @@ pub trait BundleService {
     ) -> impl Future<Output = Result<BundleImportResult, ServiceError>> + Send;
 
     /// Returns a signed file with this node's frontier (its version vector).
-    fn frontier_file(&self, caller: &Caller) -> impl Future<Output = Result<Vec<u8>, ServiceError>> + Send;
+    fn frontier_file(
+        &self,
+        caller: &Caller,
+    ) -> impl Future<Output = Result<Vec<u8>, ServiceError>> + Send;
 }
 
 /// Configuration key that limits the size of imported bundles.
@@ -68,8 +71,11 @@ pub type BundleProgressSender = watch::Sender<Option<BundleImportProgress>>;
 /// Returns the error for a bundle larger than `bytes_max`, naming the configuration key that sets the limit.
 #[must_use]
 pub fn bundle_too_large(bytes_max: u64) -> ServiceError {
-    ServiceError::new(ServiceErrorKind::Invalid, format!("bundle is larger than {bytes_max} bytes"))
-        .with_field(LIMIT_FIELD)
-        .with_limit(bytes_max)
-        .with_remedy(LIMIT_REMEDY)
+    ServiceError::new(
+        ServiceErrorKind::Invalid,
+        format!("bundle is larger than {bytes_max} bytes"),
+    )
+    .with_field(LIMIT_FIELD)
+    .with_limit(bytes_max)
+    .with_remedy(LIMIT_REMEDY)
 }

@@ -53,7 +53,11 @@ impl Caller {
     /// Creates the identity under which the node imports the items of the source `name`.
     #[must_use]
     pub fn of_source(name: &str, clearance: Tlp) -> Caller {
-        Caller::new(&format!("{SOURCE_PREFIX}{name}"), Role::Contributor, clearance)
+        Caller::new(
+            &format!("{SOURCE_PREFIX}{name}"),
+            Role::Contributor,
+            clearance,
+        )
     }
 
     /// Returns the token's configured name.
@@ -94,12 +98,18 @@ impl Caller {
     }
 
     pub(crate) fn check_operation(&self, operation: Operation) -> Result<(), Problem> {
-        if self.operations.is_none_or(|allowed| allowed.contains(&operation)) {
+        if self
+            .operations
+            .is_none_or(|allowed| allowed.contains(&operation))
+        {
             return Ok(());
         }
-        let detail =
-            format!("no API token for this node: token {:?} is only for health checks and maintenance", self.name);
-        Err(Problem::forbidden(detail).with_remedy("set VATRA_TOKEN, or create a token with `vatra token add`"))
+        let detail = format!(
+            "no API token for this node: token {:?} is only for health checks and maintenance",
+            self.name
+        );
+        Err(Problem::forbidden(detail)
+            .with_remedy("set VATRA_TOKEN, or create a token with `vatra token add`"))
     }
 
     /// Returns a shared copy of the token's name.
@@ -135,7 +145,10 @@ impl Caller {
     /// A token is for exactly one realm, because consumers merge everything that they can read.
     pub(crate) fn check_realm(&self, is_exercise: bool) -> Result<(), Problem> {
         let (detail, remedy) = match (is_exercise, self.exercises) {
-            (true, false) => ("was not created for exercises", "create a token with `vatra token add --exercises`"),
+            (true, false) => (
+                "was not created for exercises",
+                "create a token with `vatra token add --exercises`",
+            ),
             (false, true) => (
                 "was created for exercises and cannot access real data over TAXII or feeds",
                 "use /api/exercise/ or /feeds/exercise/, or a token created without --exercises",

@@ -1,7 +1,8 @@
 //! Operations of the duty desk: overviews, claims and exercises.
 
 use vatra_api_types::{
-    AudienceStatus, CharterStatus, Claim, ClaimedAlert, DutyReport, ExerciseStatus, Identity, MeshStatus, ServiceError,
+    AudienceStatus, CharterStatus, Claim, ClaimedAlert, DutyReport, ExerciseStatus, Identity,
+    MeshStatus, ServiceError,
 };
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{RecordId, WallMs};
@@ -20,10 +21,16 @@ pub trait DeskService {
     fn mesh(&self) -> impl Future<Output = Result<MeshStatus, ServiceError>> + Send;
 
     /// Lists the audiences of the records visible at `clearance`.
-    fn audiences(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<AudienceStatus>, ServiceError>> + Send;
+    fn audiences(
+        &self,
+        clearance: Tlp,
+    ) -> impl Future<Output = Result<Vec<AudienceStatus>, ServiceError>> + Send;
 
     /// Lists alerts like [`AlertService::alerts`](super::AlertService::alerts), adding each member's progress under `members`.
-    fn board(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
+    fn board(
+        &self,
+        query: ListQuery,
+    ) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
 
     /// Builds the shift report. Alerts count as new from `since`, which defaults to 12 hours ago.
     fn duty(
@@ -44,7 +51,11 @@ pub trait ClaimService {
     ) -> impl Future<Output = Result<Claim, ServiceError>> + Send;
 
     /// Releases the claim with this fencing token. Returns `NotFound` if that claim has ended.
-    fn release_alert(&self, id: RecordId, token: u64) -> impl Future<Output = Result<(), ServiceError>> + Send;
+    fn release_alert(
+        &self,
+        id: RecordId,
+        token: u64,
+    ) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
     /// Returns the current claim on an alert, as known to this node.
     fn claim_of(&self, id: RecordId) -> Option<Claim>;
@@ -65,5 +76,8 @@ pub struct ClaimRequest {
 /// The list of exercises. They are controlled through their announcing alerts.
 pub trait ExerciseService {
     /// Lists the exercises visible at `clearance`, newest first.
-    fn exercises(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<ExerciseStatus>, ServiceError>> + Send;
+    fn exercises(
+        &self,
+        clearance: Tlp,
+    ) -> impl Future<Output = Result<Vec<ExerciseStatus>, ServiceError>> + Send;
 }

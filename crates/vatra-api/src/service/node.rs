@@ -1,7 +1,8 @@
 //! Operations of an operator on the node.
 
 use vatra_api_types::{
-    CutRequest, Diagnosis, Erasure, LogHead, OpenDeletions, QuarantinedOrigin, ReloadResult, ServiceError, Status,
+    CutRequest, Diagnosis, Erasure, LogHead, OpenDeletions, QuarantinedOrigin, ReloadResult,
+    ServiceError, Status,
 };
 use vatra_model::keys::SignatureBytes;
 use vatra_model::{ChangeId, LogId, NodeKey, RecordId, Seq};
@@ -14,13 +15,19 @@ pub trait HealthService {
     fn status(&self, caller: &Caller) -> impl Future<Output = Result<Status, ServiceError>> + Send;
 
     /// Runs the health checks.
-    fn diagnosis(&self, caller: &Caller) -> impl Future<Output = Result<Diagnosis, ServiceError>> + Send;
+    fn diagnosis(
+        &self,
+        caller: &Caller,
+    ) -> impl Future<Output = Result<Diagnosis, ServiceError>> + Send;
 
     /// Returns the node's readiness. Called frequently, for unauthenticated probes.
     fn readiness(&self) -> impl Future<Output = Readiness> + Send;
 
     /// Lists the heads of the stored logs, sorted by log id.
-    fn logs(&self, query: LogsQuery) -> impl Future<Output = Result<Vec<LogHead>, ServiceError>> + Send;
+    fn logs(
+        &self,
+        query: LogsQuery,
+    ) -> impl Future<Output = Result<Vec<LogHead>, ServiceError>> + Send;
 }
 
 /// Readiness of a node.
@@ -46,11 +53,17 @@ pub struct LogsQuery {
 /// Maintenance of a running node.
 pub trait MaintenanceService {
     /// Reloads the node's configuration. An invalid configuration changes nothing.
-    fn reload(&self, caller: &Caller) -> impl Future<Output = Result<ReloadResult, ServiceError>> + Send;
+    fn reload(
+        &self,
+        caller: &Caller,
+    ) -> impl Future<Output = Result<ReloadResult, ServiceError>> + Send;
 
     /// Revokes the existing tokens and sessions named `name` at every node of the site. Returns the time up to which
     /// they are revoked, once the revocation is durable and in effect on this node.
-    fn revoke_token(&self, name: String) -> impl Future<Output = Result<vatra_model::WallMs, ServiceError>> + Send;
+    fn revoke_token(
+        &self,
+        name: String,
+    ) -> impl Future<Output = Result<vatra_model::WallMs, ServiceError>> + Send;
 
     /// Writes a point-in-time snapshot next to the store.
     fn write_snapshot(&self) -> impl Future<Output = Result<(), ServiceError>> + Send;
@@ -59,10 +72,17 @@ pub trait MaintenanceService {
 /// Partition drills.
 pub trait LinkService {
     /// Cuts links for a partition drill.
-    fn cut_links(&self, caller: &Caller, request: CutRequest) -> impl Future<Output = Result<(), ServiceError>> + Send;
+    fn cut_links(
+        &self,
+        caller: &Caller,
+        request: CutRequest,
+    ) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
     /// Ends all link cuts and returns how many there were.
-    fn heal_links(&self, caller: &Caller) -> impl Future<Output = Result<usize, ServiceError>> + Send;
+    fn heal_links(
+        &self,
+        caller: &Caller,
+    ) -> impl Future<Output = Result<usize, ServiceError>> + Send;
 }
 
 /// Erasure and deletion of records.
@@ -92,14 +112,19 @@ pub trait ErasureService {
     fn open_deletions(&self) -> OpenDeletions;
 
     /// Resumes the suspended deletions and gives up this member's missing entries. Returns what it has confirmed.
-    fn confirm_deletions(&self, caller: &Caller) -> impl Future<Output = Result<OpenDeletions, ServiceError>> + Send;
+    fn confirm_deletions(
+        &self,
+        caller: &Caller,
+    ) -> impl Future<Output = Result<OpenDeletions, ServiceError>> + Send;
 }
 
 /// The quarantine of members and nodes at this site.
 pub trait QuarantineService {
     /// Lists the origins that are in quarantine at this site.
-    fn quarantined(&self, caller: &Caller)
-    -> impl Future<Output = Result<Vec<QuarantinedOrigin>, ServiceError>> + Send;
+    fn quarantined(
+        &self,
+        caller: &Caller,
+    ) -> impl Future<Output = Result<Vec<QuarantinedOrigin>, ServiceError>> + Send;
 
     /// Quarantines the member or node that `origin` names. Does nothing if it is in quarantine already.
     fn quarantine(
@@ -110,5 +135,6 @@ pub trait QuarantineService {
     ) -> impl Future<Output = Result<(), ServiceError>> + Send;
 
     /// Ends the quarantine of `origin`, or returns `NotFound` if there is none.
-    fn release_origin(&self, origin: &str) -> impl Future<Output = Result<(), ServiceError>> + Send;
+    fn release_origin(&self, origin: &str)
+    -> impl Future<Output = Result<(), ServiceError>> + Send;
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 use vatra_api_types::{
-    ConflictWriters, HistoryItem, IfMatch, IndicatorCursor, IndicatorPage, LookupResult, Preview, Reach,
-    ReaddressRequest, ReaddressResult, Receipt, ServiceError, Since,
+    ConflictWriters, HistoryItem, IfMatch, IndicatorCursor, IndicatorPage, LookupResult, Preview,
+    Reach, ReaddressRequest, ReaddressResult, Receipt, ServiceError, Since,
 };
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
 use vatra_model::schema::enums::Tlp;
@@ -78,10 +78,16 @@ pub trait AlertService {
     ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
     /// Returns the view of an alert, or `None` if the record is not stored or is not an alert.
-    fn alert(&self, id: RecordId) -> impl Future<Output = Result<Option<ViewJson>, ServiceError>> + Send;
+    fn alert(
+        &self,
+        id: RecordId,
+    ) -> impl Future<Output = Result<Option<ViewJson>, ServiceError>> + Send;
 
     /// Lists matching alerts, most recently received first.
-    fn alerts(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
+    fn alerts(
+        &self,
+        query: ListQuery,
+    ) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
 
     /// Lists an alert's indicators in a stable order. Returns `None` if the alert is not stored or exceeds the query's
     /// clearance.
@@ -92,7 +98,10 @@ pub trait AlertService {
     ) -> impl Future<Output = Result<Option<IndicatorPage>, ServiceError>> + Send;
 
     /// Finds the alerts that have indicators related to the query's values.
-    fn look_up(&self, query: LookupQuery) -> impl Future<Output = Result<LookupResult, ServiceError>> + Send;
+    fn look_up(
+        &self,
+        query: LookupQuery,
+    ) -> impl Future<Output = Result<LookupResult, ServiceError>> + Send;
 
     /// Lists a record's changes in order of arrival. Returns `NotFound` if the record is not stored.
     fn history(
@@ -139,14 +148,23 @@ pub trait ContactService {
     ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
     /// Returns the view of a contact, or `None` if the record is not stored or is not a contact.
-    fn contact(&self, id: RecordId) -> impl Future<Output = Result<Option<ViewJson>, ServiceError>> + Send;
+    fn contact(
+        &self,
+        id: RecordId,
+    ) -> impl Future<Output = Result<Option<ViewJson>, ServiceError>> + Send;
 
     /// Lists matching contacts, most recently received first.
-    fn contacts(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
+    fn contacts(
+        &self,
+        query: ListQuery,
+    ) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
 
     /// Lists a member's contacts. `query` already filters by owner. Returns `NotFound` for an unknown member.
-    fn roster(&self, member: MemberCode, query: ListQuery)
-    -> impl Future<Output = Result<Roster, ServiceError>> + Send;
+    fn roster(
+        &self,
+        member: MemberCode,
+        query: ListQuery,
+    ) -> impl Future<Output = Result<Roster, ServiceError>> + Send;
 }
 
 /// Request to create an alert.
@@ -287,14 +305,29 @@ impl<T> Page<T> {
     /// Creates a page that does not come from the search index.
     #[must_use]
     pub fn new(items: Vec<T>, next: Option<Position>, total: u64) -> Page<T> {
-        Page { items, next, total, is_index_behind: false }
+        Page {
+            items,
+            next,
+            total,
+            is_index_behind: false,
+        }
     }
 
     /// Converts each item.
     #[must_use]
     pub fn map<U>(self, convert: impl FnMut(T) -> U) -> Page<U> {
-        let Page { items, next, total, is_index_behind } = self;
-        Page { items: items.into_iter().map(convert).collect(), next, total, is_index_behind }
+        let Page {
+            items,
+            next,
+            total,
+            is_index_behind,
+        } = self;
+        Page {
+            items: items.into_iter().map(convert).collect(),
+            next,
+            total,
+            is_index_behind,
+        }
     }
 }
 

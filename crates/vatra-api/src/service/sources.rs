@@ -27,5 +27,8 @@ pub trait SourceService {
     ) -> impl Future<Output = Result<SourceStatus, ServiceError>> + Send;
 
     /// Removes a source and returns its last status. Its alerts are kept.
-    fn remove_source(&self, name: String) -> impl Future<Output = Result<SourceStatus, ServiceError>> + Send;
+    fn remove_source(
+        &self,
+        name: String,
+    ) -> impl Future<Output = Result<SourceStatus, ServiceError>> + Send;
 }

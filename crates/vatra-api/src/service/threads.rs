@@ -12,14 +12,24 @@ use crate::service::Caller;
 /// Comments are added, and attention items are cleared, through [`AlertService::respond`](super::AlertService::respond).
 pub trait IncidentService {
     /// Returns this member's open attention items within `clearance`.
-    fn attention(&self, clearance: Tlp) -> impl Future<Output = Result<Attention, ServiceError>> + Send;
+    fn attention(
+        &self,
+        clearance: Tlp,
+    ) -> impl Future<Output = Result<Attention, ServiceError>> + Send;
 
     /// Returns the comment thread of an alert.
-    fn comments(&self, id: RecordId, clearance: Tlp) -> impl Future<Output = Result<Comments, ServiceError>> + Send;
+    fn comments(
+        &self,
+        id: RecordId,
+        clearance: Tlp,
+    ) -> impl Future<Output = Result<Comments, ServiceError>> + Send;
 
     /// Returns the alerts that an alert links to, and those that link to it.
-    fn related(&self, id: RecordId, clearance: Tlp)
-    -> impl Future<Output = Result<RelatedAlerts, ServiceError>> + Send;
+    fn related(
+        &self,
+        id: RecordId,
+        clearance: Tlp,
+    ) -> impl Future<Output = Result<RelatedAlerts, ServiceError>> + Send;
 
     /// Returns the attachments of an alert.
     fn attachments(

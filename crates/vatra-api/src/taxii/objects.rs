@@ -50,34 +50,59 @@ impl CollectionKind {
     /// Returns whether the collection, or only the record `of`, may have an object of one of the requested types.
     fn may_have_type(&self, query: &Query, of: Option<&ArchiveEntry>) -> bool {
         // An edited record may have withdrawn objects of any type.
-        let contents = of.filter(|entry| !entry.is_edited).map(|entry| entry.summary.contents);
+        let contents = of
+            .filter(|entry| !entry.is_edited)
+            .map(|entry| entry.summary.contents);
         let may_have = |wanted: &String| match self {
             CollectionKind::Alerts(_) => stix::may_contain_type(wanted, contents),
             CollectionKind::Responses => stix::RESPONSE_TYPES.contains(&&**wanted),
             CollectionKind::Sightings => stix::SIGHTING_TYPES.contains(&&**wanted),
             CollectionKind::Roster => stix::CONTACT_TYPES.contains(&&**wanted),
         };
-        query.types.as_ref().is_none_or(|types| types.iter().any(may_have))
+        query
+            .types
+            .as_ref()
+            .is_none_or(|types| types.iter().any(may_have))
     }
 
     /// Returns the dates at which the indicators of a record are listed, and its other objects.
-    fn dates(&self, entry: &ArchiveEntry, record: &ExportedRecord, publisher: &Publisher) -> [WallMs; 2] {
-        let (CollectionKind::Alerts(_), Some(alert)) = (self, record.alert(publisher)) else { return [entry.added; 2] };
+    fn dates(
+        &self,
+        entry: &ArchiveEntry,
+        record: &ExportedRecord,
+        publisher: &Publisher,
+    ) -> [WallMs; 2] {
+        let (CollectionKind::Alerts(_), Some(alert)) = (self, record.alert(publisher)) else {
+            return [entry.added; 2];
+        };
         let last = record.dates.last().copied().unwrap_or(entry.added);
-        let indicators = record.dates.get(stix::indicators_revision(alert)).copied().unwrap_or(last);
+        let indicators = record
+            .dates
+            .get(stix::indicators_revision(alert))
+            .copied()
+            .unwrap_or(last);
         [indicators.max(entry.listed_from), last]
     }
 
     fn objects(&self, record: &ExportedRecord, publisher: &Publisher) -> Option<Vec<stix::Object>> {
         let alert = record.alert(publisher);
         match self {
-            CollectionKind::Alerts(Some(only)) if record.view.audience().is_some_and(|audience| audience != only) => {
+            CollectionKind::Alerts(Some(only))
+                if record
+                    .view
+                    .audience()
+                    .is_some_and(|audience| audience != only) =>
+            {
                 None
             }
             CollectionKind::Alerts(_) => alert.map(stix::alert),
             CollectionKind::Responses => alert.map(stix::responses),
             CollectionKind::Sightings => alert.map(stix::sightings),
-            CollectionKind::Roster => Some(stix::contact(record.view.as_contact()?, &record.history, publisher)),
+            CollectionKind::Roster => Some(stix::contact(
+                record.view.as_contact()?,
+                &record.history,
+                publisher,
+            )),
         }
     }
 }
@@ -101,20 +126,35 @@ struct Placed<'o> {
 /// The places of the indicators do not depend on the other objects, which can change while a client pages through them.
 fn place(objects: &[stix::Object], [has_indicators, has_others]: [bool; 2]) -> Vec<Placed<'_>> {
     const INDICATOR_MICROS: usize = 700;
-    let shared = objects.iter().take_while(|object| object.get("object_marking_refs").is_none()).count();
-    let split = objects.iter().rposition(|object| stix::is_indicator_or_observable(object)).map_or(0, |last| last + 1);
+    let shared = objects
+        .iter()
+        .take_while(|object| object.get("object_marking_refs").is_none())
+        .count();
+    let split = objects
+        .iter()
+        .rposition(|object| stix::is_indicator_or_observable(object))
+        .map_or(0, |last| last + 1);
     // If there are more objects than microseconds, several share each.
     let spread = |index: usize, count: usize, micros: usize| index * micros / count.max(micros);
-    let selected = objects.iter().enumerate().filter(|(index, _)| match *index < split {
-        true => has_indicators || (has_others && *index < shared),
-        false => has_others,
-    });
+    let selected = objects
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| match *index < split {
+            true => has_indicators || (has_others && *index < shared),
+            false => has_others,
+        });
     let placed = selected.map(|(index, object)| {
         let micros = match index.checked_sub(split) {
             None => spread(index, split, INDICATOR_MICROS),
-            Some(index) => INDICATOR_MICROS + spread(index, objects.len() - split, 1_000 - INDICATOR_MICROS),
+            Some(index) => {
+                INDICATOR_MICROS + spread(index, objects.len() - split, 1_000 - INDICATOR_MICROS)
+            }
         };
-        Placed { index, micros: micros as u64, object }
+        Placed {
+            index,
+            micros: micros as u64,
+            object,
+        }
     });
     placed.collect()
 }
@@ -132,19 +172,33 @@ struct Page<'q> {
 
 impl Page<'_> {
     fn add(&mut self, added: WallMs, objects: &[Placed<'_>]) {
-        for &Placed { index, micros, object } in objects.iter().filter(|it| self.query.matches_id_and_type(it.object)) {
+        for &Placed {
+            index,
+            micros,
+            object,
+        } in objects
+            .iter()
+            .filter(|it| self.query.matches_id_and_type(it.object))
+        {
             self.has_match = true;
             let date = WallUs(WallUs::new(added, 0).0 + micros);
             let is_wanted = (added, index) > self.query.after
                 && date > self.query.added_after
                 && self.query.matches_version(object);
-            if !is_wanted || !self.ids.insert(object["id"].as_str().unwrap_or_default().to_owned()) {
+            if !is_wanted
+                || !self
+                    .ids
+                    .insert(object["id"].as_str().unwrap_or_default().to_owned())
+            {
                 continue;
             }
             if self.items.len() == self.query.limit || self.bytes >= PAGE_BYTES_MAX {
                 // Keep objects with the same `date_added` on one page. A client that pages by `added_after` would
                 // otherwise skip some.
-                if let whole @ 1.. = self.items.partition_point(|(_, earlier, _)| *earlier < date) {
+                if let whole @ 1.. = self
+                    .items
+                    .partition_point(|(_, earlier, _)| *earlier < date)
+                {
                     self.items.truncate(whole);
                 }
                 self.has_more = true;
@@ -164,7 +218,9 @@ impl Page<'_> {
     }
 
     fn into_response(self) -> Response {
-        let (Some((_, first, _)), Some((position, last, _))) = (self.items.first(), self.items.last()) else {
+        let (Some((_, first, _)), Some((position, last, _))) =
+            (self.items.first(), self.items.last())
+        else {
             return taxii_response(StatusCode::OK, "{}".to_owned());
         };
         let more = if self.has_more {
@@ -172,10 +228,24 @@ impl Page<'_> {
         } else {
             "false".to_owned()
         };
-        let field = if self.resource == Resource::Versions { "versions" } else { "objects" };
+        let field = if self.resource == Resource::Versions {
+            "versions"
+        } else {
+            "objects"
+        };
         let items = Vec::from_iter(self.items.iter().map(|(.., text)| text.as_str())).join(",");
-        let dates = [("x-taxii-date-added-first", first.to_string()), ("x-taxii-date-added-last", last.to_string())];
-        (dates, taxii_response(StatusCode::OK, format!("{{\"more\":{more},\"{field}\":[{items}]}}"))).into_response()
+        let dates = [
+            ("x-taxii-date-added-first", first.to_string()),
+            ("x-taxii-date-added-last", last.to_string()),
+        ];
+        (
+            dates,
+            taxii_response(
+                StatusCode::OK,
+                format!("{{\"more\":{more},\"{field}\":[{items}]}}"),
+            ),
+        )
+            .into_response()
     }
 }
 
@@ -191,22 +261,51 @@ pub(super) fn page(
     query.replace_invalid_cursors(archive);
     let query = &query;
     let (publisher, mut sources) = (archive.publisher(), Vec::new());
-    let mut page =
-        Page { query, resource, items: Vec::new(), ids: BTreeSet::new(), bytes: 0, has_more: false, has_match: false };
-    let uuids: Option<Vec<Uuid>> =
-        query.ids.as_ref().map(|ids| ids.iter().filter_map(|id| id.split_once("--")?.1.parse().ok()).collect());
+    let mut page = Page {
+        query,
+        resource,
+        items: Vec::new(),
+        ids: BTreeSet::new(),
+        bytes: 0,
+        has_more: false,
+        has_match: false,
+    };
+    let uuids: Option<Vec<Uuid>> = query.ids.as_ref().map(|ids| {
+        ids.iter()
+            .filter_map(|id| id.split_once("--")?.1.parse().ok())
+            .collect()
+    });
     if uuids.is_some() {
-        page.add(SHARED_ADDED, &place(&stix::all_shared(&publisher), [true; 2]));
+        page.add(
+            SHARED_ADDED,
+            &place(&stix::all_shared(&publisher), [true; 2]),
+        );
     }
-    let kind = if matches!(contents, CollectionKind::Roster) { RecordKind::Contact } else { RecordKind::Alert };
-    let mut from = if query.is_single_object { WallMs(0) } else { query.after.0.max(query.added_after.to_ms()) };
-    let may_match = contents.may_have_type(query, None) && (query.wants_stix_2_1 || query.is_single_object);
-    let dating = if matches!(contents, CollectionKind::Alerts(_)) { Dating::EveryRevision } else { Dating::LastChange };
+    let kind = if matches!(contents, CollectionKind::Roster) {
+        RecordKind::Contact
+    } else {
+        RecordKind::Alert
+    };
+    let mut from = if query.is_single_object {
+        WallMs(0)
+    } else {
+        query.after.0.max(query.added_after.to_ms())
+    };
+    let may_match =
+        contents.may_have_type(query, None) && (query.wants_stix_2_1 || query.is_single_object);
+    let dating = if matches!(contents, CollectionKind::Alerts(_)) {
+        Dating::EveryRevision
+    } else {
+        Dating::LastChange
+    };
     // The dates of the records that are listed again later, so that their other revisions need not be read.
     let mut known_dates = BTreeMap::<_, [WallMs; 2]>::new();
     while may_match && !page.has_more {
-        let is_requested =
-            |entry: &ArchiveEntry| uuids.as_ref().is_none_or(|uuids| uuids.iter().any(|uuid| entry.may_contain(uuid)));
+        let is_requested = |entry: &ArchiveEntry| {
+            uuids
+                .as_ref()
+                .is_none_or(|uuids| uuids.iter().any(|uuid| entry.may_contain(uuid)))
+        };
         let predicate = |entry: &ArchiveEntry| {
             entry.added >= from
                 && contents.may_contain(entry)
@@ -227,10 +326,15 @@ pub(super) fn page(
             if page.has_more {
                 break;
             }
-            if known_dates.get(&(entry.record, entry.revision)).is_some_and(|dates| !dates.contains(&entry.added)) {
+            if known_dates
+                .get(&(entry.record, entry.revision))
+                .is_some_and(|dates| !dates.contains(&entry.added))
+            {
                 continue;
             }
-            let Some(record) = archive.read(entry, clearance)? else { continue };
+            let Some(record) = archive.read(entry, clearance)? else {
+                continue;
+            };
             let dates = contents.dates(entry, &record, &publisher);
             if dates[1] > entry.added {
                 known_dates.insert((entry.record, entry.revision), dates);
@@ -238,22 +342,32 @@ pub(super) fn page(
             if !dates.contains(&entry.added) {
                 continue;
             }
-            let Some(objects) = contents.objects(&record, &publisher) else { continue };
+            let Some(objects) = contents.objects(&record, &publisher) else {
+                continue;
+            };
             let objects = place(&objects, dates.map(|date| date == entry.added));
             // If the record changed while the page was being built, the page already has its earlier version. End the
             // page here.
             page.has_more = objects.iter().any(|Placed { object, .. }| {
                 object.get("object_marking_refs").is_some()
-                    && object["id"].as_str().is_some_and(|id| page.ids.contains(id))
+                    && object["id"]
+                        .as_str()
+                        .is_some_and(|id| page.ids.contains(id))
             });
             if !page.has_more {
                 page.add(entry.added, &objects);
-                if page.items.last().is_some_and(|((added, _), ..)| *added == entry.added) {
+                if page
+                    .items
+                    .last()
+                    .is_some_and(|((added, _), ..)| *added == entry.added)
+                {
                     sources.push(record.id_and_label(entry));
                 }
             }
         }
-        let Some(last) = records.get(SELECT_BATCH_RECORDS - 1) else { break };
+        let Some(last) = records.get(SELECT_BATCH_RECORDS - 1) else {
+            break;
+        };
         from = last.added.plus(1);
     }
     if query.is_single_object && !page.has_match {

@@ -36,8 +36,14 @@ pub(super) struct Query {
 
 /// Parses a TAXII timestamp (section 2), truncating it to microseconds.
 fn timestamp(text: &str) -> Option<WallUs> {
-    let fraction = text.strip_suffix('Z')?.split_once('.').map_or("", |(_, digits)| digits);
-    Some(WallUs::new(WallMs::parse(text)?, format!("{fraction:0<6}").get(3..6)?.parse().ok()?))
+    let fraction = text
+        .strip_suffix('Z')?
+        .split_once('.')
+        .map_or("", |(_, digits)| digits);
+    Some(WallUs::new(
+        WallMs::parse(text)?,
+        format!("{fraction:0<6}").get(3..6)?.parse().ok()?,
+    ))
 }
 
 pub(super) fn version_of(object: &Value) -> &str {
@@ -55,25 +61,41 @@ impl Query {
     ) -> Result<Query, Problem> {
         let time = |name: &'static str, text: &str| {
             timestamp(text).ok_or_else(|| {
-                Problem::parameter(name, format!("{name} must be a timestamp such as 2026-12-17T22:00:00.000Z"))
+                Problem::parameter(
+                    name,
+                    format!("{name} must be a timestamp such as 2026-12-17T22:00:00.000Z"),
+                )
             })
         };
         let mut values = |name: &'static str| -> Result<Option<BTreeSet<String>>, Problem> {
-            let Some(text) = parameters.take::<String>(name)? else { return Ok(None) };
+            let Some(text) = parameters.take::<String>(name)? else {
+                return Ok(None);
+            };
             let set = BTreeSet::from_iter(text.split(',').map(str::to_owned));
             let has_duplicates = name == "match[version]"
                 && text.contains(',')
                 && (set.contains("all") || set.len() < text.split(',').count());
             if set.contains("") || has_duplicates {
-                return Err(Problem::parameter(name, format!("{name} contains an empty or duplicate value")));
+                return Err(Problem::parameter(
+                    name,
+                    format!("{name} contains an empty or duplicate value"),
+                ));
             }
             Ok(Some(set))
         };
-        let (ids, types, versions) =
-            (values("match[id]")?, values("match[type]")?, values("match[version]")?.unwrap_or_default());
-        let wants_stix_2_1 = values("match[spec_version]")?.is_none_or(|wanted| wanted.contains("2.1"));
-        let times = versions.iter().filter(|version| !matches!(version.as_str(), "first" | "last" | "all"));
-        let times = times.map(|text| time("match[version]", text)).collect::<Result<Vec<_>, _>>()?;
+        let (ids, types, versions) = (
+            values("match[id]")?,
+            values("match[type]")?,
+            values("match[version]")?.unwrap_or_default(),
+        );
+        let wants_stix_2_1 =
+            values("match[spec_version]")?.is_none_or(|wanted| wanted.contains("2.1"));
+        let times = versions
+            .iter()
+            .filter(|version| !matches!(version.as_str(), "first" | "last" | "all"));
+        let times = times
+            .map(|text| time("match[version]", text))
+            .collect::<Result<Vec<_>, _>>()?;
         let mut query = Query {
             added_after: parameters
                 .take::<String>("added_after")?
@@ -81,7 +103,10 @@ impl Query {
             after: (WallMs(0), 0),
             limit: match parameters.take::<u64>("limit")? {
                 Some(0) => return Err(Problem::parameter("limit", "limit must be at least 1")),
-                limit => limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX).min(PAGE_ITEMS_MAX),
+                limit => limit
+                    .and_then(|limit| usize::try_from(limit).ok())
+                    .unwrap_or(usize::MAX)
+                    .min(PAGE_ITEMS_MAX),
             },
             ids: id.map(|id| BTreeSet::from([id.to_owned()])).or(ids),
             is_single_object: id.is_some(),
@@ -90,18 +115,22 @@ impl Query {
             wants_stix_2_1,
             filter: selection.filter,
             store,
-            scope: named_uuid(&[collection.as_bytes(), selection.path.as_bytes()]).as_fields().0,
+            scope: named_uuid(&[collection.as_bytes(), selection.path.as_bytes()])
+                .as_fields()
+                .0,
         };
         if let Some(next) = parameters.take::<String>("next")? {
-            query
-                .resume_from(&next)
-                .ok_or_else(|| Problem::parameter("next", "invalid next: use the value from the previous page"))?;
+            query.resume_from(&next).ok_or_else(|| {
+                Problem::parameter("next", "invalid next: use the value from the previous page")
+            })?;
         }
         Ok(query)
     }
 
     fn resume_from(&mut self, next: &str) -> Option<()> {
-        let [store, scope, added, index] = Vec::from_iter(next.split('.'))[..] else { return None };
+        let [store, scope, added, index] = Vec::from_iter(next.split('.'))[..] else {
+            return None;
+        };
         let position = (WallMs(added.parse().ok()?), index.parse().ok()?);
         // Times from another store are meaningless here. Restart from the beginning, so that the client misses nothing.
         if store != self.store.to_string() {
@@ -129,16 +158,19 @@ impl Query {
 
     pub(super) fn matches_id_and_type(&self, object: &Value) -> bool {
         let has = |wanted: &Option<BTreeSet<String>>, field: &str| {
-            wanted.as_ref().is_none_or(|wanted| object[field].as_str().is_some_and(|text| wanted.contains(text)))
+            wanted.as_ref().is_none_or(|wanted| {
+                object[field]
+                    .as_str()
+                    .is_some_and(|text| wanted.contains(text))
+            })
         };
         has(&self.ids, "id") && has(&self.types, "type")
     }
 
     pub(super) fn matches_version(&self, object: &Value) -> bool {
         self.wants_stix_2_1
-            && self
-                .versions
-                .as_ref()
-                .is_none_or(|wanted| timestamp(version_of(object)).is_some_and(|stored| wanted.contains(&stored)))
+            && self.versions.as_ref().is_none_or(|wanted| {
+                timestamp(version_of(object)).is_some_and(|stored| wanted.contains(&stored))
+            })
     }
 }

@@ -26,7 +26,9 @@ impl Alerts {
     /// Returns an archive with one alert for each element of `indicators`, which is its number of indicators.
     fn with(indicators: &[usize]) -> Alerts {
         let mut alerts = Alerts::default();
-        (1..).zip(indicators).for_each(|(number, count)| alerts.store(number, *count, "green"));
+        (1..)
+            .zip(indicators)
+            .for_each(|(number, count)| alerts.store(number, *count, "green"));
         alerts
     }
 
@@ -41,7 +43,10 @@ impl Alerts {
             "cancel_disputed": false, "newer_than_node": false, "version": [],
         }))
         .expect("a valid view");
-        let added = self.0.last().map_or(WallMs(1_768_458_600_000), |(last, _)| last.plus(1));
+        let added = self
+            .0
+            .last()
+            .map_or(WallMs(1_768_458_600_000), |(last, _)| last.plus(1));
         self.0.retain(|(_, other)| other.id() != view.id());
         self.0.push((added, view));
     }
@@ -49,11 +54,23 @@ impl Alerts {
     /// Returns the manifest page for a query string, and its `X-TAXII-Date-Added-Last` header.
     fn manifest(&self, query: &str) -> (Value, String) {
         let query = parse(query, "alerts");
-        let (response, _) =
-            page(self, &CollectionKind::Alerts(None), false, Tlp::Green, query, Resource::Manifest).unwrap();
-        let last =
-            response.headers().get("x-taxii-date-added-last").map_or("", |date| date.to_str().unwrap()).to_owned();
-        let body = futures::executor::block_on(axum::body::to_bytes(response.into_body(), usize::MAX)).unwrap();
+        let (response, _) = page(
+            self,
+            &CollectionKind::Alerts(None),
+            false,
+            Tlp::Green,
+            query,
+            Resource::Manifest,
+        )
+        .unwrap();
+        let last = response
+            .headers()
+            .get("x-taxii-date-added-last")
+            .map_or("", |date| date.to_str().unwrap())
+            .to_owned();
+        let body =
+            futures::executor::block_on(axum::body::to_bytes(response.into_body(), usize::MAX))
+                .unwrap();
         (serde_json::from_slice(&body).unwrap(), last)
     }
 
@@ -64,15 +81,32 @@ impl Alerts {
             let (page, last) = self.manifest(&format!("limit={limit}&{cursor}"));
             let objects = page["objects"].as_array().map_or(&[][..], Vec::as_slice);
             assert!(objects.len() <= limit);
-            ids.extend(objects.iter().map(|object| object["id"].as_str().unwrap().to_owned()));
-            let Some(next) = page["next"].as_str() else { return ids };
-            cursor = if uses_next { format!("next={next}") } else { format!("added_after={last}") };
+            ids.extend(
+                objects
+                    .iter()
+                    .map(|object| object["id"].as_str().unwrap().to_owned()),
+            );
+            let Some(next) = page["next"].as_str() else {
+                return ids;
+            };
+            cursor = if uses_next {
+                format!("next={next}")
+            } else {
+                format!("added_after={last}")
+            };
         }
     }
 }
 
 fn parse(query: &str, collection: &str) -> Query {
-    Query::parse(vatra_api_types::Query::parse(query).unwrap(), None, STORE, collection, Selection::default()).unwrap()
+    Query::parse(
+        vatra_api_types::Query::parse(query).unwrap(),
+        None,
+        STORE,
+        collection,
+        Selection::default(),
+    )
+    .unwrap()
 }
 
 impl Archive for Alerts {
@@ -110,7 +144,11 @@ impl Archive for Alerts {
             is_edited: false,
             summary: view.summary(),
         };
-        let readable = self.0.iter().map(entry).filter(|entry| entry.summary.tlp <= query.clearance);
+        let readable = self
+            .0
+            .iter()
+            .map(entry)
+            .filter(|entry| entry.summary.tlp <= query.clearance);
         readable.filter(query.predicate).take(query.limit).collect()
     }
 
@@ -119,16 +157,28 @@ impl Archive for Alerts {
     }
 
     fn read(&self, entry: &ArchiveEntry, _: Tlp) -> Result<Option<ExportedRecord>, ServiceError> {
-        let history =
-            History { created: entry.added, modified: entry.added, revisions: vec![entry.added], ..History::default() };
+        let history = History {
+            created: entry.added,
+            modified: entry.added,
+            revisions: vec![entry.added],
+            ..History::default()
+        };
         let stored = self.0.iter().find(|(added, _)| *added == entry.added);
-        Ok(stored.map(|(_, view)| ExportedRecord { view: view.clone(), history, dates: vec![entry.added] }))
+        Ok(stored.map(|(_, view)| ExportedRecord {
+            view: view.clone(),
+            history,
+            dates: vec![entry.added],
+        }))
     }
 }
 
 /// Returns the sorted ids of one STIX type. Shared objects, such as markings, are repeated on every page.
 fn of_type(ids: &[String], kind: &str) -> Vec<String> {
-    let mut ids = Vec::from_iter(ids.iter().filter(|id| id.split("--").next() == Some(kind)).cloned());
+    let mut ids = Vec::from_iter(
+        ids.iter()
+            .filter(|id| id.split("--").next() == Some(kind))
+            .cloned(),
+    );
     ids.sort();
     ids
 }
@@ -150,7 +200,10 @@ proptest! {
 
 #[test]
 fn added_after_skips_nothing_if_objects_share_a_microsecond() {
-    let ids = of_type(&Alerts::with(&[1_100]).read_pages("", 501, false), "indicator");
+    let ids = of_type(
+        &Alerts::with(&[1_100]).read_pages("", 501, false),
+        "indicator",
+    );
     assert_eq!(ids.len(), 1_100);
     assert!(ids.windows(2).all(|pair| pair[0] != pair[1]));
 }
@@ -160,7 +213,11 @@ fn alert_that_changes_between_pages_is_served_again() {
     let mut alerts = Alerts::with(&[1, 1, 1]);
     let (first, _) = alerts.manifest("limit=1&match[type]=indicator");
     alerts.store(1, 2, "green");
-    let rest = alerts.read_pages(&format!("next={}", first["next"].as_str().unwrap()), 2, true);
+    let rest = alerts.read_pages(
+        &format!("next={}", first["next"].as_str().unwrap()),
+        2,
+        true,
+    );
     assert_eq!(of_type(&rest, "indicator").len(), 4);
 }
 
@@ -169,7 +226,14 @@ fn cursor_of_other_collection_is_ignored() {
     let alerts = Alerts::with(&[2]);
     for (collection, expected) in [("alerts", 0), ("responses", 2)] {
         let next = parse("", collection).next_cursor((WallMs(1_800_000_000_000), 0));
-        assert_eq!(of_type(&alerts.read_pages(&format!("next={next}"), 100, true), "indicator").len(), expected);
+        assert_eq!(
+            of_type(
+                &alerts.read_pages(&format!("next={next}"), 100, true),
+                "indicator"
+            )
+            .len(),
+            expected
+        );
     }
 }
 
@@ -177,6 +241,10 @@ fn cursor_of_other_collection_is_ignored() {
 fn cursor_of_other_store_restarts_and_restricted_alerts_are_omitted() {
     let mut alerts = Alerts::with(&[2]);
     alerts.store(2, 5, "amber");
-    let ids = alerts.read_pages(&format!("next={}.0.{}.0", StoreId([2; 16]), u32::MAX), 100, true);
+    let ids = alerts.read_pages(
+        &format!("next={}.0.{}.0", StoreId([2; 16]), u32::MAX),
+        100,
+        true,
+    );
     assert_eq!(of_type(&ids, "indicator").len(), 2);
 }

@@ -15,13 +15,19 @@ const PATH: &str = "/api/v1/alerts/bulk";
 const NDJSON: (&str, &str) = ("Content-Type", "application/x-ndjson");
 
 fn lines(count: usize) -> String {
-    (0..count).map(|number| format!("{}\n", alert(&format!("number {number}")))).collect()
+    (0..count)
+        .map(|number| format!("{}\n", alert(&format!("number {number}"))))
+        .collect()
 }
 
 fn post(client: &Client, body: &[u8]) -> Vec<Value> {
     let response = client.send("POST", PATH, &[NDJSON], body);
     assert_eq!(response.status, 200, "{}", response.text());
-    response.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    response
+        .text()
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
 }
 
 #[test]
@@ -32,12 +38,19 @@ fn client_that_reads_after_sending_gets_all_results_in_order() {
     assert_eq!(results.len(), count);
     for (index, result) in results.iter().enumerate() {
         assert_eq!(result["line"], index + 1, "{result}");
-        assert!(result["id"].is_string() && result["created"] == true, "{result}");
+        assert!(
+            result["id"].is_string() && result["created"] == true,
+            "{result}"
+        );
     }
     assert_eq!(server.memory.alert_count(), count);
     let groups = server.memory.groups();
     assert!(groups.iter().all(|size| *size <= BULK_GROUP_LINES));
-    assert!(groups.len() < count / BULK_GROUP_LINES * 4, "too many groups: {}", groups.len());
+    assert!(
+        groups.len() < count / BULK_GROUP_LINES * 4,
+        "too many groups: {}",
+        groups.len()
+    );
 }
 
 #[test]
@@ -62,18 +75,34 @@ fn valid_lines_are_accepted_despite_invalid_lines_and_retry_is_idempotent() {
     let headers = [NDJSON, ("Idempotency-Key", "import-7")];
     let send = || -> Vec<Value> {
         let response = server.admin().send("POST", PATH, &headers, body.as_bytes());
-        response.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+        response
+            .text()
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect()
     };
     let results = send();
-    let statuses: Vec<(u64, Option<u64>)> =
-        results.iter().map(|a| (a["line"].as_u64().unwrap(), a["problem"]["status"].as_u64())).collect();
-    let expected = [(1, None), (2, Some(400)), (4, Some(422)), (5, Some(507)), (6, Some(400)), (7, Some(413))];
+    let statuses: Vec<(u64, Option<u64>)> = results
+        .iter()
+        .map(|a| (a["line"].as_u64().unwrap(), a["problem"]["status"].as_u64()))
+        .collect();
+    let expected = [
+        (1, None),
+        (2, Some(400)),
+        (4, Some(422)),
+        (5, Some(507)),
+        (6, Some(400)),
+        (7, Some(413)),
+    ];
     assert_eq!(statuses[..6], expected);
     assert_eq!(statuses[6..], [(8, Some(400)), (9, None)]);
     assert_eq!(results[2]["problem"]["field"], "colour");
     assert_eq!(server.memory.alert_count(), 2);
     let again = send();
-    assert_eq!((&again[0]["created"], &again[0]["id"]), (&Value::Bool(false), &results[0]["id"]));
+    assert_eq!(
+        (&again[0]["created"], &again[0]["id"]),
+        (&Value::Bool(false), &results[0]["id"])
+    );
     assert_eq!(server.memory.alert_count(), 2);
 }
 
@@ -101,29 +130,50 @@ fn line_limit_is_enforced_and_reported() {
     let server = Server::start(&TestConfig::default());
     // Use the shortest lines that produce a result, so that the line limit is reached before the size limit.
     let body = "1\n".repeat(BULK_LINES_MAX as usize + 10);
-    let exchange = server.admin().open("POST", PATH, &[NDJSON], body.as_bytes());
+    let exchange = server
+        .admin()
+        .open("POST", PATH, &[NDJSON], body.as_bytes());
     let response = exchange.into_response();
     let last: Value = serde_json::from_str(response.text().lines().last().unwrap()).unwrap();
     assert_eq!(last["problem"]["status"], 413, "{last}");
     let line = last["line"].as_u64().unwrap();
     assert!(line <= BULK_LINES_MAX + 1);
-    assert_eq!(response.text().lines().count() as u64, line, "every earlier line must have a result");
-    let large = server.admin().send("POST", PATH, &[NDJSON, ("Content-Length", "99999999")], b"");
+    assert_eq!(
+        response.text().lines().count() as u64,
+        line,
+        "every earlier line must have a result"
+    );
+    let large = server
+        .admin()
+        .send("POST", PATH, &[NDJSON, ("Content-Length", "99999999")], b"");
     assert_eq!((large.status, large.problem_field()), (413, None));
 }
 
 #[test]
 fn stalled_body_is_reported_at_its_line() {
-    let api = ApiConfig { body_timeout: Duration::from_millis(200), ..TestConfig::default().api };
-    let server = Server::start(&TestConfig { api, ..TestConfig::default() });
+    let api = ApiConfig {
+        body_timeout: Duration::from_millis(200),
+        ..TestConfig::default().api
+    };
+    let server = Server::start(&TestConfig {
+        api,
+        ..TestConfig::default()
+    });
     let client = server.admin();
     let head = client.head("POST", PATH, &[NDJSON, ("Content-Length", "1000")]);
     let text = format!("{head}\r\n{}\n{{\"kind\":", alert("one"));
     let response = crate::client::Exchange::open(server.address, &text).into_response();
-    let results: Vec<Value> = response.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let results: Vec<Value> = response
+        .text()
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
     assert_eq!(results.len(), 2, "{results:?}");
     assert!(results[0]["id"].is_string());
-    assert_eq!((&results[1]["line"], &results[1]["problem"]["status"]), (&Value::from(2), &Value::from(408)));
+    assert_eq!(
+        (&results[1]["line"], &results[1]["problem"]["status"]),
+        (&Value::from(2), &Value::from(408))
+    );
     assert_eq!(server.memory.alert_count(), 1);
 }
 
@@ -133,6 +183,15 @@ fn service_panic_fails_every_line_of_its_group() {
     let body = format!("{}\n{}\n", alert("panic"), alert("beside"));
     let results = post(&server.admin(), body.as_bytes());
     assert_eq!(results.len(), 2);
-    assert!(results.iter().all(|result| result["problem"]["status"] == 500), "{results:?}");
-    assert_eq!(post(&server.admin(), lines(3).as_bytes()).len(), 3, "the next request must be served");
+    assert!(
+        results
+            .iter()
+            .all(|result| result["problem"]["status"] == 500),
+        "{results:?}"
+    );
+    assert_eq!(
+        post(&server.admin(), lines(3).as_bytes()).len(),
+        3,
+        "the next request must be served"
+    );
 }

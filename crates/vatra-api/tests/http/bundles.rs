@@ -18,14 +18,21 @@ const RECEIPT: (&str, &str) = ("Content-Type", "application/vnd.vatra.receipt");
 fn import(client: &Client, body: &[u8]) -> Vec<Value> {
     let response = client.send("POST", IMPORT, &[BUNDLE], body);
     assert_eq!(response.status, 200, "{}", response.text());
-    response.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    response
+        .text()
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
 }
 
 #[test]
 fn export_is_streamed_with_entry_count() {
     let server = Server::start(&TestConfig::default());
     let operator = server.client(Role::Operator);
-    for (path, headers, body) in [(EXPORT, &[][..], &b""[..]), (EXPORT, &[RECEIPT], b"a receipt")] {
+    for (path, headers, body) in [
+        (EXPORT, &[][..], &b""[..]),
+        (EXPORT, &[RECEIPT], b"a receipt"),
+    ] {
         let response = operator.send("POST", path, headers, body);
         assert_eq!(response.status, 200, "{}", response.text());
         assert_eq!(response.header("content-type"), Some(BUNDLE.1));
@@ -38,12 +45,18 @@ fn export_is_streamed_with_entry_count() {
 #[test]
 fn failed_export_omits_final_chunk() {
     let server = Server::start(&TestConfig::default());
-    let mut exchange = server.client(Role::Operator).open("POST", &format!("{EXPORT}?for=PL"), &[], b"");
+    let mut exchange =
+        server
+            .client(Role::Operator)
+            .open("POST", &format!("{EXPORT}?for=PL"), &[], b"");
     assert_eq!(exchange.head().0, 200);
     let mut bytes = Vec::new();
     // A complete chunked body ends with an empty chunk, which a failed export must not send.
     let _broken = std::io::Read::read_to_end(&mut exchange.socket, &mut bytes);
-    assert!(!bytes.ends_with(b"0\r\n\r\n"), "a failed export must not look complete");
+    assert!(
+        !bytes.ends_with(b"0\r\n\r\n"),
+        "a failed export must not look complete"
+    );
 }
 
 #[test]
@@ -51,14 +64,42 @@ fn invalid_export_requests_are_rejected_before_streaming() {
     let server = Server::start(&TestConfig::default());
     let operator = server.client(Role::Operator);
     for (path, header, body, status, field) in [
-        (format!("{EXPORT}?for=nobody"), RECEIPT, &b""[..], 400, Some("for")),
-        (format!("{EXPORT}?for=LT"), RECEIPT, b"a receipt", 400, Some("for")),
-        (format!("{EXPORT}?colour=red"), RECEIPT, b"", 400, Some("colour")),
-        (EXPORT.to_owned(), ("Content-Type", "text/plain"), b"a receipt", 415, Some("Content-Type")),
+        (
+            format!("{EXPORT}?for=nobody"),
+            RECEIPT,
+            &b""[..],
+            400,
+            Some("for"),
+        ),
+        (
+            format!("{EXPORT}?for=LT"),
+            RECEIPT,
+            b"a receipt",
+            400,
+            Some("for"),
+        ),
+        (
+            format!("{EXPORT}?colour=red"),
+            RECEIPT,
+            b"",
+            400,
+            Some("colour"),
+        ),
+        (
+            EXPORT.to_owned(),
+            ("Content-Type", "text/plain"),
+            b"a receipt",
+            415,
+            Some("Content-Type"),
+        ),
         (EXPORT.to_owned(), RECEIPT, b"foreign", 422, Some("since")),
     ] {
         let response = operator.send("POST", &path, &[header], body);
-        assert_eq!((response.status, response.problem_field().as_deref()), (status, field), "{path}");
+        assert_eq!(
+            (response.status, response.problem_field().as_deref()),
+            (status, field),
+            "{path}"
+        );
     }
 }
 
@@ -72,7 +113,10 @@ fn import_reports_progress_then_result() {
     assert_eq!(last["entries"], body.len());
     assert_eq!(last["receipt"], "cmVjZWlwdA==");
     let slow = import(&operator, b"slow");
-    assert_eq!(slow[0]["progress"], json!({"stage": "check", "done": 0, "total": 4}));
+    assert_eq!(
+        slow[0]["progress"],
+        json!({"stage": "check", "done": 0, "total": 4})
+    );
     assert_eq!(slow.last().unwrap()["result"]["entries"], 4);
 }
 
@@ -91,15 +135,30 @@ fn rejected_import_drains_body_and_reports_problem() {
 
 #[test]
 fn oversized_bundle_is_rejected_by_declared_or_actual_length() {
-    let plan =
-        TestConfig { api: ApiConfig { bundle_bytes_max: 1000, ..TestConfig::default().api }, ..TestConfig::default() };
+    let plan = TestConfig {
+        api: ApiConfig {
+            bundle_bytes_max: 1000,
+            ..TestConfig::default().api
+        },
+        ..TestConfig::default()
+    };
     let server = Server::start(&plan);
     let operator = server.client(Role::Operator);
     let declared = operator.send("POST", IMPORT, &[BUNDLE], &[0; 1001]);
-    assert_eq!((declared.status, declared.json()["limit"].as_u64()), (413, Some(1000)));
+    assert_eq!(
+        (declared.status, declared.json()["limit"].as_u64()),
+        (413, Some(1000))
+    );
     assert_eq!(declared.json()["field"], "limits.bundle_mib");
-    assert!(declared.json()["remedy"].as_str().is_some_and(|remedy| remedy.contains("--since")));
-    assert_eq!(import(&operator, &[0; 1000]).last().unwrap()["result"]["entries"], 1000);
+    assert!(
+        declared.json()["remedy"]
+            .as_str()
+            .is_some_and(|remedy| remedy.contains("--since"))
+    );
+    assert_eq!(
+        import(&operator, &[0; 1000]).last().unwrap()["result"]["entries"],
+        1000
+    );
     let head = format!(
         "POST {IMPORT} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer token-operator\r\nContent-Type: {}\r\n\
          Transfer-Encoding: chunked\r\n\r\n3ea\r\n{}\r\n0\r\n\r\n",
@@ -108,13 +167,21 @@ fn oversized_bundle_is_rejected_by_declared_or_actual_length() {
     );
     let response = crate::client::Exchange::open(server.address, &head).into_response();
     let line: Value = serde_json::from_str(response.text().lines().last().unwrap()).unwrap();
-    assert_eq!((&line["problem"]["limit"], &line["problem"]["field"]), (&1000.into(), &"limits.bundle_mib".into()));
+    assert_eq!(
+        (&line["problem"]["limit"], &line["problem"]["field"]),
+        (&1000.into(), &"limits.bundle_mib".into())
+    );
 }
 
 #[test]
 fn import_supports_expect_100_continue() {
-    let plan =
-        TestConfig { api: ApiConfig { bundle_bytes_max: 1000, ..TestConfig::default().api }, ..TestConfig::default() };
+    let plan = TestConfig {
+        api: ApiConfig {
+            bundle_bytes_max: 1000,
+            ..TestConfig::default().api
+        },
+        ..TestConfig::default()
+    };
     let server = Server::start(&plan);
     let first_line = |length: usize| {
         let head = format!(
@@ -128,7 +195,10 @@ fn import_supports_expect_100_continue() {
         BufReader::new(stream).read_line(&mut line).unwrap();
         line
     };
-    assert!(first_line(1000).starts_with("HTTP/1.1 100 "), "100 Continue must precede the response");
+    assert!(
+        first_line(1000).starts_with("HTTP/1.1 100 "),
+        "100 Continue must precede the response"
+    );
     assert!(
         first_line(1001).starts_with("HTTP/1.1 413 "),
         "an oversized bundle must be rejected before its body is sent"
@@ -137,7 +207,13 @@ fn import_supports_expect_100_continue() {
 
 #[test]
 fn concurrent_bundle_transfers_are_limited() {
-    let plan = TestConfig { api: ApiConfig { bundles_max: 1, ..TestConfig::default().api }, ..TestConfig::default() };
+    let plan = TestConfig {
+        api: ApiConfig {
+            bundles_max: 1,
+            ..TestConfig::default().api
+        },
+        ..TestConfig::default()
+    };
     let server = Server::start(&plan);
     let operator = server.client(Role::Operator);
     // An upload that sends less than its declared length keeps its slot.
@@ -156,6 +232,9 @@ fn concurrent_bundle_transfers_are_limited() {
 fn frontier_file_is_served_as_receipt_type() {
     let server = Server::start(&TestConfig::default());
     let response = server.client(Role::Operator).get("/api/v1/bundle/frontier");
-    assert_eq!((response.status, response.text().as_str()), (200, "frontier"));
+    assert_eq!(
+        (response.status, response.text().as_str()),
+        (200, "frontier")
+    );
     assert_eq!(response.header("content-type"), Some(RECEIPT.1));
 }

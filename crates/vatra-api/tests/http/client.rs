@@ -22,11 +22,15 @@ pub(crate) struct Response {
 
 impl Response {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+        self.headers
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
     }
 
     pub(crate) fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", self.text()))
+        serde_json::from_slice(&self.body)
+            .unwrap_or_else(|error| panic!("{error}: {}", self.text()))
     }
 
     pub(crate) fn text(&self) -> String {
@@ -35,7 +39,12 @@ impl Response {
 
     /// Asserts that the response is a problem document with a matching status, and returns its `field`.
     pub(crate) fn problem_field(&self) -> Option<String> {
-        assert_eq!(self.header("content-type"), Some("application/problem+json"), "{}", self.text());
+        assert_eq!(
+            self.header("content-type"),
+            Some("application/problem+json"),
+            "{}",
+            self.text()
+        );
         let problem = self.json();
         assert_eq!(problem["status"], self.status, "{problem}");
         for name in ["type", "title", "detail"] {
@@ -71,11 +80,18 @@ impl Exchange {
     /// Reads the status and headers. Header names are converted to lower case.
     pub(crate) fn head(&mut self) -> (u16, Vec<(String, String)>) {
         let status = self.line();
-        let status = status.split(' ').nth(1).unwrap_or_else(|| panic!("no status in {status:?}")).parse().unwrap();
+        let status = status
+            .split(' ')
+            .nth(1)
+            .unwrap_or_else(|| panic!("no status in {status:?}"))
+            .parse()
+            .unwrap();
         let mut headers = Vec::new();
         loop {
             let line = self.line();
-            let Some((name, value)) = line.split_once(':') else { return (status, headers) };
+            let Some((name, value)) = line.split_once(':') else {
+                return (status, headers);
+            };
             headers.push((name.to_lowercase(), value.trim().to_owned()));
         }
     }
@@ -87,7 +103,12 @@ impl Exchange {
     /// Reads the next response on the connection.
     pub(crate) fn read_response(&mut self) -> Response {
         let (status, headers) = self.head();
-        let find = |name: &str| headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
+        let find = |name: &str| {
+            headers
+                .iter()
+                .find(|(key, _)| key == name)
+                .map(|(_, value)| value.clone())
+        };
         let mut body = Vec::new();
         if find("transfer-encoding").as_deref() == Some("chunked") {
             while let Some(chunk) = self.chunk() {
@@ -97,7 +118,11 @@ impl Exchange {
             body.resize(length.parse().unwrap(), 0);
             self.reader.read_exact(&mut body).unwrap();
         }
-        Response { status, headers, body }
+        Response {
+            status,
+            headers,
+            body,
+        }
     }
 
     /// Reads the next chunk. Returns `None` at the end of the body or of the connection.
@@ -129,7 +154,13 @@ impl Client {
         head
     }
 
-    pub(crate) fn open(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Exchange {
+    pub(crate) fn open(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Exchange {
         let mut head = self.head(method, path, headers);
         if !body.is_empty() {
             head.push_str(&format!("Content-Length: {}\r\n", body.len()));
@@ -140,7 +171,13 @@ impl Client {
         exchange
     }
 
-    pub(crate) fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Response {
+    pub(crate) fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> Response {
         let response = self.open(method, path, headers, body).into_response();
         conformance::check(method, path, &response);
         response
@@ -151,7 +188,12 @@ impl Client {
     }
 
     pub(crate) fn json(&self, method: &str, path: &str, body: &Value) -> Response {
-        self.send(method, path, &[("Content-Type", "application/json")], body.to_string().as_bytes())
+        self.send(
+            method,
+            path,
+            &[("Content-Type", "application/json")],
+            body.to_string().as_bytes(),
+        )
     }
 
     /// Publishes an alert with this title and returns its id.
@@ -165,7 +207,11 @@ impl Client {
         let mut exchange = self.open("GET", path, headers, b"");
         let (status, _) = exchange.head();
         assert_eq!(status, 200, "{path}");
-        Events { exchange, text: Vec::new(), is_sse: !path.contains("ndjson") }
+        Events {
+            exchange,
+            text: Vec::new(),
+            is_sse: !path.contains("ndjson"),
+        }
     }
 }
 
@@ -186,13 +232,22 @@ impl Events {
     pub(crate) fn next_with_id(&mut self) -> Option<(String, Value)> {
         let end: &[u8] = if self.is_sse { b"\n\n" } else { b"\n" };
         loop {
-            if let Some(at) = self.text.windows(end.len()).position(|window| window == end) {
+            if let Some(at) = self
+                .text
+                .windows(end.len())
+                .position(|window| window == end)
+            {
                 let message: Vec<u8> = self.text.drain(..at + end.len()).collect();
                 let message = String::from_utf8(message).unwrap();
                 if !self.is_sse {
                     return Some((String::new(), serde_json::from_str(&message).unwrap()));
                 }
-                let field = |name: &str| message.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned);
+                let field = |name: &str| {
+                    message
+                        .lines()
+                        .find_map(|line| line.strip_prefix(name))
+                        .map(str::to_owned)
+                };
                 if let Some(data) = field("data: ") {
                     return Some((field("id: ").unwrap(), serde_json::from_str(&data).unwrap()));
                 }

@@ -24,7 +24,10 @@ static VALIDATORS: LazyLock<Mutex<HashMap<String, Arc<Validator>>>> = LazyLock::
 pub(crate) fn check(method: &str, target: &str, actual: &Response) {
     let path = target.split('?').next().unwrap();
     let Some(operation) = operation(method, path) else {
-        return assert!(matches!(actual.status, 400 | 404 | 405), "{method} {path} is not documented");
+        return assert!(
+            matches!(actual.status, 400 | 404 | 405),
+            "{method} {path} is not documented"
+        );
     };
     let status = actual.status.to_string();
     let responses = &operation["responses"];
@@ -33,23 +36,42 @@ pub(crate) fn check(method: &str, target: &str, actual: &Response) {
         Some(reference) => DOCUMENT.pointer(&reference[1..]).unwrap(),
         None => response,
     };
-    let media_type = actual.header("content-type").unwrap().split(';').next().unwrap();
+    let media_type = actual
+        .header("content-type")
+        .unwrap()
+        .split(';')
+        .next()
+        .unwrap();
     let context = format!("{status} of {method} {path}");
-    let content =
-        response["content"].get(media_type).unwrap_or_else(|| panic!("{media_type} is not documented for {context}"));
+    let content = response["content"]
+        .get(media_type)
+        .unwrap_or_else(|| panic!("{media_type} is not documented for {context}"));
     let values = match media_type {
         "application/json" | "application/problem+json" => vec![actual.json()],
-        "application/x-ndjson" => {
-            actual.text().lines().take(LINES_MAX).map(|line| serde_json::from_str(line).unwrap()).collect()
-        }
+        "application/x-ndjson" => actual
+            .text()
+            .lines()
+            .take(LINES_MAX)
+            .map(|line| serde_json::from_str(line).unwrap())
+            .collect(),
         _ => return,
     };
     let validator = validator(&content["schema"]);
     for value in values {
-        let errors: Vec<String> = validator.iter_errors(&value).map(|error| format!("{error:?}")).collect();
-        assert!(errors.is_empty(), "{context} returned {value}, which violates the schema: {errors:#?}");
+        let errors: Vec<String> = validator
+            .iter_errors(&value)
+            .map(|error| format!("{error:?}"))
+            .collect();
+        assert!(
+            errors.is_empty(),
+            "{context} returned {value}, which violates the schema: {errors:#?}"
+        );
         let id = operation["operationId"].as_str().unwrap();
-        let copy = if actual.status < 300 { round_trip(id, &value) } else { (&Typed::<Problem>(None)).copy(&value) };
+        let copy = if actual.status < 300 {
+            round_trip(id, &value)
+        } else {
+            (&Typed::<Problem>(None)).copy(&value)
+        };
         assert_eq!(copy, value, "the response type of {context} loses data");
     }
 }
@@ -99,12 +121,19 @@ fn operation(method: &str, path: &str) -> Option<&'static Value> {
     let matches_template = |template: &str| {
         let (template, path) = (template.split('/'), path.split('/'));
         template.clone().count() == path.clone().count()
-            && template.zip(path).all(|(part, given)| part.starts_with('{') || part == given)
+            && template
+                .zip(path)
+                .all(|(part, given)| part.starts_with('{') || part == given)
     };
     let paths = DOCUMENT["paths"].as_object().unwrap();
     let exact = paths.get(path);
     exact
-        .or_else(|| paths.iter().find(|(template, _)| matches_template(template)).map(|(_, methods)| methods))?
+        .or_else(|| {
+            paths
+                .iter()
+                .find(|(template, _)| matches_template(template))
+                .map(|(_, methods)| methods)
+        })?
         .get(method.to_lowercase())
 }
 
@@ -113,9 +142,17 @@ fn validator(schema: &Value) -> Arc<Validator> {
     let build = || {
         let mut schema = schema.clone();
         schema["components"] = DOCUMENT["components"].clone();
-        Arc::new(jsonschema::draft202012::options().should_validate_formats(true).build(&schema).unwrap())
+        Arc::new(
+            jsonschema::draft202012::options()
+                .should_validate_formats(true)
+                .build(&schema)
+                .unwrap(),
+        )
     };
-    validators.entry(schema.to_string()).or_insert_with(build).clone()
+    validators
+        .entry(schema.to_string())
+        .or_insert_with(build)
+        .clone()
 }
 
 #[test]
@@ -126,7 +163,9 @@ fn request_examples_match_schema_and_are_accepted() {
     for (path, methods) in DOCUMENT["paths"].as_object().unwrap() {
         for (method, operation) in methods.as_object().unwrap() {
             let content = &operation["requestBody"]["content"]["application/json"];
-            let Some(example) = content.get("example") else { continue };
+            let Some(example) = content.get("example") else {
+                continue;
+            };
             let validator = validator(&content["schema"]);
             assert!(validator.is_valid(example), "{method} {path}: {example}");
             if path == "/login/oidc/callback" {
@@ -134,17 +173,25 @@ fn request_examples_match_schema_and_are_accepted() {
                 continue;
             }
             let record = if path.contains("contacts") {
-                admin.json("POST", "/api/v1/contacts", &json!({"name": "Desk"})).json()["id"].clone()
+                admin
+                    .json("POST", "/api/v1/contacts", &json!({"name": "Desk"}))
+                    .json()["id"]
+                    .clone()
             } else {
                 admin.publish("An alert").into()
             };
             let path = path.replace("{id}", record.as_str().unwrap());
             let mut example = example.clone();
             if path == "/login" {
-                example["code"] = admin.json("POST", "/api/v1/login-codes", &json!({})).json()["code"].clone();
+                example["code"] =
+                    admin.json("POST", "/api/v1/login-codes", &json!({})).json()["code"].clone();
             }
             let response = admin.json(&method.to_uppercase(), &path, &example);
-            assert!(matches!(response.status, 200 | 201), "{method} {path}: {}", response.text());
+            assert!(
+                matches!(response.status, 200 | 201),
+                "{method} {path}: {}",
+                response.text()
+            );
             tried += 1;
         }
     }

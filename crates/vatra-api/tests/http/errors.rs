@@ -25,25 +25,121 @@ fn invalid_input_is_rejected_by_name_without_side_effects() {
     let large = with("body", "x".repeat(BODY_BYTES_MAX).into());
     let path = |suffix: &str| format!("/api/v1/alerts/{id}{suffix}");
     let cases: Vec<(&str, String, String, u16, Option<&str>)> = vec![
-        ("POST", "/api/v1/alerts".into(), with("colour", "red".into()), 422, Some("colour")),
-        ("POST", "/api/v1/alerts".into(), with("title", "x".repeat(257).into()), 422, Some("title")),
-        ("POST", "/api/v1/alerts".into(), with("severity", "loud".into()), 422, Some("severity")),
-        ("POST", "/api/v1/alerts".into(), with("sectors", json!(["energy", "x"])), 422, Some("sectors[1]")),
-        ("POST", "/api/v1/alerts".into(), with("tlp", "red".into()), 422, Some("audience")),
+        (
+            "POST",
+            "/api/v1/alerts".into(),
+            with("colour", "red".into()),
+            422,
+            Some("colour"),
+        ),
+        (
+            "POST",
+            "/api/v1/alerts".into(),
+            with("title", "x".repeat(257).into()),
+            422,
+            Some("title"),
+        ),
+        (
+            "POST",
+            "/api/v1/alerts".into(),
+            with("severity", "loud".into()),
+            422,
+            Some("severity"),
+        ),
+        (
+            "POST",
+            "/api/v1/alerts".into(),
+            with("sectors", json!(["energy", "x"])),
+            422,
+            Some("sectors[1]"),
+        ),
+        (
+            "POST",
+            "/api/v1/alerts".into(),
+            with("tlp", "red".into()),
+            422,
+            Some("audience"),
+        ),
         ("POST", "/api/v1/alerts".into(), "{".into(), 400, None),
-        ("POST", "/api/v1/alerts".into(), "{\"title\":\"\u{1}\"}".into(), 400, None),
+        (
+            "POST",
+            "/api/v1/alerts".into(),
+            "{\"title\":\"\u{1}\"}".into(),
+            400,
+            None,
+        ),
         ("POST", "/api/v1/alerts".into(), deep, 400, None),
         ("POST", "/api/v1/alerts".into(), large, 413, None),
-        ("POST", "/api/v1/alerts?dry=1".into(), alert("x").to_string(), 400, Some("dry")),
-        ("POST", "/api/v1/alerts".into(), with("title", "full".into()), 507, None),
-        ("PATCH", path(""), r#"{"kind":"outage"}"#.into(), 422, Some("kind")),
-        ("PATCH", path(""), r#"{"title":null}"#.into(), 422, Some("title")),
-        ("PATCH", format!("/api/v1/alerts/{missing}"), r#"{"title":"x"}"#.into(), 404, None),
-        ("PATCH", "/api/v1/alerts/xyz".into(), r#"{"title":"x"}"#.into(), 400, Some("id")),
-        ("PUT", path("/response"), r#"{"mood":"good"}"#.into(), 422, Some("mood")),
-        ("POST", path("/cancel"), r#"{"why":"x"}"#.into(), 422, Some("why")),
-        ("POST", path("/resolve"), json!({"reason": "x".repeat(257)}).to_string(), 422, Some("reason")),
-        ("POST", "/api/v1/contacts".into(), r#"{"nme":"x"}"#.into(), 422, Some("nme")),
+        (
+            "POST",
+            "/api/v1/alerts?dry=1".into(),
+            alert("x").to_string(),
+            400,
+            Some("dry"),
+        ),
+        (
+            "POST",
+            "/api/v1/alerts".into(),
+            with("title", "full".into()),
+            507,
+            None,
+        ),
+        (
+            "PATCH",
+            path(""),
+            r#"{"kind":"outage"}"#.into(),
+            422,
+            Some("kind"),
+        ),
+        (
+            "PATCH",
+            path(""),
+            r#"{"title":null}"#.into(),
+            422,
+            Some("title"),
+        ),
+        (
+            "PATCH",
+            format!("/api/v1/alerts/{missing}"),
+            r#"{"title":"x"}"#.into(),
+            404,
+            None,
+        ),
+        (
+            "PATCH",
+            "/api/v1/alerts/xyz".into(),
+            r#"{"title":"x"}"#.into(),
+            400,
+            Some("id"),
+        ),
+        (
+            "PUT",
+            path("/response"),
+            r#"{"mood":"good"}"#.into(),
+            422,
+            Some("mood"),
+        ),
+        (
+            "POST",
+            path("/cancel"),
+            r#"{"why":"x"}"#.into(),
+            422,
+            Some("why"),
+        ),
+        (
+            "POST",
+            path("/resolve"),
+            json!({"reason": "x".repeat(257)}).to_string(),
+            422,
+            Some("reason"),
+        ),
+        (
+            "POST",
+            "/api/v1/contacts".into(),
+            r#"{"nme":"x"}"#.into(),
+            422,
+            Some("nme"),
+        ),
         (
             "POST",
             "/api/v1/links/cut".into(),
@@ -51,23 +147,113 @@ fn invalid_input_is_rejected_by_name_without_side_effects() {
             422,
             Some("seconds"),
         ),
-        ("POST", "/api/v1/links/heal".into(), r#"{"now":true}"#.into(), 422, Some("now")),
-        ("GET", "/api/v1/alerts?colour=red".into(), String::new(), 400, Some("colour")),
-        ("GET", "/api/v1/alerts?severity=loud".into(), String::new(), 400, Some("severity")),
-        ("GET", "/api/v1/alerts?limit=0".into(), String::new(), 400, Some("limit")),
-        ("GET", "/api/v1/alerts?limit=5&limit=6".into(), String::new(), 400, Some("limit")),
-        ("GET", "/api/v1/alerts?since=x".into(), String::new(), 400, Some("since")),
-        ("GET", "/api/v1/alerts?id=0b0b".into(), String::new(), 400, Some("id")),
-        ("GET", "/api/v1/alerts?cursor=nonsense".into(), String::new(), 400, Some("cursor")),
-        ("GET", format!("/api/v1/alerts/{missing}"), String::new(), 404, None),
-        ("GET", format!("/api/v1/alerts/{missing}/history"), String::new(), 404, None),
-        ("GET", "/api/v1/roster/lt".into(), String::new(), 400, Some("member")),
+        (
+            "POST",
+            "/api/v1/links/heal".into(),
+            r#"{"now":true}"#.into(),
+            422,
+            Some("now"),
+        ),
+        (
+            "GET",
+            "/api/v1/alerts?colour=red".into(),
+            String::new(),
+            400,
+            Some("colour"),
+        ),
+        (
+            "GET",
+            "/api/v1/alerts?severity=loud".into(),
+            String::new(),
+            400,
+            Some("severity"),
+        ),
+        (
+            "GET",
+            "/api/v1/alerts?limit=0".into(),
+            String::new(),
+            400,
+            Some("limit"),
+        ),
+        (
+            "GET",
+            "/api/v1/alerts?limit=5&limit=6".into(),
+            String::new(),
+            400,
+            Some("limit"),
+        ),
+        (
+            "GET",
+            "/api/v1/alerts?since=x".into(),
+            String::new(),
+            400,
+            Some("since"),
+        ),
+        (
+            "GET",
+            "/api/v1/alerts?id=0b0b".into(),
+            String::new(),
+            400,
+            Some("id"),
+        ),
+        (
+            "GET",
+            "/api/v1/alerts?cursor=nonsense".into(),
+            String::new(),
+            400,
+            Some("cursor"),
+        ),
+        (
+            "GET",
+            format!("/api/v1/alerts/{missing}"),
+            String::new(),
+            404,
+            None,
+        ),
+        (
+            "GET",
+            format!("/api/v1/alerts/{missing}/history"),
+            String::new(),
+            404,
+            None,
+        ),
+        (
+            "GET",
+            "/api/v1/roster/lt".into(),
+            String::new(),
+            400,
+            Some("member"),
+        ),
         ("GET", "/api/v1/roster/ZZ".into(), String::new(), 404, None),
         ("GET", "/api/v1/alerts/%ff".into(), String::new(), 400, None),
-        ("GET", "/api/v1/stream?from=yesterday".into(), String::new(), 400, Some("from")),
-        ("GET", "/api/v1/stream?cursor=nonsense".into(), String::new(), 400, Some("cursor")),
-        ("GET", "/api/v1/stream?limit=1".into(), String::new(), 400, Some("limit")),
-        ("GET", "/api/v1/status?x=1".into(), String::new(), 400, Some("x")),
+        (
+            "GET",
+            "/api/v1/stream?from=yesterday".into(),
+            String::new(),
+            400,
+            Some("from"),
+        ),
+        (
+            "GET",
+            "/api/v1/stream?cursor=nonsense".into(),
+            String::new(),
+            400,
+            Some("cursor"),
+        ),
+        (
+            "GET",
+            "/api/v1/stream?limit=1".into(),
+            String::new(),
+            400,
+            Some("limit"),
+        ),
+        (
+            "GET",
+            "/api/v1/status?x=1".into(),
+            String::new(),
+            400,
+            Some("x"),
+        ),
         ("GET", "/api/v1/nothing".into(), String::new(), 404, None),
         ("GET", "/nothing".into(), String::new(), 404, None),
         ("DELETE", "/api/v1/alerts".into(), String::new(), 405, None),
@@ -92,41 +278,110 @@ fn invalid_headers_are_rejected() {
     let cases: &[(Headers<'_>, u16, Option<&str>)] = &[
         (&[], 415, Some("Content-Type")),
         (&[("Content-Type", "text/plain")], 415, Some("Content-Type")),
-        (&[JSON, ("Content-Encoding", "gzip")], 415, Some("Content-Encoding")),
-        (&[JSON, ("Idempotency-Key", "")], 400, Some("Idempotency-Key")),
-        (&[JSON, ("Idempotency-Key", "a b")], 400, Some("Idempotency-Key")),
-        (&[JSON, ("Idempotency-Key", &long_key)], 400, Some("Idempotency-Key")),
-        (&[JSON, ("Idempotency-Key", "a"), ("Idempotency-Key", "b")], 400, Some("Idempotency-Key")),
-        (&[JSON, ("Origin", "http://evil.example")], 403, Some("Origin")),
+        (
+            &[JSON, ("Content-Encoding", "gzip")],
+            415,
+            Some("Content-Encoding"),
+        ),
+        (
+            &[JSON, ("Idempotency-Key", "")],
+            400,
+            Some("Idempotency-Key"),
+        ),
+        (
+            &[JSON, ("Idempotency-Key", "a b")],
+            400,
+            Some("Idempotency-Key"),
+        ),
+        (
+            &[JSON, ("Idempotency-Key", &long_key)],
+            400,
+            Some("Idempotency-Key"),
+        ),
+        (
+            &[JSON, ("Idempotency-Key", "a"), ("Idempotency-Key", "b")],
+            400,
+            Some("Idempotency-Key"),
+        ),
+        (
+            &[JSON, ("Origin", "http://evil.example")],
+            403,
+            Some("Origin"),
+        ),
         (&[JSON, ("Origin", "null")], 403, Some("Origin")),
     ];
     for (headers, status, field) in cases {
         let response = client.send("POST", "/api/v1/alerts", headers, body.as_bytes());
-        assert_eq!((response.status, response.problem_field().as_deref()), (*status, *field), "{headers:?}");
+        assert_eq!(
+            (response.status, response.problem_field().as_deref()),
+            (*status, *field),
+            "{headers:?}"
+        );
         assert_eq!(response.header("access-control-allow-origin"), None);
     }
     let own = format!("http://{}", server.address);
-    assert_eq!(client.send("POST", "/api/v1/alerts", &[JSON, ("Origin", &own)], body.as_bytes()).status, 201);
-    let allowed = client.send("PUT", "/api/v1/alerts", &[], b"").header("allow").map(str::to_owned);
+    assert_eq!(
+        client
+            .send(
+                "POST",
+                "/api/v1/alerts",
+                &[JSON, ("Origin", &own)],
+                body.as_bytes()
+            )
+            .status,
+        201
+    );
+    let allowed = client
+        .send("PUT", "/api/v1/alerts", &[], b"")
+        .header("allow")
+        .map(str::to_owned);
     assert_eq!(allowed.as_deref(), Some("POST, GET"));
 }
 
 #[test]
 fn allowlisted_origin_receives_cors_headers() {
     let origins = vec!["https://console.example".to_owned()];
-    let server =
-        Server::start(&TestConfig { api: ApiConfig { origins, ..TestConfig::default().api }, ..TestConfig::default() });
+    let server = Server::start(&TestConfig {
+        api: ApiConfig {
+            origins,
+            ..TestConfig::default().api
+        },
+        ..TestConfig::default()
+    });
     let page = ("Origin", "https://console.example");
-    let preflight = |origin| server.with_token("").open("OPTIONS", "/api/v1/alerts", &[origin], b"").head();
+    let preflight = |origin| {
+        server
+            .with_token("")
+            .open("OPTIONS", "/api/v1/alerts", &[origin], b"")
+            .head()
+    };
     let (status, headers) = preflight(page);
-    let header = |name: &str| headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
-    assert_eq!((status, header("access-control-allow-origin")), (204, Some(page.1)));
+    let header = |name: &str| {
+        headers
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
+    };
+    assert_eq!(
+        (status, header("access-control-allow-origin")),
+        (204, Some(page.1))
+    );
     assert_eq!(header("access-control-allow-methods"), Some("POST, GET"));
-    assert!(header("access-control-allow-headers").unwrap().contains("authorization"));
+    assert!(
+        header("access-control-allow-headers")
+            .unwrap()
+            .contains("authorization")
+    );
     assert_eq!(preflight(("Origin", "https://evil.example")).0, 405);
     for (path, status) in [("/api/v1/alerts", 200), ("/api/v1/alerts?colour=red", 400)] {
         let response = server.admin().send("GET", path, &[page], b"");
-        assert_eq!((response.status, response.header("access-control-allow-origin")), (status, Some(page.1)));
+        assert_eq!(
+            (
+                response.status,
+                response.header("access-control-allow-origin")
+            ),
+            (status, Some(page.1))
+        );
     }
 }
 
@@ -135,25 +390,47 @@ fn idempotency_key_prevents_duplicates() {
     let server = Server::start(&TestConfig::default());
     let key = [JSON, ("Idempotency-Key", "4f0a")];
     let post = |role: Role, headers: &[(&str, &str)], title: &str| {
-        let response = server.client(role).send("POST", "/api/v1/alerts", headers, alert(title).to_string().as_bytes());
+        let response = server.client(role).send(
+            "POST",
+            "/api/v1/alerts",
+            headers,
+            alert(title).to_string().as_bytes(),
+        );
         let json = response.json();
         for field in ["id", "position", "log", "seq"] {
             assert!(!json[field].is_null(), "{field} is missing in {json}");
         }
-        (response.status, json["created"].as_bool(), json["id"].as_str().unwrap().to_owned())
+        (
+            response.status,
+            json["created"].as_bool(),
+            json["id"].as_str().unwrap().to_owned(),
+        )
     };
     let (status, created, id) = post(Role::Admin, &key, "One");
     assert_eq!((status, created), (201, Some(true)));
-    assert_eq!(post(Role::Admin, &key, "One"), (200, Some(false), id.clone()));
+    assert_eq!(
+        post(Role::Admin, &key, "One"),
+        (200, Some(false), id.clone())
+    );
     let (status, _, other) = post(Role::Contributor, &key, "One");
-    assert_eq!((status, other == id), (201, false), "idempotency keys must be scoped to their token");
+    assert_eq!(
+        (status, other == id),
+        (201, false),
+        "idempotency keys must be scoped to their token"
+    );
     assert_eq!(post(Role::Admin, &[JSON], "One").0, 201);
 }
 
 #[test]
 fn panic_and_timeout_are_reported_counted_and_isolated() {
-    let api = ApiConfig { request_timeout: std::time::Duration::from_millis(200), ..TestConfig::default().api };
-    let server = Server::start(&TestConfig { api, ..TestConfig::default() });
+    let api = ApiConfig {
+        request_timeout: std::time::Duration::from_millis(200),
+        ..TestConfig::default().api
+    };
+    let server = Server::start(&TestConfig {
+        api,
+        ..TestConfig::default()
+    });
     let client = server.admin();
     let fault = client.json("POST", "/api/v1/alerts", &alert("panic"));
     assert_eq!((fault.status, fault.problem_field()), (500, None));
@@ -161,8 +438,14 @@ fn panic_and_timeout_are_reported_counted_and_isolated() {
     assert_eq!((late.status, late.header("retry-after")), (503, Some("1")));
     client.publish("well");
     let metrics = client.get("/metrics");
-    assert!(metrics.text().contains("vatra_api_panics_total 1\n"), "{}", metrics.text());
-    assert!(metrics.text().contains(r#"vatra_api_answers_total{method="POST",route="/api/v1/alerts",status="5xx"} 2"#));
+    assert!(
+        metrics.text().contains("vatra_api_panics_total 1\n"),
+        "{}",
+        metrics.text()
+    );
+    assert!(metrics.text().contains(
+        r#"vatra_api_answers_total{method="POST",route="/api/v1/alerts",status="5xx"} 2"#
+    ));
 }
 
 #[test]
@@ -173,16 +456,24 @@ fn slow_body_and_exceeded_rate_limit_are_rejected() {
         token_requests_burst: 3,
         ..TestConfig::default().api
     };
-    let server = Server::start(&TestConfig { api, ..TestConfig::default() });
+    let server = Server::start(&TestConfig {
+        api,
+        ..TestConfig::default()
+    });
     let client = server.admin();
     let head = client.head("POST", "/api/v1/alerts", &[JSON, ("Content-Length", "100")]);
     let response = Exchange::open(server.address, &format!("{head}\r\n{{")).into_response();
     assert_eq!((response.status, response.problem_field()), (408, None));
-    let statuses: Vec<u16> = (0..3).map(|_| client.get("/api/v1/status").status).collect();
+    let statuses: Vec<u16> = (0..3)
+        .map(|_| client.get("/api/v1/status").status)
+        .collect();
     assert_eq!(statuses, [200, 200, 429]);
     let rejected = client.get("/api/v1/status");
     assert!(rejected.header("retry-after").is_some() && rejected.json()["limit"] == 1);
-    assert_eq!(server.client(Role::Operator).get("/api/v1/status").status, 200);
+    assert_eq!(
+        server.client(Role::Operator).get("/api/v1/status").status,
+        200
+    );
 }
 
 #[test]
@@ -193,6 +484,14 @@ fn cut_and_heal_requests_reach_service() {
     assert_eq!(operator.json("POST", "/api/v1/links/cut", &cut).json(), cut);
     assert_eq!(server.memory.cuts()[0].members, CutTarget::All);
     // Healing works with and without a body.
-    assert_eq!(operator.send("POST", "/api/v1/links/heal", &[], b"").json(), json!({"healed": 1}));
-    assert_eq!(operator.json("POST", "/api/v1/links/heal", &json!({})).json(), json!({"healed": 0}));
+    assert_eq!(
+        operator.send("POST", "/api/v1/links/heal", &[], b"").json(),
+        json!({"healed": 1})
+    );
+    assert_eq!(
+        operator
+            .json("POST", "/api/v1/links/heal", &json!({}))
+            .json(),
+        json!({"healed": 0})
+    );
 }

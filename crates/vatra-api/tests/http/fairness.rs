@@ -21,40 +21,61 @@ fn with_api(change: impl FnOnce(&mut ApiConfig)) -> TestConfig {
 
 /// Starts a request whose body never completes.
 fn stalled_request(client: &Client, path: &str, content_type: &str) -> Exchange {
-    let head = client.head("POST", path, &[("Content-Type", content_type), ("Content-Length", "999")]);
+    let head = client.head(
+        "POST",
+        path,
+        &[("Content-Type", content_type), ("Content-Length", "999")],
+    );
     Exchange::open(client.address, &format!("{head}\r\n{{"))
 }
 
 #[test]
 fn idle_connection_flood_does_not_block_probes_or_clients() {
     let server = Server::start(&TestConfig {
-        server: ServerConfig { unauthenticated_max: 8, ..ServerConfig::default() },
+        server: ServerConfig {
+            unauthenticated_max: 8,
+            ..ServerConfig::default()
+        },
         ..TestConfig::default()
     });
     let admin = server.admin();
     let mut stream = admin.follow("/api/v1/stream", &[]);
-    let silent: Vec<_> = (0..100).map(|_| TcpStream::connect(server.address).unwrap()).collect();
+    let silent: Vec<_> = (0..100)
+        .map(|_| TcpStream::connect(server.address).unwrap())
+        .collect();
     for probe in ["/livez", "/readyz"] {
         assert_eq!(server.with_token("").get(probe).status, 200);
     }
     admin.publish("still taken");
-    assert_eq!(stream.next_record()["data"]["title"], "still taken", "an authenticated connection must not be evicted");
+    assert_eq!(
+        stream.next_record()["data"]["title"],
+        "still taken",
+        "an authenticated connection must not be evicted"
+    );
     let mut first = &silent[0];
-    assert_eq!(first.read(&mut [0]).unwrap_or_default(), 0, "the oldest idle connection must be evicted");
+    assert_eq!(
+        first.read(&mut [0]).unwrap_or_default(),
+        0,
+        "the oldest idle connection must be evicted"
+    );
 }
 
 #[test]
 fn incomplete_body_holds_no_request_slot() {
     let server = Server::start(&with_api(|api| api.requests_max = 2));
     let slow = server.client(Role::Contributor);
-    let _slow: Vec<_> = (0..20).map(|_| stalled_request(&slow, "/api/v1/alerts", "application/json")).collect();
+    let _slow: Vec<_> = (0..20)
+        .map(|_| stalled_request(&slow, "/api/v1/alerts", "application/json"))
+        .collect();
     slow.publish("by the same caller");
     server.admin().publish("by another one");
 }
 
 #[test]
 fn one_client_cannot_take_every_slot() {
-    let server = Server::start(&with_api(|api| (api.bulk_max, api.connections_max) = (4, 16)));
+    let server = Server::start(&with_api(|api| {
+        (api.bulk_max, api.connections_max) = (4, 16)
+    }));
     let greedy = server.client(Role::Contributor);
     let bulk = || {
         let mut exchange = stalled_request(&greedy, "/api/v1/alerts/bulk", "application/x-ndjson");
@@ -68,7 +89,10 @@ fn one_client_cannot_take_every_slot() {
         &[("Content-Type", "application/x-ndjson")],
         alert("x").to_string().as_bytes(),
     );
-    assert_eq!((other.status, other.text().contains("\"created\":true")), (200, true));
+    assert_eq!(
+        (other.status, other.text().contains("\"created\":true")),
+        (200, true)
+    );
     let followers: Vec<_> = (0..16)
         .map(|_| {
             let mut exchange = greedy.open("GET", "/api/v1/stream", &[], b"");
@@ -76,7 +100,10 @@ fn one_client_cannot_take_every_slot() {
         })
         .collect();
     assert_eq!(
-        followers.iter().filter(|(status, _)| *status == 200).count(),
+        followers
+            .iter()
+            .filter(|(status, _)| *status == 200)
+            .count(),
         6,
         "bulk requests already use two of the client's eight connections"
     );
@@ -92,13 +119,25 @@ fn large_page_is_size_limited_and_streamed_on_demand() {
         large["body"] = "x".repeat(60_000).into();
         assert_eq!(client.json("POST", "/api/v1/alerts", &large).status, 201);
     }
-    let unread: Vec<_> = (0..50).map(|_| client.open("GET", "/api/v1/alerts?limit=1000", &[], b"")).collect();
+    let unread: Vec<_> = (0..50)
+        .map(|_| client.open("GET", "/api/v1/alerts?limit=1000", &[], b""))
+        .collect();
     let (mut titles, mut cursor, mut pages) = (Vec::new(), String::new(), 0);
     loop {
         let response = client.get(&format!("/api/v1/alerts?limit=1000{cursor}"));
-        assert!(response.body.len() < PAGE_BYTES_MAX + 70_000, "{} bytes", response.body.len());
+        assert!(
+            response.body.len() < PAGE_BYTES_MAX + 70_000,
+            "{} bytes",
+            response.body.len()
+        );
         let page = response.json();
-        titles.extend(page["items"].as_array().unwrap().iter().map(|item| item["title"].to_string()));
+        titles.extend(
+            page["items"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|item| item["title"].to_string()),
+        );
         assert_eq!(page["total"], 60);
         pages += 1;
         match &page["next"] {
@@ -110,7 +149,10 @@ fn large_page_is_size_limited_and_streamed_on_demand() {
     titles.dedup();
     assert_eq!((titles.len(), pages), (60, 4));
     for late in unread {
-        assert!(late.into_response().json()["next"].is_string(), "a page that is read late must be complete");
+        assert!(
+            late.into_response().json()["next"].is_string(),
+            "a page that is read late must be complete"
+        );
     }
 }
 
@@ -132,7 +174,10 @@ fn pipelined_requests_are_all_served() {
     let server = Server::start(&TestConfig::default());
     let client = server.admin();
     let request = format!("{}\r\n", client.head("GET", "/api/v1/status", &[]));
-    let mut exchange = Exchange::open(server.address, &format!("{}GET / HTTP/0\r\n\r\n", request.repeat(20)));
+    let mut exchange = Exchange::open(
+        server.address,
+        &format!("{}GET / HTTP/0\r\n\r\n", request.repeat(20)),
+    );
     exchange.socket.flush().unwrap();
     for _ in 0..20 {
         assert_eq!(exchange.read_response().status, 200);

@@ -25,11 +25,26 @@ pub(crate) struct TestConfig {
 
 impl Default for TestConfig {
     fn default() -> TestConfig {
-        let token = |name: &str, role, tlp| Token::new(name, Sha256::digest(format!("token-{name}")).into(), role, tlp);
+        let token = |name: &str, role, tlp| {
+            Token::new(
+                name,
+                Sha256::digest(format!("token-{name}")).into(),
+                role,
+                tlp,
+            )
+        };
         let mut api = ApiConfig::default();
-        api.access.tokens.extend(Role::ALL.map(|role| token(role.as_str(), role, Tlp::Green)));
-        api.access.tokens.push(token("low", Role::Admin, Tlp::Clear));
-        TestConfig { api, hub: HubConfig::default(), server: ServerConfig::default() }
+        api.access
+            .tokens
+            .extend(Role::ALL.map(|role| token(role.as_str(), role, Tlp::Green)));
+        api.access
+            .tokens
+            .push(token("low", Role::Admin, Tlp::Clear));
+        TestConfig {
+            api,
+            hub: HubConfig::default(),
+            server: ServerConfig::default(),
+        }
     }
 }
 
@@ -53,7 +68,11 @@ impl Server {
         let (stop, stopped) = oneshot::channel();
         let (node, config) = (Node(Arc::clone(&memory)), config.clone());
         let thread = std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+            let runtime = tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(2)
+                .enable_all()
+                .build()
+                .unwrap();
             runtime.block_on(async {
                 let source = Arc::clone(&node.0) as Arc<dyn EventSource>;
                 let hub = Hub::start(source, origin(), config.hub);
@@ -61,14 +80,24 @@ impl Server {
                 let metrics = ApiMetrics::register(&mut registry);
                 let api = Api::new(node, hub, config.api, metrics, Arc::new(registry));
                 let stop = async { stopped.await.unwrap_or_default() };
-                serve(api, listener, None, config.server, stop).await.unwrap();
+                serve(api, listener, None, config.server, stop)
+                    .await
+                    .unwrap();
             });
         });
-        Server { address, memory, stop: Some(stop), thread: Some(thread) }
+        Server {
+            address,
+            memory,
+            stop: Some(stop),
+            thread: Some(thread),
+        }
     }
 
     pub(crate) fn client(&self, role: Role) -> Client {
-        Client { address: self.address, token: token_of(role) }
+        Client {
+            address: self.address,
+            token: token_of(role),
+        }
     }
 
     pub(crate) fn admin(&self) -> Client {
@@ -76,7 +105,10 @@ impl Server {
     }
 
     pub(crate) fn with_token(&self, token: &str) -> Client {
-        Client { address: self.address, token: token.to_owned() }
+        Client {
+            address: self.address,
+            token: token.to_owned(),
+        }
     }
 
     /// Stops the server and waits for it to exit.

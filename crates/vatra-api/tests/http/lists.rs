@@ -14,7 +14,9 @@ fn pages(client: &Client, path: &str, mut between: impl FnMut()) -> Vec<Value> {
     loop {
         let page = client.get(&next).json();
         items.extend(page["items"].as_array().unwrap().clone());
-        let Some(cursor) = page["next"].as_str() else { return items };
+        let Some(cursor) = page["next"].as_str() else {
+            return items;
+        };
         next = format!("{path}limit=7&cursor={cursor}");
         between();
     }
@@ -24,17 +26,29 @@ fn pages(client: &Client, path: &str, mut between: impl FnMut()) -> Vec<Value> {
 fn pagination_is_stable_while_alerts_arrive() {
     let server = Server::start(&TestConfig::default());
     let client = server.admin();
-    let before: BTreeSet<String> = (0..50).map(|number| client.publish(&format!("before {number}"))).collect();
+    let before: BTreeSet<String> = (0..50)
+        .map(|number| client.publish(&format!("before {number}")))
+        .collect();
     let mut arriving = 0;
     let items = pages(&client, "/api/v1/alerts?", || {
         arriving += 1;
         client.publish(&format!("meanwhile {arriving}"));
     });
-    let ids: Vec<String> = items.iter().map(|item| item["id"].as_str().unwrap().to_owned()).collect();
-    assert_eq!(ids.len(), 50, "each earlier alert must appear once, and no later alert");
+    let ids: Vec<String> = items
+        .iter()
+        .map(|item| item["id"].as_str().unwrap().to_owned())
+        .collect();
+    assert_eq!(
+        ids.len(),
+        50,
+        "each earlier alert must appear once, and no later alert"
+    );
     assert_eq!(ids.into_iter().collect::<BTreeSet<_>>(), before);
     assert!(arriving >= 7);
-    assert_eq!(client.get("/api/v1/alerts?limit=1").json()["total"], 50 + arriving);
+    assert_eq!(
+        client.get("/api/v1/alerts?limit=1").json()["total"],
+        50 + arriving
+    );
 }
 
 #[test]
@@ -48,7 +62,12 @@ fn lists_are_filtered_and_sorted_newest_first() {
     assert_eq!(client.json("POST", "/api/v1/alerts", &extreme).status, 201);
     let titles = |query: &str| -> Vec<String> {
         let page = client.get(&format!("/api/v1/alerts{query}")).json();
-        page["items"].as_array().unwrap().iter().map(|item| item["title"].as_str().unwrap().to_owned()).collect()
+        page["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|item| item["title"].as_str().unwrap().to_owned())
+            .collect()
     };
     assert_eq!(titles(""), ["Water plant", "Grid down"]);
     assert_eq!(titles("?min_severity=severe"), ["Water plant"]);
@@ -56,7 +75,10 @@ fn lists_are_filtered_and_sorted_newest_first() {
     assert_eq!(titles("?text=GRID"), ["Grid down"]);
     assert_eq!(titles("?since=1"), ["Water plant"]);
     assert_eq!(titles("?owner=LT"), Vec::<String>::new());
-    let id = client.get("/api/v1/alerts").json()["items"][0]["id"].as_str().unwrap().to_owned();
+    let id = client.get("/api/v1/alerts").json()["items"][0]["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     assert_eq!(titles(&format!("?id={id}")), ["Water plant"]);
     // The fake service assigns sequential ids, so both share this prefix.
     assert_eq!(titles("?id=0000-0000").len(), 2);
@@ -66,15 +88,29 @@ fn lists_are_filtered_and_sorted_newest_first() {
 fn removed_contacts_are_listed_only_with_status_filter() {
     let server = Server::start(&TestConfig::default());
     let client = server.admin();
-    let id = client.json("POST", "/api/v1/contacts", &json!({"name": "Duty officer"})).json()["id"].clone();
+    let id = client
+        .json("POST", "/api/v1/contacts", &json!({"name": "Duty officer"}))
+        .json()["id"]
+        .clone();
     let path = format!("/api/v1/contacts/{}", id.as_str().unwrap());
-    assert_eq!(client.json("PATCH", &path, &json!({"agency": "CERT"})).status, 200);
+    assert_eq!(
+        client
+            .json("PATCH", &path, &json!({"agency": "CERT"}))
+            .status,
+        200
+    );
     let roster = client.get("/api/v1/roster/UA").json();
-    assert_eq!((&roster["member"], &roster["items"][0]["agency"]), (&json!("UA"), &json!("CERT")));
+    assert_eq!(
+        (&roster["member"], &roster["items"][0]["agency"]),
+        (&json!("UA"), &json!("CERT"))
+    );
     assert!(roster["heard_at"].is_string());
     assert_eq!(client.send("DELETE", &path, &[], b"").status, 200);
     assert_eq!(client.get("/api/v1/contacts").json()["total"], 0);
-    assert_eq!(client.get("/api/v1/contacts?status=left").json()["total"], 1);
+    assert_eq!(
+        client.get("/api/v1/contacts?status=left").json()["total"],
+        1
+    );
     assert_eq!(client.get(&path).json()["status"], "left");
 }
 
@@ -84,35 +120,87 @@ fn alert_view_history_and_reach_are_served() {
     let client = server.admin();
     let id = client.publish("One");
     let path = format!("/api/v1/alerts/{id}");
-    assert_eq!(client.json("PATCH", &path, &json!({"title": "Two"})).status, 200);
-    assert_eq!(client.json("PUT", &format!("{path}/response"), &json!({"note": "seen"})).status, 200);
-    assert_eq!(client.send("POST", &format!("{path}/resolve"), &[], b"").status, 200);
+    assert_eq!(
+        client.json("PATCH", &path, &json!({"title": "Two"})).status,
+        200
+    );
+    assert_eq!(
+        client
+            .json("PUT", &format!("{path}/response"), &json!({"note": "seen"}))
+            .status,
+        200
+    );
+    assert_eq!(
+        client
+            .send("POST", &format!("{path}/resolve"), &[], b"")
+            .status,
+        200
+    );
     let view = client.get(&path).json();
-    assert_eq!((&view["title"], &view["status"]), (&json!("Two"), &json!("resolved")));
+    assert_eq!(
+        (&view["title"], &view["status"]),
+        (&json!("Two"), &json!("resolved"))
+    );
     let first = client.get(&format!("{path}/history?limit=3")).json();
-    assert_eq!((first["items"].as_array().unwrap().len(), &first["total"]), (3, &json!(4)));
-    assert_eq!(first["items"][0]["ops"][0], json!({"op": "set", "field": "title", "value": "x"}));
-    let rest = client.get(&format!("{path}/history?cursor={}", first["next"].as_str().unwrap())).json();
-    assert_eq!((rest["items"].as_array().unwrap().len(), &rest["next"]), (1, &Value::Null));
+    assert_eq!(
+        (first["items"].as_array().unwrap().len(), &first["total"]),
+        (3, &json!(4))
+    );
+    assert_eq!(
+        first["items"][0]["ops"][0],
+        json!({"op": "set", "field": "title", "value": "x"})
+    );
+    let rest = client
+        .get(&format!(
+            "{path}/history?cursor={}",
+            first["next"].as_str().unwrap()
+        ))
+        .json();
+    assert_eq!(
+        (rest["items"].as_array().unwrap().len(), &rest["next"]),
+        (1, &Value::Null)
+    );
     let reach = client.get(&format!("{path}/reach")).json();
-    assert_eq!((&reach["members"][0]["member"], &reach["members"][0]["holds"]), (&json!("UA"), &json!(true)));
+    assert_eq!(
+        (
+            &reach["members"][0]["member"],
+            &reach["members"][0]["holds"]
+        ),
+        (&json!("UA"), &json!(true))
+    );
 }
 
 #[test]
 fn status_has_expected_fields() {
     let server = Server::start(&TestConfig::default());
     let status = server.admin().get("/api/v1/status").json();
-    for field in ["node", "member", "incarnation", "digest", "alerts", "contacts", "links", "behind", "charter_epoch"] {
+    for field in [
+        "node",
+        "member",
+        "incarnation",
+        "digest",
+        "alerts",
+        "contacts",
+        "links",
+        "behind",
+        "charter_epoch",
+    ] {
         assert!(!status[field].is_null(), "{field} is missing in {status}");
     }
     assert_eq!(status["incarnation"], "00000000000000ff");
     assert_eq!(status["links"][0]["state"], "up");
     assert_eq!(status["behind"]["LT"], json!({"entries": 4, "seconds": 2}));
-    assert_eq!(status["members"][0]["behind"], json!({"entries": 4, "seconds": 2}));
+    assert_eq!(
+        status["members"][0]["behind"],
+        json!({"entries": 4, "seconds": 2})
+    );
     assert_eq!(status["members"][0]["reachability"], "linked");
     assert_eq!(status["incarnations"][0]["incarnation"], "00000000000000ff");
     assert_eq!(status["healthy"], false);
-    assert_eq!(status["issues"], json!([{"severity": "critical", "code": "grave", "message": "test finding"}]));
+    assert_eq!(
+        status["issues"],
+        json!([{"severity": "critical", "code": "grave", "message": "test finding"}])
+    );
     assert_eq!(status["digest"].as_str().unwrap().len(), 64);
     assert_eq!(status["streams"]["subscribers"], 0);
 }
@@ -122,7 +210,12 @@ fn diagnosis_lists_most_severe_finding_first() {
     let server = Server::start(&TestConfig::default());
     let diagnosis = server.admin().get("/api/v1/doctor").json();
     assert_eq!(diagnosis["healthy"], false);
-    let codes: Vec<&Value> = diagnosis["findings"].as_array().unwrap().iter().map(|finding| &finding["code"]).collect();
+    let codes: Vec<&Value> = diagnosis["findings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|finding| &finding["code"])
+        .collect();
     assert_eq!(codes, ["grave", "small"]);
     assert_eq!(diagnosis["findings"][0]["severity"], "critical");
 }
@@ -132,13 +225,34 @@ fn logs_are_filtered_by_node_or_entry() {
     let server = Server::start(&TestConfig::default());
     let logs = server.admin().get("/api/v1/logs").json();
     let log = &logs["logs"][0];
-    let (id, node) = (log["log"].as_str().unwrap().to_owned(), log["node"].as_str().unwrap().to_owned());
-    assert_eq!((&log["entries"], &log["incarnation"]), (&json!(2), &json!("00000000000000ff")));
+    let (id, node) = (
+        log["log"].as_str().unwrap().to_owned(),
+        log["node"].as_str().unwrap().to_owned(),
+    );
+    assert_eq!(
+        (&log["entries"], &log["incarnation"]),
+        (&json!(2), &json!("00000000000000ff"))
+    );
     assert_eq!(log["last"], json!({"seq": 1, "hash": "06".repeat(32)}));
-    assert_eq!(server.admin().get(&format!("/api/v1/logs?node={node}")).json(), logs);
+    assert_eq!(
+        server
+            .admin()
+            .get(&format!("/api/v1/logs?node={node}"))
+            .json(),
+        logs
+    );
     let other = "ab".repeat(32);
-    assert_eq!(server.admin().get(&format!("/api/v1/logs?node={other}")).json(), json!({"logs": []}));
-    let one = server.admin().get(&format!("/api/v1/logs?log={id}&seq=0")).json();
+    assert_eq!(
+        server
+            .admin()
+            .get(&format!("/api/v1/logs?node={other}"))
+            .json(),
+        json!({"logs": []})
+    );
+    let one = server
+        .admin()
+        .get(&format!("/api/v1/logs?log={id}&seq=0"))
+        .json();
     assert_eq!(one["logs"][0]["last"]["seq"], 0);
     for (query, status, field) in [
         (format!("log={id}"), 400, "seq"),
@@ -148,6 +262,10 @@ fn logs_are_filtered_by_node_or_entry() {
         ("member=UA".to_owned(), 400, "member"),
     ] {
         let response = server.admin().get(&format!("/api/v1/logs?{query}"));
-        assert_eq!((response.status, response.json()["field"].as_str()), (status, Some(field)), "{query}");
+        assert_eq!(
+            (response.status, response.json()["field"].as_str()),
+            (status, Some(field)),
+            "{query}"
+        );
     }
 }

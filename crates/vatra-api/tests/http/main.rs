@@ -1,6 +1,9 @@
 //! Integration tests of the API over real sockets, backed by an in-memory service.
 
-#![expect(clippy::unwrap_used, reason = "test helpers report failure by panicking")]
+#![expect(
+    clippy::unwrap_used,
+    reason = "test helpers report failure by panicking"
+)]
 
 mod bulk;
 mod bundles;

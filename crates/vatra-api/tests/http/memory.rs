@@ -31,7 +31,10 @@ pub(crate) fn member(code: &str) -> MemberCode {
 }
 
 pub(crate) fn origin() -> Origin {
-    Origin { member: member("UA"), node: NodeKey([1; 32]) }
+    Origin {
+        member: member("UA"),
+        node: NodeKey([1; 32]),
+    }
 }
 
 struct Record {
@@ -82,7 +85,11 @@ impl Memory {
     }
 
     pub(crate) fn alert_count(&self) -> usize {
-        self.state().records.values().filter(|record| record.json["record"] == "alert").count()
+        self.state()
+            .records
+            .values()
+            .filter(|record| record.json["record"] == "alert")
+            .count()
     }
 
     pub(crate) fn cuts(&self) -> Vec<CutRequest> {
@@ -93,7 +100,10 @@ impl Memory {
     fn create(&self, name: Option<String>, fields: Value, event_type: EventType) -> Receipt {
         let mut state = self.state();
         if let Some(id) = name.as_ref().and_then(|name| state.names.get(name)) {
-            return Receipt { changed: false, ..receipt(*id, state.records[id].created) };
+            return Receipt {
+                changed: false,
+                ..receipt(*id, state.records[id].created)
+            };
         }
         let number = self.next_id.fetch_add(1, Ordering::Relaxed) as u128;
         let id = RecordId(number.to_be_bytes());
@@ -103,20 +113,43 @@ impl Memory {
             "cancel_disputed": false, "class": "routine", "issued_at": WallMs(1), "version": [],
             "modified_at": "2026-11-24T02:30:00.000000Z", "newer_than_node": false
         });
-        for (key, value) in fields.as_object().unwrap().iter().filter(|(_, value)| !value.is_null()) {
+        for (key, value) in fields
+            .as_object()
+            .unwrap()
+            .iter()
+            .filter(|(_, value)| !value.is_null())
+        {
             view[key] = value.clone();
         }
         let position = Position(state.events.len() as u64 + 1);
-        state.records.insert(id, Record { view: None.into(), created: position, json: view });
+        state.records.insert(
+            id,
+            Record {
+                view: None.into(),
+                created: position,
+                json: view,
+            },
+        );
         state.order.push(id);
         self.emit(&mut state, id, event_type);
-        Receipt { created: true, ..receipt(id, position) }
+        Receipt {
+            created: true,
+            ..receipt(id, position)
+        }
     }
 
-    fn edit(&self, id: RecordId, fields: Value, event_type: EventType) -> Result<Receipt, ServiceError> {
+    fn edit(
+        &self,
+        id: RecordId,
+        fields: Value,
+        event_type: EventType,
+    ) -> Result<Receipt, ServiceError> {
         let mut state = self.state();
         let Some(record) = state.records.get_mut(&id) else {
-            return Err(ServiceError::new(ServiceErrorKind::NotFound, format!("record {id} not found")));
+            return Err(ServiceError::new(
+                ServiceErrorKind::NotFound,
+                format!("record {id} not found"),
+            ));
         };
         for (key, value) in fields.as_object().unwrap() {
             // For set patches, the fake applies only additions.
@@ -145,9 +178,16 @@ impl Memory {
                 value.to_string().into_bytes().into()
             }
         };
-        let is_new = matches!(event_type, EventType::AlertCreated | EventType::ContactCreated);
+        let is_new = matches!(
+            event_type,
+            EventType::AlertCreated | EventType::ContactCreated
+        );
         let earlier = if is_new { &[] } else { &state.events[..] };
-        let before = earlier.iter().rev().find(|event| event.record == id).and_then(|event| event.summary);
+        let before = earlier
+            .iter()
+            .rev()
+            .find(|event| event.record == id)
+            .and_then(|event| event.summary);
         state.events.push(StoredEvent {
             position,
             event_type,
@@ -167,18 +207,32 @@ impl Memory {
     }
 
     fn view(&self, record: &Record) -> ViewJson {
-        if let Some((_, view)) = record.view.borrow().as_ref().filter(|(json, _)| *json == record.json) {
+        if let Some((_, view)) = record
+            .view
+            .borrow()
+            .as_ref()
+            .filter(|(json, _)| *json == record.json)
+        {
             return view.clone();
         }
         let view: View = serde_json::from_value(record.json.clone()).unwrap();
-        let view = outputs::view_json(&view, with_field(view.canonical_bytes(), "received_at", &RECEIVED_AT));
-        record.view.replace(Some((record.json.clone(), view.clone())));
+        let view = outputs::view_json(
+            &view,
+            with_field(view.canonical_bytes(), "received_at", &RECEIVED_AT),
+        );
+        record
+            .view
+            .replace(Some((record.json.clone(), view.clone())));
         view
     }
 
     fn get(&self, id: RecordId, kind: &str) -> Option<ViewJson> {
         let state = self.state();
-        state.records.get(&id).filter(|record| record.json["record"] == kind).map(|record| self.view(record))
+        state
+            .records
+            .get(&id)
+            .filter(|record| record.json["record"] == kind)
+            .map(|record| self.view(record))
     }
 
     fn list(&self, query: &ListQuery, kind: &str) -> Page<ViewJson> {
@@ -186,22 +240,39 @@ impl Memory {
         let all = state.order.iter().rev().map(|id| &state.records[id]);
         let all = all.filter(|record| record.json["record"] == kind);
         let matching: Vec<(Position, ViewJson)> = all
-            .filter(|record| query.id.is_none_or(|id| id.matches(record.json["id"].as_str().unwrap().parse().unwrap())))
+            .filter(|record| {
+                query.id.is_none_or(|id| {
+                    id.matches(record.json["id"].as_str().unwrap().parse().unwrap())
+                })
+            })
             .map(|record| (record.created, self.view(record)))
             .filter(|(_, view)| query.filter.matches(&view.summary, &view.json))
             .filter(|(_, view)| view.summary.tlp <= query.clearance)
-            .filter(|(created, _)| query.since.is_none_or(|since| since.includes(*created, RECEIVED_AT)))
+            .filter(|(created, _)| {
+                query
+                    .since
+                    .is_none_or(|since| since.includes(*created, RECEIVED_AT))
+            })
             .collect();
         let total = matching.len() as u64;
-        let mut rest = matching.into_iter().filter(|(created, _)| query.before.is_none_or(|before| *created < before));
-        let items = take_page(&mut rest, query.limit, query.bytes_max, |(_, view)| view.json.len());
+        let mut rest = matching
+            .into_iter()
+            .filter(|(created, _)| query.before.is_none_or(|before| *created < before));
+        let items = take_page(&mut rest, query.limit, query.bytes_max, |(_, view)| {
+            view.json.len()
+        });
         let next = rest.next().and(items.last().map(|(created, _)| *created));
         Page::new(items, next, total).map(|(_, view)| view)
     }
 }
 
 /// Takes at most `limit` items, stopping after the item that reaches `bytes_max`.
-fn take_page<T>(rest: &mut impl Iterator<Item = T>, limit: usize, bytes_max: usize, bytes: fn(&T) -> usize) -> Vec<T> {
+fn take_page<T>(
+    rest: &mut impl Iterator<Item = T>,
+    limit: usize,
+    bytes_max: usize,
+    bytes: fn(&T) -> usize,
+) -> Vec<T> {
     let (mut items, mut taken) = (Vec::new(), 0);
     while items.len() < limit && taken < bytes_max {
         let Some(item) = rest.next() else { break };
@@ -223,7 +294,13 @@ impl EventSource for Memory {
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
         let state = self.state();
         let from = usize::try_from(after.0).unwrap();
-        let events: Vec<_> = state.events.iter().skip(from).take(limit).cloned().collect();
+        let events: Vec<_> = state
+            .events
+            .iter()
+            .skip(from)
+            .take(limit)
+            .cloned()
+            .collect();
         let end = events.last().map_or(after, |event| event.position);
         Ok(EventBatch { events, end })
     }
@@ -238,11 +315,20 @@ impl EventSource for Memory {
 pub(crate) struct Node(pub(crate) Arc<Memory>);
 
 impl AlertService for Node {
-    async fn create_alert(&self, caller: &Caller, alert: NewAlert, _: IfMatch) -> Result<Receipt, ServiceError> {
+    async fn create_alert(
+        &self,
+        caller: &Caller,
+        alert: NewAlert,
+        _: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
         self.create_alerts(caller, vec![alert]).await.remove(0)
     }
 
-    async fn create_alerts(&self, _: &Caller, alerts: Vec<NewAlert>) -> Vec<Result<Receipt, ServiceError>> {
+    async fn create_alerts(
+        &self,
+        _: &Caller,
+        alerts: Vec<NewAlert>,
+    ) -> Vec<Result<Receipt, ServiceError>> {
         self.0.state().groups.push(alerts.len());
         let mut results = Vec::new();
         for NewAlert { draft, nonce, .. } in alerts {
@@ -250,7 +336,10 @@ impl AlertService for Node {
                 "panic" => panic!("injected panic"),
                 "slow" => tokio::time::sleep(Duration::from_secs(60)).await,
                 "full" => {
-                    results.push(Err(ServiceError::new(ServiceErrorKind::StoreFull, "the disk is full")));
+                    results.push(Err(ServiceError::new(
+                        ServiceErrorKind::StoreFull,
+                        "the disk is full",
+                    )));
                     continue;
                 }
                 _ => {}
@@ -270,10 +359,20 @@ impl AlertService for Node {
         patch: AlertPatch,
         _: IfMatch,
     ) -> Result<Receipt, ServiceError> {
-        self.0.edit(id, serde_json::to_value(&patch).unwrap(), EventType::AlertUpdated)
+        self.0.edit(
+            id,
+            serde_json::to_value(&patch).unwrap(),
+            EventType::AlertUpdated,
+        )
     }
 
-    async fn respond(&self, _: &Caller, id: RecordId, _: ResponseDraft, _: IfMatch) -> Result<Receipt, ServiceError> {
+    async fn respond(
+        &self,
+        _: &Caller,
+        id: RecordId,
+        _: ResponseDraft,
+        _: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
         self.0.edit(id, json!({}), EventType::AlertResponded)
     }
 
@@ -300,25 +399,52 @@ impl AlertService for Node {
         Ok(self.0.list(&query, "alert"))
     }
 
-    async fn indicators(&self, id: RecordId, query: IndicatorsQuery) -> Result<Option<IndicatorPage>, ServiceError> {
+    async fn indicators(
+        &self,
+        id: RecordId,
+        query: IndicatorsQuery,
+    ) -> Result<Option<IndicatorPage>, ServiceError> {
         let state = self.0.state();
-        let Some(record) = state.records.get(&id) else { return Ok(None) };
-        let all: Vec<Indicator> = serde_json::from_value(record.json["indicators"].clone()).unwrap_or_default();
-        let cursor_of = |indicator: &Indicator| IndicatorCursor { part: None, iid: indicator.iid.clone() };
+        let Some(record) = state.records.get(&id) else {
+            return Ok(None);
+        };
+        let all: Vec<Indicator> =
+            serde_json::from_value(record.json["indicators"].clone()).unwrap_or_default();
+        let cursor_of = |indicator: &Indicator| IndicatorCursor {
+            part: None,
+            iid: indicator.iid.clone(),
+        };
         let (total, missing) = (all.len() as u64, 0);
-        let after = all.into_iter().filter(|indicator| Some(cursor_of(indicator)) > query.after);
+        let after = all
+            .into_iter()
+            .filter(|indicator| Some(cursor_of(indicator)) > query.after);
         let mut items: Vec<Indicator> = after.take(query.limit + 1).collect();
         let has_more = items.len() > query.limit;
         items.truncate(query.limit);
         let next = items.last().map(cursor_of).filter(|_| has_more);
-        Ok(Some(IndicatorPage { tlp: query.clearance, items, next, total, missing }))
+        Ok(Some(IndicatorPage {
+            tlp: query.clearance,
+            items,
+            next,
+            total,
+            missing,
+        }))
     }
 
     async fn look_up(&self, query: LookupQuery) -> Result<LookupResult, ServiceError> {
-        Ok(LookupResult { tlp: Tlp::Clear, items: Vec::new(), unrecognised: query.values, index_behind: true })
+        Ok(LookupResult {
+            tlp: Tlp::Clear,
+            items: Vec::new(),
+            unrecognised: query.values,
+            index_behind: true,
+        })
     }
 
-    async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, ServiceError> {
+    async fn history(
+        &self,
+        id: RecordId,
+        query: HistoryQuery,
+    ) -> Result<Page<HistoryItem>, ServiceError> {
         let state = self.0.state();
         let events = state.events.iter().filter(|event| event.record == id);
         let all: Vec<HistoryItem> = events
@@ -335,11 +461,16 @@ impl AlertService for Node {
                 seq: Seq(event.position.0),
                 section: "core".to_owned(),
                 action: "edit".into(),
-                ops: vec![HistoryOp::Set { field: "title".to_owned(), value: "x".into() }],
+                ops: vec![HistoryOp::Set {
+                    field: "title".to_owned(),
+                    value: "x".into(),
+                }],
             })
             .collect();
         let total = all.len() as u64;
-        let mut rest = all.into_iter().filter(|item| query.after.is_none_or(|after| item.position > after));
+        let mut rest = all
+            .into_iter()
+            .filter(|item| query.after.is_none_or(|after| item.position > after));
         let items = take_page(&mut rest, query.limit, query.bytes_max, |_| 200);
         let next = rest.next().and(items.last().map(|item| item.position));
         Ok(Page::new(items, next, total))
@@ -356,8 +487,14 @@ impl AlertService for Node {
         _: ReaddressRequest,
         if_match: IfMatch,
     ) -> Result<ReaddressResult, ServiceError> {
-        let receipt = self.close_alert(caller, id, CloseAction::Cancel, None, if_match).await?;
-        Ok(ReaddressResult { receipt, already_delivered_to: vec![member("PL")], left_out: Vec::new() })
+        let receipt = self
+            .close_alert(caller, id, CloseAction::Cancel, None, if_match)
+            .await?;
+        Ok(ReaddressResult {
+            receipt,
+            already_delivered_to: vec![member("PL")],
+            left_out: Vec::new(),
+        })
     }
 
     async fn conflict_writers(&self, _: RecordId, _: Tlp) -> Result<ConflictWriters, ServiceError> {
@@ -379,8 +516,16 @@ impl AlertService for Node {
 }
 
 impl ContactService for Node {
-    async fn create_contact(&self, _: &Caller, contact: NewContact) -> Result<Receipt, ServiceError> {
-        let name = contact.draft.external_id.clone().or(contact.nonce.map(hex::encode));
+    async fn create_contact(
+        &self,
+        _: &Caller,
+        contact: NewContact,
+    ) -> Result<Receipt, ServiceError> {
+        let name = contact
+            .draft
+            .external_id
+            .clone()
+            .or(contact.nonce.map(hex::encode));
         let mut fields = serde_json::to_value(&contact.draft).unwrap();
         fields["record"] = "contact".into();
         fields["tlp"] = json!(contact.draft.tlp.unwrap_or(Tlp::Green));
@@ -394,11 +539,21 @@ impl ContactService for Node {
         patch: ContactPatch,
         _: IfMatch,
     ) -> Result<Receipt, ServiceError> {
-        self.0.edit(id, serde_json::to_value(&patch).unwrap(), EventType::ContactUpdated)
+        self.0.edit(
+            id,
+            serde_json::to_value(&patch).unwrap(),
+            EventType::ContactUpdated,
+        )
     }
 
-    async fn remove_contact(&self, _: &Caller, id: RecordId, _: IfMatch) -> Result<Receipt, ServiceError> {
-        self.0.edit(id, json!({"status": "left"}), EventType::ContactRemoved)
+    async fn remove_contact(
+        &self,
+        _: &Caller,
+        id: RecordId,
+        _: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
+        self.0
+            .edit(id, json!({"status": "left"}), EventType::ContactRemoved)
     }
 
     async fn contact(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
@@ -411,15 +566,24 @@ impl ContactService for Node {
 
     async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, ServiceError> {
         if member.as_str() == "ZZ" {
-            return Err(ServiceError::new(ServiceErrorKind::NotFound, "the charter has no member ZZ"));
+            return Err(ServiceError::new(
+                ServiceErrorKind::NotFound,
+                "the charter has no member ZZ",
+            ));
         }
-        Ok(Roster { page: self.0.list(&query, "contact"), heard_at: Some(WallMs(5)) })
+        Ok(Roster {
+            page: self.0.list(&query, "contact"),
+            heard_at: Some(WallMs(5)),
+        })
     }
 }
 
 impl DeskService for Node {
     fn identity(&self) -> Identity {
-        Identity { node: "kyiv-1".to_owned(), member: member("UA") }
+        Identity {
+            node: "kyiv-1".to_owned(),
+            member: member("UA"),
+        }
     }
 
     async fn charter(&self) -> Result<CharterStatus, ServiceError> {
@@ -447,20 +611,35 @@ impl ClaimService for Node {
     async fn claim_alert(&self, _: RecordId, request: ClaimRequest) -> Result<Claim, ServiceError> {
         let mut claim = self.0.claim.lock();
         match &*claim {
-            Some(current) if current.by != request.by && request.takes_over != Some(current.token) => {
-                Err(ServiceError::new(ServiceErrorKind::Conflict, format!("claimed by {}", current.by)))
+            Some(current)
+                if current.by != request.by && request.takes_over != Some(current.token) =>
+            {
+                Err(ServiceError::new(
+                    ServiceErrorKind::Conflict,
+                    format!("claimed by {}", current.by),
+                ))
             }
             current => {
                 let token = current.as_ref().map_or(1, |current| current.token + 1);
                 let (by, node) = (request.by, "ua-1".to_owned());
-                Ok(claim.insert(Claim { by, node, since: WallMs(1), until: WallMs(2), token }).clone())
+                Ok(claim
+                    .insert(Claim {
+                        by,
+                        node,
+                        since: WallMs(1),
+                        until: WallMs(2),
+                        token,
+                    })
+                    .clone())
             }
         }
     }
 
     async fn release_alert(&self, _: RecordId, token: u64) -> Result<(), ServiceError> {
         let claim = self.0.claim.lock().take_if(|claim| claim.token == token);
-        claim.map(drop).ok_or_else(|| ServiceError::new(ServiceErrorKind::NotFound, "claim not found"))
+        claim
+            .map(drop)
+            .ok_or_else(|| ServiceError::new(ServiceErrorKind::NotFound, "claim not found"))
     }
 
     fn claim_of(&self, _: RecordId) -> Option<Claim> {
@@ -469,7 +648,13 @@ impl ClaimService for Node {
 
     fn claims(&self, _: Tlp) -> Vec<ClaimedAlert> {
         let claim = self.0.claim.lock().clone();
-        claim.into_iter().map(|claim| ClaimedAlert { alert: RecordId([0; 16]), claim }).collect()
+        claim
+            .into_iter()
+            .map(|claim| ClaimedAlert {
+                alert: RecordId([0; 16]),
+                claim,
+            })
+            .collect()
     }
 }
 
@@ -490,15 +675,26 @@ impl HealthService for Node {
 
     async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
         let (log, seq) = (LogId([5; 16]), query.entry.map_or(Seq(1), |(_, seq)| seq));
-        if query.entry.is_some_and(|(requested, seq)| requested != log || seq > Seq(1)) {
-            return Err(ServiceError::new(ServiceErrorKind::NotFound, "entry not found").with_field("seq"));
+        if query
+            .entry
+            .is_some_and(|(requested, seq)| requested != log || seq > Seq(1))
+        {
+            return Err(
+                ServiceError::new(ServiceErrorKind::NotFound, "entry not found").with_field("seq"),
+            );
         }
         let head = desk::log_head(log, seq);
-        Ok([head].into_iter().filter(|head| query.node.is_none_or(|node| node == head.node)).collect())
+        Ok([head]
+            .into_iter()
+            .filter(|head| query.node.is_none_or(|node| node == head.node))
+            .collect())
     }
 
     async fn readiness(&self) -> Readiness {
-        Readiness { is_serving: true, behind_seconds: 2 }
+        Readiness {
+            is_serving: true,
+            behind_seconds: 2,
+        }
     }
 }
 
@@ -515,7 +711,10 @@ impl LinkService for Node {
 
 impl MaintenanceService for Node {
     async fn reload(&self, _: &Caller) -> Result<ReloadResult, ServiceError> {
-        Ok(ReloadResult { changed: vec!["peer".to_owned()], ..ReloadResult::default() })
+        Ok(ReloadResult {
+            changed: vec!["peer".to_owned()],
+            ..ReloadResult::default()
+        })
     }
 
     async fn revoke_token(&self, _: String) -> Result<WallMs, ServiceError> {
@@ -528,9 +727,15 @@ impl MaintenanceService for Node {
 }
 
 impl BundleService for Node {
-    async fn export_bundle(&self, _: &Caller, request: BundleRequest) -> Result<BundleDownload, ServiceError> {
+    async fn export_bundle(
+        &self,
+        _: &Caller,
+        request: BundleRequest,
+    ) -> Result<BundleDownload, ServiceError> {
         if request.since.as_deref() == Some(b"foreign".as_slice()) {
-            return Err(ServiceError::new(ServiceErrorKind::Invalid, "invalid receipt").with_field("since"));
+            return Err(
+                ServiceError::new(ServiceErrorKind::Invalid, "invalid receipt").with_field("since"),
+            );
         }
         let (sender, chunks) = tokio::sync::mpsc::channel(1);
         let fails_midway = request.receiver == Some(member("PL"));
@@ -544,7 +749,10 @@ impl BundleService for Node {
             }
             Ok(())
         });
-        Ok(BundleDownload { entries_max: 100, chunks })
+        Ok(BundleDownload {
+            entries_max: 100,
+            chunks,
+        })
     }
 
     async fn import_bundle(
@@ -557,18 +765,29 @@ impl BundleService for Node {
         while let Some(chunk) = upload.chunks.recv().await {
             let chunk = chunk?;
             if chunk.starts_with(b"full") {
-                return Err(ServiceError::new(ServiceErrorKind::StoreFull, "the disk is full"));
+                return Err(ServiceError::new(
+                    ServiceErrorKind::StoreFull,
+                    "the disk is full",
+                ));
             }
             bytes += chunk.len() as u64;
         }
-        progress.send_replace(Some(BundleImportProgress { stage: BundleStage::Check, done: 0, total: bytes }));
+        progress.send_replace(Some(BundleImportProgress {
+            stage: BundleStage::Check,
+            done: 0,
+            total: bytes,
+        }));
         if bytes == 4 {
             // Outlast the progress interval.
             tokio::time::sleep(Duration::from_millis(1500)).await;
         }
         Ok(BundleImportResult {
             bundle: "ab".repeat(32),
-            maker: BundleCreator { member: member("LT"), name: "vilnius-1".to_owned(), node: origin().node },
+            maker: BundleCreator {
+                member: member("LT"),
+                name: "vilnius-1".to_owned(),
+                node: origin().node,
+            },
             created: WallMs(1),
             charter_epoch: 1,
             charter_advanced: false,
@@ -589,5 +808,15 @@ impl BundleService for Node {
 /// Returns the receipt of an update at `position`.
 fn receipt(id: RecordId, position: Position) -> Receipt {
     let (log, seq, kept, without_key) = (LogId([9; 16]), Seq(position.0), Vec::new(), Vec::new());
-    Receipt { id, position, log, seq, created: false, changed: true, kept, without_key, limit_used_percent: None }
+    Receipt {
+        id,
+        position,
+        log,
+        seq,
+        created: false,
+        changed: true,
+        kept,
+        without_key,
+        limit_used_percent: None,
+    }
 }

@@ -8,13 +8,23 @@ use vatra_api_types::{Access, Role, Route, routes::ROUTES};
 use crate::harness::{Server, TestConfig};
 
 fn path_of(route: &Route, alert: &str, contact: &str) -> String {
-    let id = if route.path.contains("contacts") { contact } else { alert };
-    route.path.replace("{id}", id).replace("{member}", "UA").replace("{sha256}", &"ab".repeat(32))
+    let id = if route.path.contains("contacts") {
+        contact
+    } else {
+        alert
+    };
+    route
+        .path
+        .replace("{id}", id)
+        .replace("{member}", "UA")
+        .replace("{sha256}", &"ab".repeat(32))
 }
 
 fn ids(server: &Server) -> (String, String) {
     let alert = server.admin().publish("An alert");
-    let contact = server.admin().json("POST", "/api/v1/contacts", &json!({"name": "Duty officer"}));
+    let contact = server
+        .admin()
+        .json("POST", "/api/v1/contacts", &json!({"name": "Duty officer"}));
     assert_eq!(contact.status, 201, "{}", contact.text());
     (alert, contact.json()["id"].as_str().unwrap().to_owned())
 }
@@ -23,17 +33,29 @@ fn ids(server: &Server) -> (String, String) {
 fn every_route_requires_its_minimum_role() {
     let server = Server::start(&TestConfig::default());
     let (alert, contact) = ids(&server);
-    let tokens = ["", "wrong", "token-subscriber", "token-contributor", "token-operator", "token-admin"];
+    let tokens = [
+        "",
+        "wrong",
+        "token-subscriber",
+        "token-contributor",
+        "token-operator",
+        "token-admin",
+    ];
     for route in ROUTES {
         let path = path_of(route, &alert, &contact);
         for token in tokens {
-            let role = Role::ALL.into_iter().find(|role| token == format!("token-{role}"));
+            let role = Role::ALL
+                .into_iter()
+                .find(|role| token == format!("token-{role}"));
             let expected = match (route.access, role) {
                 (Access::Open, _) => None,
                 (Access::Role(_), None) => Some(401),
                 (Access::Role(needed), Some(role)) => (role < needed).then_some(403),
             };
-            let mut exchange = server.with_token(token).open(route.method.as_str(), &path, &[], b"");
+            let mut exchange =
+                server
+                    .with_token(token)
+                    .open(route.method.as_str(), &path, &[], b"");
             let (status, headers) = exchange.head();
             let context = format!("{} {path} under {token:?}: {status}", route.method);
             let header = |name: &str| headers.iter().any(|(key, _)| key == name);
@@ -62,12 +84,20 @@ fn router_and_openapi_document_have_same_routes() {
         .unwrap()
         .iter()
         .flat_map(|(path, methods)| {
-            methods.as_object().unwrap().keys().map(|method| (method.to_uppercase(), path.clone()))
+            methods
+                .as_object()
+                .unwrap()
+                .keys()
+                .map(|method| (method.to_uppercase(), path.clone()))
         })
         .collect();
     assert_eq!(described.len(), ROUTES.len());
     for route in ROUTES {
-        assert!(described.contains(&(route.method.to_string(), route.path.to_owned())), "{}", route.path);
+        assert!(
+            described.contains(&(route.method.to_string(), route.path.to_owned())),
+            "{}",
+            route.path
+        );
         let path = path_of(route, &alert, &contact);
         for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
             let known = described.contains(&(method.to_owned(), route.path.to_owned()));
@@ -93,7 +123,11 @@ fn records_above_clearance_are_hidden() {
     }
     for path in ["/api/v1/alerts", "/api/v1/contacts", "/api/v1/roster/UA"] {
         assert_eq!(server.admin().get(path).json()["total"], 1, "{path}");
-        assert_eq!(low.get(path).json()["items"], Value::Array(Vec::new()), "{path}");
+        assert_eq!(
+            low.get(path).json()["items"],
+            Value::Array(Vec::new()),
+            "{path}"
+        );
     }
 }
 
@@ -101,13 +135,28 @@ fn records_above_clearance_are_hidden() {
 fn probes_expose_only_health() {
     let server = Server::start(&TestConfig::default());
     let anonymous = server.with_token("");
-    assert_eq!((anonymous.get("/livez").status, anonymous.get("/livez").text()), (200, "live\n".to_owned()));
-    assert_eq!((anonymous.get("/readyz").status, anonymous.get("/readyz").text()), (200, "ready\n".to_owned()));
+    assert_eq!(
+        (
+            anonymous.get("/livez").status,
+            anonymous.get("/livez").text()
+        ),
+        (200, "live\n".to_owned())
+    );
+    assert_eq!(
+        (
+            anonymous.get("/readyz").status,
+            anonymous.get("/readyz").text()
+        ),
+        (200, "ready\n".to_owned())
+    );
     assert_eq!(anonymous.get("/readyz?max_lag=2").status, 200);
     let behind = anonymous.get("/readyz?max_lag=1");
     assert_eq!((behind.status, behind.problem_field()), (503, None));
     let bad = anonymous.get("/readyz?max_lag=soon");
-    assert_eq!((bad.status, bad.problem_field().as_deref()), (400, Some("max_lag")));
+    assert_eq!(
+        (bad.status, bad.problem_field().as_deref()),
+        (400, Some("max_lag"))
+    );
 }
 
 #[test]
@@ -115,7 +164,12 @@ fn api_guide_mentions_every_route() {
     let reference = include_str!("../../../../docs/integrations/http-api.md");
     for route in ROUTES {
         let last = route.path.rsplit('/').next().unwrap();
-        let is_named = reference.contains(route.path) || reference.contains(&format!("`.../{last}`"));
-        assert!(is_named, "docs/integrations/http-api.md does not mention {}", route.path);
+        let is_named =
+            reference.contains(route.path) || reference.contains(&format!("`.../{last}`"));
+        assert!(
+            is_named,
+            "docs/integrations/http-api.md does not mention {}",
+            route.path
+        );
     }
 }

@@ -11,7 +11,10 @@ use crate::harness::{Server, TestConfig};
 use crate::memory::STORE;
 
 fn titles_of(events: &[Value]) -> Vec<String> {
-    events.iter().map(|event| event["data"]["title"].as_str().unwrap().to_owned()).collect()
+    events
+        .iter()
+        .map(|event| event["data"]["title"].as_str().unwrap().to_owned())
+        .collect()
 }
 
 #[test]
@@ -25,7 +28,10 @@ fn stream_resumes_from_last_event_id_without_loss_or_duplicates() {
     let (mut seen, mut last) = (Vec::new(), None::<String>);
     let mut published = 20;
     while seen.len() < titles.len() {
-        let headers: Vec<(&str, &str)> = last.iter().map(|id| ("Last-Event-ID", id.as_str())).collect();
+        let headers: Vec<(&str, &str)> = last
+            .iter()
+            .map(|id| ("Last-Event-ID", id.as_str()))
+            .collect();
         let mut events = client.follow("/api/v1/stream?from=start", &headers);
         for _ in 0..13 {
             if published < titles.len() {
@@ -61,12 +67,24 @@ fn sse_and_ndjson_carry_same_cloud_events() {
     let kinds: Vec<&Value> = sse.iter().map(|event| &event["type"]).collect();
     assert_eq!(kinds, ["vatra.alert.created", "vatra.alert.cancelled"]);
     for event in sse {
-        assert_eq!((event["subject"].as_str(), event["data"]["id"].as_str()), (Some(&*id), Some(&*id)));
+        assert_eq!(
+            (event["subject"].as_str(), event["data"]["id"].as_str()),
+            (Some(&*id), Some(&*id))
+        );
         // The attributes that CloudEvents 1.0 requires, and its rule for attribute names.
         assert_eq!(event["specversion"], "1.0");
-        assert!(["id", "source", "type"].iter().all(|name| event[name].as_str().is_some_and(|text| !text.is_empty())));
+        assert!(
+            ["id", "source", "type"]
+                .iter()
+                .all(|name| event[name].as_str().is_some_and(|text| !text.is_empty()))
+        );
         let mut names = event.as_object().unwrap().keys();
-        assert!(names.all(|name| name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())), "{event}");
+        assert!(
+            names.all(|name| name
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())),
+            "{event}"
+        );
     }
 }
 
@@ -82,9 +100,16 @@ fn invalid_last_event_id_resets_stream() {
     for cursor in ["nonsense", "p1.x", &foreign, &beyond, &long] {
         let mut events = client.follow("/api/v1/stream?from=now", &[("Last-Event-ID", cursor)]);
         let reset = events.next().unwrap();
-        assert_eq!((&reset["type"], &reset["cursor"]), (&json!("vatra.reset"), &json!(format!("{STORE}.0"))));
+        assert_eq!(
+            (&reset["type"], &reset["cursor"]),
+            (&json!("vatra.reset"), &json!(format!("{STORE}.0")))
+        );
         assert!(reset["data"]["reason"].is_string(), "{reset}");
-        assert_eq!(events.next_record()["data"]["title"], "One", "no event may be lost");
+        assert_eq!(
+            events.next_record()["data"]["title"],
+            "One",
+            "no event may be lost"
+        );
     }
     let mut events = client.follow(&format!("/api/v1/stream?cursor={foreign}"), &[]);
     assert_eq!(events.next().unwrap()["type"], "vatra.reset");
@@ -96,7 +121,10 @@ fn first_sse_block_has_retry_field_and_event() {
     let mut exchange = server.admin().open("GET", "/api/v1/stream", &[], b"");
     assert_eq!(exchange.head().0, 200);
     let first = String::from_utf8(exchange.chunk().unwrap().to_vec()).unwrap();
-    assert!(first.starts_with("retry: 1000\nid: ") && first.contains("\ndata: {"), "{first}");
+    assert!(
+        first.starts_with("retry: 1000\nid: ") && first.contains("\ndata: {"),
+        "{first}"
+    );
 }
 
 #[test]
@@ -108,14 +136,26 @@ fn filtered_stream_emits_left_event_on_cancellation() {
     assert_eq!(events.next_record()["type"], "vatra.alert.created");
     client.send("POST", &format!("/api/v1/alerts/{id}/cancel"), &[], b"");
     let left = events.next_record();
-    assert_eq!((&left["type"], &left["cause"]), (&json!("vatra.alert.left"), &json!("vatra.alert.cancelled")));
-    assert_eq!((&left["subject"], &left["data"]["status"]), (&json!(id), &json!("cancelled")));
+    assert_eq!(
+        (&left["type"], &left["cause"]),
+        (&json!("vatra.alert.left"), &json!("vatra.alert.cancelled"))
+    );
+    assert_eq!(
+        (&left["subject"], &left["data"]["status"]),
+        (&json!(id), &json!("cancelled"))
+    );
 }
 
 #[test]
 fn checkpoints_advance_cursor_past_filtered_events() {
-    let hub = HubConfig { checkpoint_every: Duration::from_millis(50), ..HubConfig::default() };
-    let server = Server::start(&TestConfig { hub, ..TestConfig::default() });
+    let hub = HubConfig {
+        checkpoint_every: Duration::from_millis(50),
+        ..HubConfig::default()
+    };
+    let server = Server::start(&TestConfig {
+        hub,
+        ..TestConfig::default()
+    });
     let client = server.admin();
     let mut events = client.follow("/api/v1/stream?severity=extreme", &[]);
     assert_eq!(events.next().unwrap()["cursor"], format!("{STORE}.0"));
@@ -136,14 +176,22 @@ fn records_above_clearance_are_not_streamed() {
     let mut clear = crate::client::alert("clear");
     clear["tlp"] = "clear".into();
     server.admin().json("POST", "/api/v1/alerts", &clear);
-    let mut events = server.with_token("token-low").follow("/api/v1/stream.ndjson?from=start", &[]);
+    let mut events = server
+        .with_token("token-low")
+        .follow("/api/v1/stream.ndjson?from=start", &[]);
     assert_eq!(events.next_record()["data"]["title"], "clear");
 }
 
 #[test]
 fn slow_subscriber_receives_lagged_event_and_resumes() {
-    let hub = HubConfig { lag_after: Duration::from_millis(1_500), ..HubConfig::default() };
-    let server = Server::start(&TestConfig { hub, ..TestConfig::default() });
+    let hub = HubConfig {
+        lag_after: Duration::from_millis(1_500),
+        ..HubConfig::default()
+    };
+    let server = Server::start(&TestConfig {
+        hub,
+        ..TestConfig::default()
+    });
     let client = server.admin();
     // Make the events large enough to overflow the socket buffers.
     server.memory.padding.store(256 * 1024, Ordering::Relaxed);
@@ -174,24 +222,41 @@ fn slow_subscriber_receives_lagged_event_and_resumes() {
     while seen.len() < 100 {
         seen.push(again.next_record());
     }
-    assert_eq!(titles_of(&seen), (0..100).map(|number| format!("number {number}")).collect::<Vec<_>>());
+    assert_eq!(
+        titles_of(&seen),
+        (0..100)
+            .map(|number| format!("number {number}"))
+            .collect::<Vec<_>>()
+    );
     let status = client.get("/api/v1/status").json();
     assert_eq!(status["streams"]["lagged"], 1);
 }
 
 #[test]
 fn subscriber_limit_is_enforced() {
-    let hub = HubConfig { subscribers_max: 2, ..HubConfig::default() };
-    let server = Server::start(&TestConfig { hub, ..TestConfig::default() });
+    let hub = HubConfig {
+        subscribers_max: 2,
+        ..HubConfig::default()
+    };
+    let server = Server::start(&TestConfig {
+        hub,
+        ..TestConfig::default()
+    });
     let client = server.admin();
     let others = [client.clone(), server.client(Role::Subscriber)];
-    let mut open: Vec<_> = others.iter().map(|client| client.follow("/api/v1/stream", &[])).collect();
+    let mut open: Vec<_> = others
+        .iter()
+        .map(|client| client.follow("/api/v1/stream", &[]))
+        .collect();
     for events in &mut open {
         assert!(events.next().is_some());
     }
     let rejected = client.get("/api/v1/stream");
     assert_eq!((rejected.status, rejected.problem_field()), (503, None));
-    assert_eq!((rejected.header("retry-after"), &rejected.json()["limit"]), (Some("1"), &json!(2)));
+    assert_eq!(
+        (rejected.header("retry-after"), &rejected.json()["limit"]),
+        (Some("1"), &json!(2))
+    );
 }
 
 #[test]

@@ -21,14 +21,20 @@ fn bundle_from_other_federation_is_rejected() {
     let entries = log(0, &texts(2));
     let (bytes, _) = bundle(&foreign_charter(), &entries);
     assert!(read(&bytes, None).is_ok(), "the bundle is self-consistent");
-    assert!(matches!(read_error(&bytes), ReadError::OtherFederation { .. }));
+    assert!(matches!(
+        read_error(&bytes),
+        ReadError::OtherFederation { .. }
+    ));
 }
 
 #[test]
 fn diverged_charter_is_rejected() {
     let (bytes, _) = bundle(&next_charter(|_| {}), &log(0, &texts(2)));
     let other = next_charter(|epoch| epoch.federation = "renamed".into());
-    assert!(matches!(read(&bytes, Some(&other)), Err(ReadError::CharterDiverged)));
+    assert!(matches!(
+        read(&bytes, Some(&other)),
+        Err(ReadError::CharterDiverged)
+    ));
     assert!(read(&bytes, Some(&charter())).is_ok());
 }
 
@@ -37,7 +43,10 @@ fn charter_not_matching_manifest_is_rejected() {
     let entries = log(0, &texts(2));
     let manifest = manifest(&charter(), &entries);
     let (bytes, _) = bundle_of(&next_charter(|_| {}), &manifest, &entries);
-    assert!(matches!(read_error(&bytes), ReadError::ContentMismatch { what: "charter" }));
+    assert!(matches!(
+        read_error(&bytes),
+        ReadError::ContentMismatch { what: "charter" }
+    ));
 }
 
 #[test]
@@ -46,18 +55,34 @@ fn unknown_exporter_and_stolen_certificate_are_rejected() {
     let mut manifest = manifest(&charter(), &entries);
     // PL is not a member in this charter.
     manifest.certificate = certificate(2).encode();
-    let error = read(&bundle_signed_by(&node(2), &manifest, &entries), Some(&charter())).unwrap_err();
+    let error = read(
+        &bundle_signed_by(&node(2), &manifest, &entries),
+        Some(&charter()),
+    )
+    .unwrap_err();
     assert!(matches!(error, ReadError::Exporter(_)), "{error:?}");
     // The certificate is LT's, but the signature is UA's.
     manifest.certificate = certificate(1).encode();
-    let error = read(&bundle_signed_by(&node(0), &manifest, &entries), Some(&charter())).unwrap_err();
+    let error = read(
+        &bundle_signed_by(&node(0), &manifest, &entries),
+        Some(&charter()),
+    )
+    .unwrap_err();
     let bad = VerifyError::BadSignature;
-    assert!(matches!(error, ReadError::Signature { what: "manifest", source } if source == bad), "{error:?}");
+    assert!(
+        matches!(error, ReadError::Signature { what: "manifest", source } if source == bad),
+        "{error:?}"
+    );
 }
 
-fn bundle_signed_by(secret: &Secret, manifest: &vatra_bundle::Manifest, entries: &[vatra_model::Entry]) -> Vec<u8> {
+fn bundle_signed_by(
+    secret: &Secret,
+    manifest: &vatra_bundle::Manifest,
+    entries: &[vatra_model::Entry],
+) -> Vec<u8> {
     let charter = charter().encode();
-    let mut writer = vatra_bundle::BundleWriter::begin(Vec::new(), secret, manifest, &charter).unwrap();
+    let mut writer =
+        vatra_bundle::BundleWriter::begin(Vec::new(), secret, manifest, &charter).unwrap();
     for entry in entries {
         writer.add(entry.clone(), &descriptor(1)).unwrap();
     }
@@ -69,7 +94,10 @@ fn entry_with_invalid_signature_is_rejected() {
     let mut entries = log(1, &texts(3));
     entries[1].signature = entries[2].signature;
     let (bytes, _) = bundle(&charter(), &entries);
-    assert!(matches!(read_error(&bytes), ReadError::Entry { seq: 1, .. }));
+    assert!(matches!(
+        read_error(&bytes),
+        ReadError::Entry { seq: 1, .. }
+    ));
 }
 
 #[test]
@@ -90,7 +118,10 @@ fn wrong_magic_and_version_are_reported() {
     assert!(matches!(read_error(&text), ReadError::NotABundle));
     let mut newer = sample();
     newer[8] = 3;
-    assert!(matches!(read_error(&newer), ReadError::Version { found: 3 }));
+    assert!(matches!(
+        read_error(&newer),
+        ReadError::Version { found: 3 }
+    ));
 }
 
 #[test]
@@ -99,7 +130,11 @@ fn bit_flip_in_any_byte_is_rejected() {
     for offset in 0..bytes.len() {
         let mut flipped = bytes.clone();
         flipped[offset] ^= 1 << (offset % 8);
-        assert!(read(&flipped, Some(&charter())).is_err(), "byte {offset} of {}", bytes.len());
+        assert!(
+            read(&flipped, Some(&charter())).is_err(),
+            "byte {offset} of {}",
+            bytes.len()
+        );
     }
 }
 

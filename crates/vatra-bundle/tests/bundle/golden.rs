@@ -21,7 +21,12 @@ fn bundle_matches_golden_file() {
         hex::encode(&bytes)
     );
     let read: Vec<_> = read(&hex::decode(golden).unwrap(), Some(&charter())).unwrap();
-    assert_eq!(read.into_iter().map(|entry| entry.entry().clone()).collect::<Vec<_>>(), entries);
+    assert_eq!(
+        read.into_iter()
+            .map(|entry| entry.entry().clone())
+            .collect::<Vec<_>>(),
+        entries
+    );
 }
 
 /// Returns the offset of the end of the second section.
@@ -34,9 +39,19 @@ fn head_len(bytes: &[u8]) -> usize {
 
 #[test]
 fn receipt_matches_golden_file() {
-    let counts = ImportCounts { bundle: BundleId([9; 32]), new: 5, duplicate: 6, rejected: 7 };
+    let counts = ImportCounts {
+        bundle: BundleId([9; 32]),
+        new: 5,
+        duplicate: 6,
+        rejected: 7,
+    };
     let receipt = receipt(2, Some(counts));
     let golden = include_str!("../golden/receipt-v2.hex").trim();
     assert_eq!(hex::encode(receipt.sign(&node(1))), golden);
-    assert_eq!(SignedReceipt::open(&hex::decode(golden).unwrap()).unwrap().receipt(), &receipt);
+    assert_eq!(
+        SignedReceipt::open(&hex::decode(golden).unwrap())
+            .unwrap()
+            .receipt(),
+        &receipt
+    );
 }

@@ -21,7 +21,10 @@ impl Forger {
         let mut hash = Sha256::new();
         hash.update(LABEL_BUNDLE.as_bytes());
         hash.update(&bytes);
-        Forger { chain: hash.finalize().into(), bytes }
+        Forger {
+            chain: hash.finalize().into(),
+            bytes,
+        }
     }
 
     /// Starts with the manifest and charter sections of a valid bundle.
@@ -34,7 +37,10 @@ impl Forger {
             forger.section(rest[0], &rest[5..5 + len]);
             rest = &rest[5 + len + 32..];
         }
-        assert!(honest.starts_with(&forger.bytes), "the forger must reproduce the framing");
+        assert!(
+            honest.starts_with(&forger.bytes),
+            "the forger must reproduce the framing"
+        );
         forger
     }
 
@@ -58,7 +64,13 @@ impl Forger {
 
 #[test]
 fn section_length_is_checked_before_allocation() {
-    for (kind, limit) in [(1, 512 * 1024), (2, 8 << 20), (3, CHUNK_BYTES_MAX), (4, 512), (0x81, 1 << 20)] {
+    for (kind, limit) in [
+        (1, 512 * 1024),
+        (2, 8 << 20),
+        (3, CHUNK_BYTES_MAX),
+        (4, 512),
+        (0x81, 1 << 20),
+    ] {
         let mut forger = Forger::new();
         forger.bytes.push(kind);
         forger.bytes.extend(u32::MAX.to_le_bytes());
@@ -75,7 +87,11 @@ fn decompression_bomb_is_rejected() {
     let mut packer = Packer::new();
     let mut forger = Forger::with_valid_head();
     forger.section(3, &packer.pack(&vec![0; 64 << 20]));
-    assert!(forger.bytes.len() < 20_000, "the compressed bomb is {} bytes long", forger.bytes.len());
+    assert!(
+        forger.bytes.len() < 20_000,
+        "the compressed bomb is {} bytes long",
+        forger.bytes.len()
+    );
     match forger.read() {
         ReadError::Malformed { what, .. } => assert!(what.contains("4194304"), "{what}"),
         other => panic!("{other:?}"),
@@ -87,9 +103,14 @@ fn total_decompressed_size_is_limited() {
     let long: Vec<Vec<u8>> = (0..60).map(|number| vec![number; 60_000]).collect();
     let (bytes, _) = bundle(&charter(), &log(0, &long));
     assert!(bytes.len() < 50_000, "{} bytes", bytes.len());
-    let limits = ReadLimits { inflated_bytes_max: 1_000_000 };
+    let limits = ReadLimits {
+        inflated_bytes_max: 1_000_000,
+    };
     let error = read_with_limits(&bytes, None, limits).unwrap_err();
-    assert!(matches!(error, ReadError::DecompressedTooLarge { limit: 1_000_000 }), "{error:?}");
+    assert!(
+        matches!(error, ReadError::DecompressedTooLarge { limit: 1_000_000 }),
+        "{error:?}"
+    );
 }
 
 #[test]
@@ -101,7 +122,11 @@ fn oversized_counts_and_empty_chunks_are_rejected() {
     one_run.push(0);
     one_run.extend([0; 32]);
     one_run.extend([253, 0, 0, 0, 0, 0, 1, 0, 0]);
-    for plain in [vec![0, 0, 253, 0, 0, 0, 0, 0, 1, 0, 0], one_run, vec![0, 0, 0]] {
+    for plain in [
+        vec![0, 0, 253, 0, 0, 0, 0, 0, 1, 0, 0],
+        one_run,
+        vec![0, 0, 0],
+    ] {
         let mut forger = Forger::with_valid_head();
         forger.section(3, &packer.pack(&plain));
         assert!(matches!(forger.read(), ReadError::Malformed { .. }));
@@ -118,14 +143,23 @@ fn misplaced_and_unknown_sections_are_rejected() {
     assert!(matches!(twice.read(), ReadError::Misplaced { kind: 1, .. }));
     let mut no_manifest = Forger::new();
     no_manifest.section(2, &charter().encode());
-    assert!(matches!(no_manifest.read(), ReadError::Misplaced { kind: 2, .. }));
+    assert!(matches!(
+        no_manifest.read(),
+        ReadError::Misplaced { kind: 2, .. }
+    ));
     let mut no_charter = Forger::new();
     no_charter.section(1, manifest);
     no_charter.section(3, b"");
-    assert!(matches!(no_charter.read(), ReadError::Misplaced { kind: 3, .. }));
+    assert!(matches!(
+        no_charter.read(),
+        ReadError::Misplaced { kind: 3, .. }
+    ));
     let mut newer = Forger::with_valid_head();
     newer.section(9, b"");
-    assert!(matches!(newer.read(), ReadError::UnknownSection { kind: 9, .. }));
+    assert!(matches!(
+        newer.read(),
+        ReadError::UnknownSection { kind: 9, .. }
+    ));
 }
 
 #[test]
@@ -149,7 +183,10 @@ fn trailer_is_bound_to_its_bundle() {
     forger.section(1, &whole[14..14 + manifest_len]);
     forger.section(2, &charter().encode());
     forger.section(4, end);
-    assert!(matches!(forger.read(), ReadError::ContentMismatch { what: "sections" }));
+    assert!(matches!(
+        forger.read(),
+        ReadError::ContentMismatch { what: "sections" }
+    ));
     // A signed manifest is not accepted as a trailer.
     let mut forger = Forger::with_valid_head();
     forger.section(4, &whole[14..14 + 400.min(manifest_len)]);

@@ -1,6 +1,9 @@
 //! Integration tests for the bundle and receipt formats.
 
-#![expect(clippy::unwrap_used, reason = "test helpers report failure by panicking")]
+#![expect(
+    clippy::unwrap_used,
+    reason = "test helpers report failure by panicking"
+)]
 
 mod corruption;
 mod golden;

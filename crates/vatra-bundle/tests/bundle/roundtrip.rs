@@ -27,19 +27,31 @@ fn older_charter_is_not_reported_as_newer() {
     let newer = next_charter(|_| {});
     let reader = BundleReader::open(bytes.as_slice(), Some(&newer), GENEROUS_LIMITS).unwrap();
     assert_eq!(reader.newer_charter(), None);
-    assert_eq!(reader.charter(), &newer, "the newer local charter must apply");
+    assert_eq!(
+        reader.charter(),
+        &newer,
+        "the newer local charter must apply"
+    );
     assert_eq!(read(&bytes, Some(&newer)).unwrap().len(), 2);
 }
 
 #[test]
 fn multiple_chunks_preserve_order_and_both_fork_branches() {
-    let long = |byte: u8| (0..40).map(|number| vec![byte ^ number; 30_000]).collect::<Vec<_>>();
+    let long = |byte: u8| {
+        (0..40)
+            .map(|number| vec![byte ^ number; 30_000])
+            .collect::<Vec<_>>()
+    };
     let mut entries = log(0, &long(1));
     entries.extend(log(0, &long(200)));
     entries.extend(log(1, &texts(50)));
     let (bytes, written) = bundle(&charter(), &entries);
     assert!(written.sections > 5, "{} sections", written.sections);
-    let read: Vec<Entry> = read(&bytes, None).unwrap().into_iter().map(|entry| entry.entry().clone()).collect();
+    let read: Vec<Entry> = read(&bytes, None)
+        .unwrap()
+        .into_iter()
+        .map(|entry| entry.entry().clone())
+        .collect();
     assert!(read == entries, "the entries differ");
 }
 
@@ -48,9 +60,12 @@ fn optional_sections_can_be_skipped_or_read() {
     let secret = node(0);
     let entries = log(0, &texts(3));
     let manifest = manifest(&charter(), &entries);
-    let mut writer = BundleWriter::begin(Vec::new(), &secret, &manifest, &charter().encode()).unwrap();
+    let mut writer =
+        BundleWriter::begin(Vec::new(), &secret, &manifest, &charter().encode()).unwrap();
     writer.add(entries[0].clone(), &descriptor(0)).unwrap();
-    writer.add_optional(0x90, b"a part of a later version").unwrap();
+    writer
+        .add_optional(0x90, b"a part of a later version")
+        .unwrap();
     writer.add(entries[1].clone(), &descriptor(0)).unwrap();
     writer.add_optional(0xff, b"").unwrap();
     let (bytes, written) = writer.finish().unwrap();
@@ -63,17 +78,26 @@ fn optional_sections_can_be_skipped_or_read() {
             optional.push((kind, payload));
         }
     }
-    assert_eq!(optional, [(0x90, b"a part of a later version".to_vec()), (0xff, vec![])]);
+    assert_eq!(
+        optional,
+        [
+            (0x90, b"a part of a later version".to_vec()),
+            (0xff, vec![])
+        ]
+    );
 }
 
 #[test]
 fn fork_proofs_round_trip_and_are_verified() {
     let (one, other) = (log(1, &texts(3)), log(1, &[b"another first".to_vec()]));
-    let proof = |a: &Entry, b: &Entry| ForkProof::new(descriptor(1), SignedHeader::of(a), SignedHeader::of(b));
+    let proof = |a: &Entry, b: &Entry| {
+        ForkProof::new(descriptor(1), SignedHeader::of(a), SignedHeader::of(b))
+    };
     let bundle_with = |proofs: &[ForkProof]| {
         let secret = node(0);
         let manifest = manifest(&charter(), &one);
-        let mut writer = BundleWriter::begin(Vec::new(), &secret, &manifest, &charter().encode()).unwrap();
+        let mut writer =
+            BundleWriter::begin(Vec::new(), &secret, &manifest, &charter().encode()).unwrap();
         writer.add_fork_proofs(proofs).unwrap();
         writer.add(one[0].clone(), &descriptor(1)).unwrap();
         writer.finish().unwrap().0
@@ -85,7 +109,9 @@ fn fork_proofs_round_trip_and_are_verified() {
     while let Some(part) = reader.next_item().unwrap() {
         match part {
             BundleItem::Forks(proofs) => found.extend(proofs),
-            BundleItem::Entries(chunk) => assert_eq!((chunk.entries.len(), chunk.logs.len()), (1, 1)),
+            BundleItem::Entries(chunk) => {
+                assert_eq!((chunk.entries.len(), chunk.logs.len()), (1, 1))
+            }
             BundleItem::Optional { kind, .. } => panic!("section {kind}"),
         }
     }
@@ -113,7 +139,11 @@ fn revoked_exporter_is_rejected_but_revoked_origin_is_accepted() {
             }];
         })
     };
-    assert_eq!(read(&bytes, Some(&revoke(1))).unwrap().len(), 3, "the replica, not the reader, enforces log ends");
+    assert_eq!(
+        read(&bytes, Some(&revoke(1))).unwrap().len(),
+        3,
+        "the replica, not the reader, enforces log ends"
+    );
     let error = read(&bytes, Some(&revoke(0))).unwrap_err();
     assert!(matches!(error, ReadError::Exporter(_)), "{error:?}");
 }

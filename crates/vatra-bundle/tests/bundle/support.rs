@@ -3,16 +3,23 @@
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
-use vatra_bundle::{BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadError, ReadLimits, WriteSummary};
+use vatra_bundle::{
+    BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadError, ReadLimits, WriteSummary,
+};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch};
+use vatra_model::charter::{
+    Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch,
+};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, Realm, Secret, Seq, WallMs,
+    CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, Realm, Secret, Seq,
+    WallMs,
 };
 
 /// Limits that no test bundle exceeds.
-pub(crate) const GENEROUS_LIMITS: ReadLimits = ReadLimits { inflated_bytes_max: 1 << 30 };
+pub(crate) const GENEROUS_LIMITS: ReadLimits = ReadLimits {
+    inflated_bytes_max: 1 << 30,
+};
 
 /// Returns the root key of the member with this index.
 pub(crate) fn root(member: u8) -> Secret {
@@ -73,7 +80,10 @@ pub(crate) fn charter() -> Charter {
 
 /// Returns the charter of another federation that has the same members.
 pub(crate) fn foreign_charter() -> Charter {
-    founded(CharterEpoch { federation: "elsewhere".into(), ..epoch(1, [0; 32], 2) })
+    founded(CharterEpoch {
+        federation: "elsewhere".into(),
+        ..epoch(1, [0; 32], 2)
+    })
 }
 
 fn founded(epoch: CharterEpoch) -> Charter {
@@ -96,7 +106,10 @@ pub(crate) fn next_charter(change: impl FnOnce(&mut CharterEpoch)) -> Charter {
 }
 
 pub(crate) fn descriptor(member: u8) -> LogDescriptor {
-    LogDescriptor { certificate: certificate(member).encode().into(), incarnation: Incarnation(7) }
+    LogDescriptor {
+        certificate: certificate(member).encode().into(),
+        incarnation: Incarnation(7),
+    }
 }
 
 pub(crate) fn log_of(member: u8) -> LogId {
@@ -129,8 +142,12 @@ pub(crate) fn log(member: u8, texts: &[Vec<u8>]) -> Vec<Entry> {
 pub(crate) fn manifest(charter: &Charter, entries: &[Entry]) -> Manifest {
     let mut logs: Vec<LogRange> = Vec::new();
     for entry in entries {
-        let range =
-            LogRange { log: entry.header.log, from: 0, height: entry.header.seq.0 + 1, head: entry.header.hash() };
+        let range = LogRange {
+            log: entry.header.log,
+            from: 0,
+            height: entry.header.seq.0 + 1,
+            head: entry.header.hash(),
+        };
         match logs.iter_mut().find(|existing| existing.log == range.log) {
             Some(existing) if existing.height < range.height => *existing = range,
             Some(_) => {}
@@ -156,7 +173,11 @@ pub(crate) fn bundle(charter: &Charter, entries: &[Entry]) -> (Vec<u8>, WriteSum
 }
 
 /// Exports a bundle from UA's node with a custom manifest.
-pub(crate) fn bundle_of(charter: &Charter, manifest: &Manifest, entries: &[Entry]) -> (Vec<u8>, WriteSummary) {
+pub(crate) fn bundle_of(
+    charter: &Charter,
+    manifest: &Manifest,
+    entries: &[Entry],
+) -> (Vec<u8>, WriteSummary) {
     let secret = node(0);
     let mut writer = BundleWriter::begin(Vec::new(), &secret, manifest, &charter.encode()).unwrap();
     for entry in entries {
@@ -167,7 +188,10 @@ pub(crate) fn bundle_of(charter: &Charter, manifest: &Manifest, entries: &[Entry
 }
 
 /// Reads a whole bundle and returns its entries.
-pub(crate) fn read(bytes: &[u8], ours: Option<&Charter>) -> Result<Vec<Arc<CheckedEntry>>, ReadError> {
+pub(crate) fn read(
+    bytes: &[u8],
+    ours: Option<&Charter>,
+) -> Result<Vec<Arc<CheckedEntry>>, ReadError> {
     read_with_limits(bytes, ours, GENEROUS_LIMITS)
 }
 
@@ -189,5 +213,7 @@ pub(crate) fn read_with_limits(
 }
 
 pub(crate) fn texts(count: usize) -> Vec<Vec<u8>> {
-    (0..count).map(|number| format!("change number {number}").into_bytes()).collect()
+    (0..count)
+        .map(|number| format!("change number {number}").into_bytes())
+        .collect()
 }

@@ -71,7 +71,10 @@ impl Format {
     /// Returns the format of a file name such as `ip.txt`.
     #[must_use]
     pub fn from_file_name(name: &str) -> Option<Format> {
-        Format::FILES.into_iter().find(|(candidate, _)| *candidate == name).map(|(_, format)| format)
+        Format::FILES
+            .into_iter()
+            .find(|(candidate, _)| *candidate == name)
+            .map(|(_, format)| format)
     }
 
     /// Returns the value of the `Content-Type` header.
@@ -181,16 +184,24 @@ impl Builder {
 
     /// Adds the indicators of an alert whose parts are inlined. Returns whether any was listed or excluded.
     pub fn add(&mut self, alert: &AlertView) -> bool {
-        let Ok(source) = u32::try_from(self.sources.len()) else { return false };
+        let Ok(source) = u32::try_from(self.sources.len()) else {
+            return false;
+        };
         let before = (self.entries.len(), self.exclusions.len());
         let mut candidates = Vec::new();
         for indicator in &alert.indicators {
             let period = alert.actionable_period(indicator, self.for_exercise);
-            let Some(period) = period.filter(|period| period.end > self.now) else { continue };
+            let Some(period) = period.filter(|period| period.end > self.now) else {
+                continue;
+            };
             collect_candidates(self.format, indicator, &mut candidates);
             let has_started = period.start <= self.now;
             if !candidates.is_empty() {
-                self.valid_until = self.valid_until.min(if has_started { period.end } else { period.start });
+                self.valid_until = self.valid_until.min(if has_started {
+                    period.end
+                } else {
+                    period.start
+                });
             }
             for candidate in candidates.drain(..).filter(|_| has_started) {
                 match candidate.and_then(|value| self.screen(value)) {
@@ -198,20 +209,45 @@ impl Builder {
                     Ok(value) => {
                         let start = self.keys.len();
                         key::encode(&value, &mut self.keys);
-                        self.entries.push(Entry { start, length: (self.keys.len() - start) as u32, source });
+                        self.entries.push(Entry {
+                            start,
+                            length: (self.keys.len() - start) as u32,
+                            source,
+                        });
                     }
                     Err((text, reason)) => {
                         let value = text.chars().take(EXCLUDED_CHARS_MAX).collect();
-                        self.exclusions.insert(Exclusion { value, reason, alert: alert.id, member: alert.owner });
+                        self.exclusions.insert(Exclusion {
+                            value,
+                            reason,
+                            alert: alert.id,
+                            member: alert.owner,
+                        });
                     }
                 }
             }
         }
         let has_contributed = (self.entries.len(), self.exclusions.len()) != before;
         if has_contributed {
-            let title = if self.format == Format::Intelmq { alert.title.clone() } else { String::new() };
-            let AlertView { tlp, issued_at, id, owner, .. } = *alert;
-            self.sources.push(Source { tlp, issued_at, id, owner, title });
+            let title = if self.format == Format::Intelmq {
+                alert.title.clone()
+            } else {
+                String::new()
+            };
+            let AlertView {
+                tlp,
+                issued_at,
+                id,
+                owner,
+                ..
+            } = *alert;
+            self.sources.push(Source {
+                tlp,
+                issued_at,
+                id,
+                owner,
+                title,
+            });
         }
         has_contributed
     }
@@ -234,16 +270,26 @@ impl Builder {
     pub fn finish(mut self) -> Blocklist {
         let key = |entry: &Entry| &self.keys[entry.start..][..entry.length as usize];
         let source = |entry: &Entry| &self.sources[entry.source as usize];
-        self.entries.sort_unstable_by(|a, b| key(a).cmp(key(b)).then_with(|| source(a).cmp(source(b))));
-        self.entries.dedup_by(|later, kept| key::covers(key(kept), key(later)));
+        self.entries
+            .sort_unstable_by(|a, b| key(a).cmp(key(b)).then_with(|| source(a).cmp(source(b))));
+        self.entries
+            .dedup_by(|later, kept| key::covers(key(kept), key(later)));
         let header = writer::Header {
-            tlp: self.sources.iter().map(|source| source.tlp).max().unwrap_or(Tlp::Clear),
+            tlp: self
+                .sources
+                .iter()
+                .map(|source| source.tlp)
+                .max()
+                .unwrap_or(Tlp::Clear),
             entries: self.entries.len(),
             exclusions: &self.exclusions,
             now: self.now,
             for_exercise: self.for_exercise,
         };
-        let values = self.entries.iter().filter_map(|entry| Some((key::decode(key(entry))?, source(entry))));
+        let values = self
+            .entries
+            .iter()
+            .filter_map(|entry| Some((key::decode(key(entry))?, source(entry))));
         let (body, etag_hash) = writer::write(self.format, &header, values);
         let valid_until = Some(self.valid_until).filter(|at| at.0 < u64::MAX);
         Blocklist {
@@ -259,29 +305,49 @@ impl Builder {
 
 /// Appends the values of an indicator that have a type that `format` lists.
 fn collect_candidates(format: Format, indicator: &Indicator, candidates: &mut Vec<Candidate>) {
-    let parse =
-        |value_type: ValueType, text: &str| value_type.parse(text).ok_or_else(|| (text.to_owned(), "invalid value"));
+    let parse = |value_type: ValueType, text: &str| {
+        value_type
+            .parse(text)
+            .ok_or_else(|| (text.to_owned(), "invalid value"))
+    };
     let is_listed = |value: &Observable| format.lists(value.value_type());
-    let plain = indicator.value.as_deref().zip(ValueType::of(&indicator.kind));
+    let plain = indicator
+        .value
+        .as_deref()
+        .zip(ValueType::of(&indicator.kind));
     if plain.is_some_and(|(_, value_type)| !format.lists(value_type)) {
         return;
     }
     if plain.is_none() && indicator.value.is_some() && indicator.has_known_type() {
         // A hash identifies a file under any name. The halves of other composite values are harmless on their own.
-        return candidates.extend(indicator.typed_values().filter(is_listed).map(|value| match value {
-            Observable::Hash(..) => Ok(value),
-            _ => Err((value.to_string(), "applies only together with a port or another value")),
-        }));
+        return candidates.extend(indicator.typed_values().filter(is_listed).map(
+            |value| match value {
+                Observable::Hash(..) => Ok(value),
+                _ => Err((
+                    value.to_string(),
+                    "applies only together with a port or another value",
+                )),
+            },
+        ));
     }
     match (indicator.pattern.as_deref().map(pattern::parse), plain) {
         (Some(pattern), _) if !pattern.is_disjunction => {
             let values = observables(indicator).into_iter().filter(is_listed);
-            candidates.extend(values.map(|value| Err((value.to_string(), "pattern has further conditions"))));
+            candidates.extend(
+                values.map(|value| Err((value.to_string(), "pattern has further conditions"))),
+            );
         }
         (_, Some((text, value_type))) => candidates.push(parse(value_type, text)),
-        (Some(pattern), None) => candidates.extend(pattern.equalities.iter().filter_map(|equality| {
-            Some(parse(equality.value_type().filter(|value_type| format.lists(*value_type))?, &equality.value))
-        })),
+        (Some(pattern), None) => {
+            candidates.extend(pattern.equalities.iter().filter_map(|equality| {
+                Some(parse(
+                    equality
+                        .value_type()
+                        .filter(|value_type| format.lists(*value_type))?,
+                    &equality.value,
+                ))
+            }))
+        }
         (None, None) => {}
     }
 }

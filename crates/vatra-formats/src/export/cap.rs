@@ -7,7 +7,8 @@ use vatra_model::schema::area::Area;
 use vatra_model::schema::enums::{Action, AlertStatus, Handling, Tlp};
 
 use super::{
-    Publication, Publisher, classification, encode_uri, named_uuid, sector_names, timestamp_prefix, tlp_label,
+    Publication, Publisher, classification, encode_uri, named_uuid, sector_names, timestamp_prefix,
+    tlp_label,
 };
 
 const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
@@ -16,20 +17,31 @@ const REFERENCES_MAX: usize = 100;
 
 fn escape_xml(text: &str) -> String {
     // XML 1.0 cannot represent these characters, even as character references.
-    let text =
-        text.replace(|c: char| matches!(c, '\u{fffe}' | '\u{ffff}') || (c < ' ' && !"\t\n\r".contains(c)), "\u{fffd}");
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+    let text = text.replace(
+        |c: char| matches!(c, '\u{fffe}' | '\u{ffff}') || (c < ' ' && !"\t\n\r".contains(c)),
+        "\u{fffd}",
+    );
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
 }
 
 /// Writes one `<name>` element for each of `texts`.
 fn elements<T: AsRef<str>>(name: &str, texts: impl IntoIterator<Item = T>) -> String {
-    texts.into_iter().map(|text| format!("<{name}>{}</{name}>\n", escape_xml(text.as_ref()))).collect()
+    texts
+        .into_iter()
+        .map(|text| format!("<{name}>{}</{name}>\n", escape_xml(text.as_ref())))
+        .collect()
 }
 
 /// Writes one `<valueName>`/`<value>` pair, wrapped in `element`, for each of `values`.
 fn pairs<T: AsRef<str>>(element: &str, name: &str, values: impl IntoIterator<Item = T>) -> String {
     let pair = |value: T| {
-        format!("<{element}><valueName>{name}</valueName><value>{}</value></{element}>\n", escape_xml(value.as_ref()))
+        format!(
+            "<{element}><valueName>{name}</valueName><value>{}</value></{element}>\n",
+            escape_xml(value.as_ref())
+        )
     };
     values.into_iter().map(pair).collect()
 }
@@ -46,38 +58,88 @@ fn capitalize(word: Option<&str>) -> [String; 1] {
 
 /// Returns the message identifier, `<record>.<revision>`.
 fn identifier(publication: Publication<'_>) -> String {
-    format!("{}.{}", publication.alert.id, publication.history.revisions.len())
+    format!(
+        "{}.{}",
+        publication.alert.id,
+        publication.history.revisions.len()
+    )
 }
 
 /// Returns the CAP message for the latest revision of an alert.
 pub fn message(publication: Publication<'_>) -> String {
-    let Publication { alert, history, publisher } = publication;
-    let earlier = history.revisions.iter().enumerate().rev().skip(1).take(REFERENCES_MAX);
-    let earlier = Vec::from_iter(
-        earlier.map(|(index, at)| format!("{},{}.{},{}", publisher.sender, alert.id, index + 1, time(*at))),
-    );
+    let Publication {
+        alert,
+        history,
+        publisher,
+    } = publication;
+    let earlier = history
+        .revisions
+        .iter()
+        .enumerate()
+        .rev()
+        .skip(1)
+        .take(REFERENCES_MAX);
+    let earlier = Vec::from_iter(earlier.map(|(index, at)| {
+        format!(
+            "{},{}.{},{}",
+            publisher.sender,
+            alert.id,
+            index + 1,
+            time(*at)
+        )
+    }));
     let kind = match alert.status {
         AlertStatus::Cancelled | AlertStatus::Superseded => "Cancel",
         _ if earlier.is_empty() => "Alert",
         _ => "Update",
     };
-    let readers = alert.audience.as_ref().map(|audience| format!(", only for {audience}")).unwrap_or_default();
-    let restriction = (alert.tlp > Tlp::Clear || alert.audience.is_some()).then(|| tlp_label(alert.tlp) + &readers);
+    let readers = alert
+        .audience
+        .as_ref()
+        .map(|audience| format!(", only for {audience}"))
+        .unwrap_or_default();
+    let restriction = (alert.tlp > Tlp::Clear || alert.audience.is_some())
+        .then(|| tlp_label(alert.tlp) + &readers);
     let parts = [
         elements("identifier", [identifier(publication)]),
         elements("sender", [&publisher.sender]),
         elements("sent", [time(history.last_revision())]),
-        elements("status", [if alert.exercise.is_some() { "Exercise" } else { "Actual" }]),
+        elements(
+            "status",
+            [if alert.exercise.is_some() {
+                "Exercise"
+            } else {
+                "Actual"
+            }],
+        ),
         elements("msgType", [kind]),
         elements("source", [alert.owner.as_str()]),
-        elements("scope", [if restriction.is_some() { "Restricted" } else { "Public" }]),
+        elements(
+            "scope",
+            [if restriction.is_some() {
+                "Restricted"
+            } else {
+                "Public"
+            }],
+        ),
         elements("restriction", restriction),
-        elements("code", alert.handling.iter().map(|handling| handling.as_str())),
+        elements(
+            "code",
+            alert.handling.iter().map(|handling| handling.as_str()),
+        ),
         elements("code", [publication.origin().mark()]),
         elements("note", alert.timeline.last().map(|entry| &entry.text)),
-        elements("references", (!earlier.is_empty()).then(|| earlier.join(" "))),
+        elements(
+            "references",
+            (!earlier.is_empty()).then(|| earlier.join(" ")),
+        ),
         elements("incidents", &alert.serial),
-        info(publication, alert.lang.as_deref(), &publication.title(), alert.body.as_deref()),
+        info(
+            publication,
+            alert.lang.as_deref(),
+            &publication.title(),
+            alert.body.as_deref(),
+        ),
         alert
             .translations
             .iter()
@@ -86,20 +148,37 @@ pub fn message(publication: Publication<'_>) -> String {
             .map(|(lang, text)| info(publication, Some(lang), &text.title, text.body.as_deref()))
             .collect(),
     ];
-    format!("{DECLARATION}<alert xmlns=\"urn:oasis:names:tc:emergency:cap:1.2\">\n{}</alert>\n", parts.concat())
+    format!(
+        "{DECLARATION}<alert xmlns=\"urn:oasis:names:tc:emergency:cap:1.2\">\n{}</alert>\n",
+        parts.concat()
+    )
 }
 
 /// Writes the `<info>` block for one language.
-fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Option<&str>) -> String {
-    let Publication { alert, history, publisher } = publication;
-    let mut categories = BTreeSet::from_iter(alert.sectors.iter().map(|sector| sector_names(*sector).2));
+fn info(
+    publication: Publication<'_>,
+    lang: Option<&str>,
+    title: &str,
+    body: Option<&str>,
+) -> String {
+    let Publication {
+        alert,
+        history,
+        publisher,
+    } = publication;
+    let mut categories =
+        BTreeSet::from_iter(alert.sectors.iter().map(|sector| sector_names(*sector).2));
     if categories.is_empty() {
         categories.insert("Other");
     }
     let response = |action: &Action| match action {
         Action::Monitor => "Monitor",
         Action::AcknowledgeBy | Action::ReportSightings => "Assess",
-        Action::Patch | Action::Isolate if alert.handling.contains(&Handling::NoAutomatedAction) => "Assess",
+        Action::Patch | Action::Isolate
+            if alert.handling.contains(&Handling::NoAutomatedAction) =>
+        {
+            "Assess"
+        }
         Action::Patch | Action::Isolate => "Execute",
     };
     let responses = match alert.status {
@@ -107,14 +186,32 @@ fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Opt
         _ if publication.has_ended() => BTreeSet::from(["None"]),
         _ => alert.actions.iter().map(response).collect(),
     };
-    let urgency = if publication.has_ended() { Some("past") } else { alert.urgency.map(|word| word.as_str()) };
+    let urgency = if publication.has_ended() {
+        Some("past")
+    } else {
+        alert.urgency.map(|word| word.as_str())
+    };
     // CAP unites the areas of a block, so listing a country would extend a local warning to all of it.
-    let has_subdivision =
-        |country: &String| alert.areas.iter().flat_map(|area| &area.codes).any(|code| code.starts_with(country));
-    let has_shape = alert.areas.iter().any(|area| !area.polygons.is_empty() || !area.circles.is_empty());
-    let countries =
-        Vec::from_iter(alert.countries.iter().filter(|country| !has_shape && !has_subdivision(country)).cloned());
-    let area = elements("areaDesc", [countries.join(", ")]) + &pairs("geocode", "ISO 3166-1", &countries);
+    let has_subdivision = |country: &String| {
+        alert
+            .areas
+            .iter()
+            .flat_map(|area| &area.codes)
+            .any(|code| code.starts_with(country))
+    };
+    let has_shape = alert
+        .areas
+        .iter()
+        .any(|area| !area.polygons.is_empty() || !area.circles.is_empty());
+    let countries = Vec::from_iter(
+        alert
+            .countries
+            .iter()
+            .filter(|country| !has_shape && !has_subdivision(country))
+            .cloned(),
+    );
+    let area =
+        elements("areaDesc", [countries.join(", ")]) + &pairs("geocode", "ISO 3166-1", &countries);
     let parts = [
         elements("language", lang),
         elements("category", categories),
@@ -122,22 +219,51 @@ fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Opt
         elements("responseType", responses),
         elements("urgency", capitalize(urgency)),
         elements("severity", capitalize(Some(alert.severity.as_str()))),
-        elements("certainty", capitalize(alert.certainty.map(|word| word.as_str()))),
+        elements(
+            "certainty",
+            capitalize(alert.certainty.map(|word| word.as_str())),
+        ),
         pairs("eventCode", "classification", classification(alert)),
-        elements("effective", [time(alert.effective.unwrap_or(history.created))]),
+        elements(
+            "effective",
+            [time(alert.effective.unwrap_or(history.created))],
+        ),
         elements("onset", alert.onset.map(time)),
         elements("expires", alert.expires.map(time)),
         elements("senderName", [publisher.name_of(alert.owner)]),
         elements("headline", [title]),
         elements("description", body),
         elements("instruction", &alert.instruction),
-        elements("web", alert.references.iter().find_map(|reference| reference.url.as_deref()).map(encode_uri)),
-        pairs("parameter", "sector", alert.sectors.iter().map(|sector| sector.as_str())),
+        elements(
+            "web",
+            alert
+                .references
+                .iter()
+                .find_map(|reference| reference.url.as_deref())
+                .map(encode_uri),
+        ),
+        pairs(
+            "parameter",
+            "sector",
+            alert.sectors.iter().map(|sector| sector.as_str()),
+        ),
         pairs("parameter", "vulnerability", &alert.vulnerabilities),
-        pairs("parameter", "confidence", alert.confidence.map(|percent| percent.to_string())),
-        pairs("parameter", "indicators", [alert.indicators_total.to_string()]),
+        pairs(
+            "parameter",
+            "confidence",
+            alert.confidence.map(|percent| percent.to_string()),
+        ),
+        pairs(
+            "parameter",
+            "indicators",
+            [alert.indicators_total.to_string()],
+        ),
         alert.areas.iter().map(area_block).collect(),
-        if countries.is_empty() { String::new() } else { format!("<area>\n{area}</area>\n") },
+        if countries.is_empty() {
+            String::new()
+        } else {
+            format!("<area>\n{area}</area>\n")
+        },
     ];
     format!("<info>\n{}</info>\n", parts.concat())
 }
@@ -159,13 +285,25 @@ pub fn entry(publication: Publication<'_>, directory: &str) -> String {
     let (name, publisher) = (identifier(publication), publication.publisher);
     let (tlp, title) = (publication.alert.tlp, publication.title());
     // Feed readers display the title, but not `<rights>`.
-    let title = if tlp > Tlp::Green { format!("{} {title}", tlp_label(tlp)) } else { title };
+    let title = if tlp > Tlp::Green {
+        format!("{} {title}", tlp_label(tlp))
+    } else {
+        title
+    };
     let parts = [
-        elements("id", [named_uuid(&[publisher.sender.as_bytes(), name.as_bytes()]).urn().to_string()]),
+        elements(
+            "id",
+            [named_uuid(&[publisher.sender.as_bytes(), name.as_bytes()])
+                .urn()
+                .to_string()],
+        ),
         elements("title", [title]),
         elements("updated", [publication.history.last_revision().to_string()]),
         elements("rights", [tlp_label(tlp)]),
-        format!("<author>{}</author>\n", elements("name", [publisher.name_of(publication.alert.owner)])),
+        format!(
+            "<author>{}</author>\n",
+            elements("name", [publisher.name_of(publication.alert.owner)])
+        ),
     ];
     format!(
         "<entry>\n{}<link type=\"application/cap+xml\" href=\"{directory}/{name}.xml\"/>\n</entry>\n",
@@ -175,15 +313,28 @@ pub fn entry(publication: Publication<'_>, directory: &str) -> String {
 
 /// Returns one page of the Atom feed. `tlp` is the strictest label of `entries`, and `next` is the URL of the following
 /// page (RFC 5005 section 3).
-pub fn feed(publisher: &Publisher, tlp: Tlp, updated: WallMs, next: Option<&str>, entries: &str) -> String {
+pub fn feed(
+    publisher: &Publisher,
+    tlp: Tlp,
+    updated: WallMs,
+    next: Option<&str>,
+    entries: &str,
+) -> String {
     let parts = [
-        elements("id", [named_uuid(&[publisher.sender.as_bytes()]).urn().to_string()]),
+        elements(
+            "id",
+            [named_uuid(&[publisher.sender.as_bytes()]).urn().to_string()],
+        ),
         elements("title", ["Vatra alerts"]),
         elements("rights", [tlp_label(tlp)]),
         elements("updated", [updated.to_string()]),
-        next.map(|next| format!("<link rel=\"next\" href=\"{}\"/>\n", escape_xml(next))).unwrap_or_default(),
+        next.map(|next| format!("<link rel=\"next\" href=\"{}\"/>\n", escape_xml(next)))
+            .unwrap_or_default(),
     ];
-    format!("{DECLARATION}<feed xmlns=\"http://www.w3.org/2005/Atom\">\n{}{entries}</feed>\n", parts.concat())
+    format!(
+        "{DECLARATION}<feed xmlns=\"http://www.w3.org/2005/Atom\">\n{}{entries}</feed>\n",
+        parts.concat()
+    )
 }
 
 #[cfg(test)]
@@ -205,7 +356,13 @@ mod tests {
         let entries = entry(fixture.publication(), "/feeds/cap");
         assert_snapshot!(
             "feed",
-            feed(&fixture.publisher, Tlp::Amber, fixture.history.modified, Some("?after=1&limit=2"), &entries)
+            feed(
+                &fixture.publisher,
+                Tlp::Amber,
+                fixture.history.modified,
+                Some("?after=1&limit=2"),
+                &entries
+            )
         );
     }
 }

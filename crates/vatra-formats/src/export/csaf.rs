@@ -10,19 +10,36 @@ use super::{Publication, Publisher, encode_uri, is_cve, strip_empty, timestamp_p
 
 /// Returns the document's path in a directory-based distribution, `<year>/<id>.json` (section 7.1.11).
 pub fn path(publication: Publication<'_>) -> String {
-    let first = publication.history.revisions.first().unwrap_or(&publication.history.created);
-    format!("{}/{}.json", timestamp_prefix(4, *first), publication.alert.id)
+    let first = publication
+        .history
+        .revisions
+        .first()
+        .unwrap_or(&publication.history.created);
+    format!(
+        "{}/{}.json",
+        timestamp_prefix(4, *first),
+        publication.alert.id
+    )
 }
 
 /// Returns the document's line in `changes.csv` (section 7.1.13).
 pub fn changes_csv_line(publication: Publication<'_>) -> String {
-    format!("\"{}\",\"{}\"\n", path(publication), publication.history.last_revision())
+    format!(
+        "\"{}\",\"{}\"\n",
+        path(publication),
+        publication.history.last_revision()
+    )
 }
 
 /// Returns `provider-metadata.json` (section 7.1.7) for the feed of `member`, whose absolute URL is `directory`.
 ///
 /// The role is `csaf_publisher`, because the higher roles require a well-known location and public access.
-pub fn provider_metadata(publisher: &Publisher, member: MemberCode, directory: &str, updated: WallMs) -> Value {
+pub fn provider_metadata(
+    publisher: &Publisher,
+    member: MemberCode,
+    directory: &str,
+    updated: WallMs,
+) -> Value {
     json!({
         "canonical_url": format!("{directory}provider-metadata.json"), "distributions": [{"directory_url": directory}],
         "last_updated": updated, "list_on_CSAF_aggregators": false, "mirror_on_CSAF_aggregators": false,
@@ -37,7 +54,11 @@ fn issuer(publisher: &Publisher, member: MemberCode) -> Value {
 
 /// Returns the CSAF document for an alert.
 pub fn document(publication: Publication<'_>) -> Value {
-    let Publication { alert, history, publisher } = publication;
+    let Publication {
+        alert,
+        history,
+        publisher,
+    } = publication;
     // CSAF 2.0 supports only TLP 1 labels. The exact label goes into `distribution.text`.
     let tlp = match alert.tlp {
         Tlp::Clear => "WHITE",
@@ -46,7 +67,12 @@ pub fn document(publication: Publication<'_>) -> Value {
         Tlp::Red => "RED",
     };
     let mut terms = vec![tlp_label(alert.tlp)];
-    terms.extend(alert.audience.iter().map(|audience| format!("only for {audience}")));
+    terms.extend(
+        alert
+            .audience
+            .iter()
+            .map(|audience| format!("only for {audience}")),
+    );
     terms.extend(alert.handling.iter().map(ToString::to_string));
     let revisions = history.revisions.iter().zip(1..).map(|(at, number): (_, usize)| {
 json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Issued" } else { "Changed" }})
@@ -60,9 +86,15 @@ json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Is
         true => json!({"cve": id}),
         false => json!({"ids": [{"system_name": "Vatra", "text": id}]}),
     };
-    let title = if publication.is_cancelled() { format!("Withdrawn: {}", alert.title) } else { publication.title() };
-    let instruction =
-        alert.instruction.as_ref().map(|text| json!({"category": "general", "title": "What to do", "text": text}));
+    let title = if publication.is_cancelled() {
+        format!("Withdrawn: {}", alert.title)
+    } else {
+        publication.title()
+    };
+    let instruction = alert
+        .instruction
+        .as_ref()
+        .map(|text| json!({"category": "general", "title": "What to do", "text": text}));
     strip_empty(json!({
         "document": {
             "category": "csaf_base", "csaf_version": "2.0", "title": title, "lang": alert.lang,
@@ -91,12 +123,18 @@ mod tests {
     #[test]
     fn documents_match_golden_files() {
         assert_snapshot!("active", pretty(document(Fixture::active().publication())));
-        assert_snapshot!("cancelled", pretty(document(Fixture::cancelled().publication())));
+        assert_snapshot!(
+            "cancelled",
+            pretty(document(Fixture::cancelled().publication()))
+        );
     }
 
     #[test]
     fn change_list_has_path_and_time_of_last_revision() {
         let line = changes_csv_line(Fixture::active().publication());
-        assert_eq!(line, "\"2026/00b9f2c8be789e8c58668518f530fdac.json\",\"2026-11-24T03:00:00.000Z\"\n");
+        assert_eq!(
+            line,
+            "\"2026/00b9f2c8be789e8c58668518f530fdac.json\",\"2026-11-24T03:00:00.000Z\"\n"
+        );
     }
 }

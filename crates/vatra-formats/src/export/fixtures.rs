@@ -24,13 +24,21 @@ impl Fixture {
             created: time("2026-11-24T02:15:00Z"),
             modified: time("2026-11-24T03:30:00Z"),
             revisions: vec![time("2026-11-24T02:15:01Z"), time("2026-11-24T03:00:00Z")],
-            versions: vec![time("2026-11-24T02:15:01.250Z"), time("2026-11-24T03:00:00.500Z")],
+            versions: vec![
+                time("2026-11-24T02:15:01.250Z"),
+                time("2026-11-24T03:00:00.500Z"),
+            ],
             ..History::default()
         };
-        history.inventory.elements.extend([removed(ElementKind::Indicator)]);
+        history
+            .inventory
+            .elements
+            .extend([removed(ElementKind::Indicator)]);
         history.inventory.tags.insert("tlp:green".to_owned());
         let members = [("UA", "CERT-UA"), ("PL", "CERT Polska")];
-        let members = members.map(|(code, name)| (code.parse().unwrap(), name.to_owned())).into();
+        let members = members
+            .map(|(code, name)| (code.parse().unwrap(), name.to_owned()))
+            .into();
         let alert = serde_json::from_str(include_str!("fixtures/alert.json")).unwrap();
         Fixture {
             alert,
@@ -55,14 +63,30 @@ impl Fixture {
     }
 
     pub(crate) fn publication(&self) -> Publication<'_> {
-        Publication { alert: &self.alert, history: &self.history, publisher: &self.publisher }
+        Publication {
+            alert: &self.alert,
+            history: &self.history,
+            publisher: &self.publisher,
+        }
     }
 }
 
 /// Returns an element that the second revision has removed.
 pub(crate) fn removed(kind: ElementKind) -> (Uuid, Element) {
-    let uuid = kind.uuid("00b9f2c8be789e8c58668518f530fdac".parse().unwrap(), &Salt::default(), "removed");
-    (uuid, Element { kind, label: Tlp::Green, revision: 1, is_held: false })
+    let uuid = kind.uuid(
+        "00b9f2c8be789e8c58668518f530fdac".parse().unwrap(),
+        &Salt::default(),
+        "removed",
+    );
+    (
+        uuid,
+        Element {
+            kind,
+            label: Tlp::Green,
+            revision: 1,
+            is_held: false,
+        },
+    )
 }
 
 pub(crate) fn contact() -> ContactView {

@@ -15,30 +15,69 @@ use super::{record_uuid, timestamp_prefix, tlp_label};
 ///
 /// A shift that names its person by record id shows the name and numbers of that contact, if it is among `contacts`.
 pub fn calendar(contacts: &[(ContactView, WallMs)]) -> String {
-    let by_id = BTreeMap::from_iter(contacts.iter().map(|(contact, at)| (contact.id.to_string(), (contact, *at))));
+    let by_id = BTreeMap::from_iter(
+        contacts
+            .iter()
+            .map(|(contact, at)| (contact.id.to_string(), (contact, *at))),
+    );
     let time = |at| format!("{}Z", timestamp_prefix(19, at).replace(['-', ':'], ""));
-    let mut lines = ["BEGIN:VCALENDAR", "VERSION:2.0", "PRODID:-//Vatra//Duty shifts//EN", "X-WR-CALNAME:Duty shifts"]
-        .map(str::to_owned)
-        .to_vec();
+    let mut lines = [
+        "BEGIN:VCALENDAR",
+        "VERSION:2.0",
+        "PRODID:-//Vatra//Duty shifts//EN",
+        "X-WR-CALNAME:Duty shifts",
+    ]
+    .map(str::to_owned)
+    .to_vec();
     for (contact, modified) in contacts {
         for shift in &contact.shifts {
             let (person, person_modified) = by_id.get(&shift.person).copied().unzip();
             let tlp = person.map_or(contact.tlp, |person| person.tlp.max(contact.tlp));
             let name = person.map_or(&shift.person, |person| &person.name);
-            let duty = if shift.duty == Some(ShiftDuty::Backup) { "backup" } else { "on call" };
-            let numbers =
-                person.into_iter().chain([contact]).flat_map(|it| &it.phones).map(|phone| phone.number.clone());
-            let details = [tlp_label(tlp), contact.name.clone()].into_iter().chain(numbers).chain(shift.note.clone());
-            let label = if tlp > Tlp::Green { tlp_label(tlp) + " " } else { String::new() };
+            let duty = if shift.duty == Some(ShiftDuty::Backup) {
+                "backup"
+            } else {
+                "on call"
+            };
+            let numbers = person
+                .into_iter()
+                .chain([contact])
+                .flat_map(|it| &it.phones)
+                .map(|phone| phone.number.clone());
+            let details = [tlp_label(tlp), contact.name.clone()]
+                .into_iter()
+                .chain(numbers)
+                .chain(shift.note.clone());
+            let label = if tlp > Tlp::Green {
+                tlp_label(tlp) + " "
+            } else {
+                String::new()
+            };
             lines.extend([
                 "BEGIN:VEVENT".to_owned(),
                 format!("UID:{}-{}", record_uuid(contact.id), escape_text(&shift.id)),
-                format!("DTSTAMP:{}", time(person_modified.unwrap_or(*modified).max(*modified))),
+                format!(
+                    "DTSTAMP:{}",
+                    time(person_modified.unwrap_or(*modified).max(*modified))
+                ),
                 format!("DTSTART:{}", time(shift.from)),
                 format!("DTEND:{}", time(shift.to)),
-                format!("SUMMARY:{}", escape_text(&format!("{label}{} {duty}: {name}", contact.owner))),
-                format!("DESCRIPTION:{}", escape_text(&Vec::from_iter(details).join("\n"))),
-                format!("CLASS:{}", if tlp > Tlp::Clear { "CONFIDENTIAL" } else { "PUBLIC" }),
+                format!(
+                    "SUMMARY:{}",
+                    escape_text(&format!("{label}{} {duty}: {name}", contact.owner))
+                ),
+                format!(
+                    "DESCRIPTION:{}",
+                    escape_text(&Vec::from_iter(details).join("\n"))
+                ),
+                format!(
+                    "CLASS:{}",
+                    if tlp > Tlp::Clear {
+                        "CONFIDENTIAL"
+                    } else {
+                        "PUBLIC"
+                    }
+                ),
                 "TRANSP:TRANSPARENT".to_owned(),
                 "END:VEVENT".to_owned(),
             ]);
@@ -67,8 +106,14 @@ mod tests {
         };
         let mut desk = contact();
         let (from, to) = (WallMs(1_800_000_000_000), WallMs(1_800_043_200_000));
-        desk.shifts =
-            vec![Shift { id: "night".into(), person: person.id.to_string(), from, to, duty: None, note: None }];
+        desk.shifts = vec![Shift {
+            id: "night".into(),
+            person: person.id.to_string(),
+            from,
+            to,
+            duty: None,
+            note: None,
+        }];
         let text = calendar(&[(desk, WallMs(1_000)), (person, WallMs(2_000))]);
         insta::assert_snapshot!("calendar", text);
     }

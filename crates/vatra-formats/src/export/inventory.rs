@@ -28,7 +28,12 @@ pub struct Salt([u8; 32]);
 impl Salt {
     /// Derives the salt from the stored bytes of the change that created the alert.
     pub fn of(create: &[u8]) -> Salt {
-        Salt(Sha256::new_with_prefix("vatra export salt v1").chain_update(create).finalize().into())
+        Salt(
+            Sha256::new_with_prefix("vatra export salt v1")
+                .chain_update(create)
+                .finalize()
+                .into(),
+        )
     }
 }
 
@@ -51,15 +56,30 @@ pub enum ElementKind {
 
 impl ElementKind {
     /// All kinds, in order.
-    pub const ALL: [ElementKind; 6] =
-        [Self::Indicator, Self::Vulnerability, Self::Reference, Self::Note, Self::Instruction, Self::Translations];
+    pub const ALL: [ElementKind; 6] = [
+        Self::Indicator,
+        Self::Vulnerability,
+        Self::Reference,
+        Self::Note,
+        Self::Instruction,
+        Self::Translations,
+    ];
 
     fn field(self) -> &'static str {
-        ["indicators", "vulnerabilities", "references", "timeline", "instruction", "translations"][self as usize]
+        [
+            "indicators",
+            "vulnerabilities",
+            "references",
+            "timeline",
+            "instruction",
+            "translations",
+        ][self as usize]
     }
 
     fn of(field: &str) -> Option<ElementKind> {
-        ElementKind::ALL.into_iter().find(|kind| kind.field() == field)
+        ElementKind::ALL
+            .into_iter()
+            .find(|kind| kind.field() == field)
     }
 
     pub(super) fn uuid(self, record: RecordId, salt: &Salt, key: &str) -> Uuid {
@@ -167,7 +187,10 @@ impl Replay {
         if before.tlp != summary.tlp {
             self.inventory.restyled = self.revision;
             // Revoking a key can undo the raising of a label.
-            self.inventory.elements.values_mut().for_each(|element| element.label = element.label.min(summary.tlp));
+            self.inventory
+                .elements
+                .values_mut()
+                .for_each(|element| element.label = element.label.min(summary.tlp));
         }
         self.add_summary_tags();
     }
@@ -186,12 +209,22 @@ impl Replay {
     pub fn apply(&mut self, part: Option<Part>, ops: &[Op]) {
         for op in ops {
             let (field, key, value) = match op {
-                Op::Set { field, value } => (field.as_str(), "", Some(value).filter(|value| **value != Value::Null)),
+                Op::Set { field, value } => (
+                    field.as_str(),
+                    "",
+                    Some(value).filter(|value| **value != Value::Null),
+                ),
                 Op::Add { set, key, value } => (set.as_str(), key.as_str(), Some(value)),
                 Op::Remove { set, key } => (set.as_str(), key.as_str(), None),
                 _ => continue,
             };
-            let text = value.map(|value| if let Value::Text(text) = value { text.as_str() } else { "" });
+            let text = value.map(|value| {
+                if let Value::Text(text) = value {
+                    text.as_str()
+                } else {
+                    ""
+                }
+            });
             match (ElementKind::of(field), field) {
                 (Some(kind), _) => self.assign(kind, key, part, text),
                 (None, "handling") => self.reset(),
@@ -201,7 +234,9 @@ impl Replay {
             }
             match (field, text) {
                 ("urgency" | "certainty", Some(word)) => self.add_tag(field, word),
-                ("sectors" | "handling" | "countries" | "classification", Some(_)) => self.add_tag(field, key),
+                ("sectors" | "handling" | "countries" | "classification", Some(_)) => {
+                    self.add_tag(field, key)
+                }
                 _ => {}
             }
         }
@@ -210,9 +245,17 @@ impl Replay {
     /// Returns what a consumer with `clearance` may have received.
     pub fn finish(mut self, clearance: Tlp) -> Inventory {
         self.settle();
-        self.inventory.elements.retain(|_, element| element.label <= clearance);
-        let tags = self.tags.into_iter().filter(|(_, label)| *label <= clearance);
-        Inventory { tags: tags.map(|(tag, _)| tag).collect(), ..self.inventory }
+        self.inventory
+            .elements
+            .retain(|_, element| element.label <= clearance);
+        let tags = self
+            .tags
+            .into_iter()
+            .filter(|(_, label)| *label <= clearance);
+        Inventory {
+            tags: tags.map(|(tag, _)| tag).collect(),
+            ..self.inventory
+        }
     }
 
     /// Replaces the value of `key` in the core or in `part`, or removes it if `text` is `None`.
@@ -221,8 +264,14 @@ impl Replay {
         let uuid = |key: &str| kind.uuid(self.record, &self.salt, key);
         let new = text.and_then(|text| match kind {
             ElementKind::Indicator => {
-                let indicator = Indicator { iid: String::new(), ..read_element::<Indicator>(text)?.0 };
-                Some((uuid(&indicator_key(&indicator)), hash(&write_element(&indicator))))
+                let indicator = Indicator {
+                    iid: String::new(),
+                    ..read_element::<Indicator>(text)?.0
+                };
+                Some((
+                    uuid(&indicator_key(&indicator)),
+                    hash(&write_element(&indicator)),
+                ))
             }
             ElementKind::Translations => Some((uuid(""), hash(text))),
             _ => Some((uuid(key), hash(text))),
@@ -234,7 +283,12 @@ impl Replay {
         for (change, is_added) in [(old, false), (new, true)] {
             let Some((uuid, hash)) = change else { continue };
             let (label, revision) = (self.summary.tlp, self.revision);
-            self.inventory.elements.entry(uuid).or_insert(Element { kind, label, revision, is_held: false });
+            self.inventory.elements.entry(uuid).or_insert(Element {
+                kind,
+                label,
+                revision,
+                is_held: false,
+            });
             let content = self.contents.entry(uuid).or_default();
             self.before.entry(uuid).or_insert(*content);
             *content = match is_added {
@@ -243,16 +297,30 @@ impl Replay {
             };
         }
         for uuid in slot.ever.iter().filter(|_| !self.is_linear) {
-            self.inventory.elements.entry(*uuid).and_modify(|element| element.revision = self.revision);
+            self.inventory
+                .elements
+                .entry(*uuid)
+                .and_modify(|element| element.revision = self.revision);
         }
     }
 
     /// Applies a new list of the parts of `owner`. The indicators of a part count only while it is active.
     fn activate_parts(&mut self, owner: &str, counts: &str) {
-        let Ok(owner) = owner.parse::<MemberCode>() else { return };
+        let Ok(owner) = owner.parse::<MemberCode>() else {
+            return;
+        };
         let counts: Vec<Option<u32>> = serde_json::from_str(counts).unwrap_or_default();
-        let mut active = BTreeSet::from_iter(self.active_parts.iter().copied().filter(|(member, _)| *member != owner));
-        active.extend((1..=u16::MAX).zip(counts).filter_map(|(number, count)| count.map(|_| (owner, number))));
+        let mut active = BTreeSet::from_iter(
+            self.active_parts
+                .iter()
+                .copied()
+                .filter(|(member, _)| *member != owner),
+        );
+        active.extend(
+            (1..=u16::MAX)
+                .zip(counts)
+                .filter_map(|(number, count)| count.map(|_| (owner, number))),
+        );
         let changed = BTreeSet::from_iter(active.symmetric_difference(&self.active_parts).copied());
         self.active_parts = active;
         if !self.is_linear {
@@ -260,7 +328,10 @@ impl Replay {
         } else if !changed.is_empty() {
             for (part, (uuid, _)) in self.slots.values().flat_map(|slot| &slot.held) {
                 if part.is_some_and(|part| changed.contains(&part)) {
-                    self.inventory.elements.entry(*uuid).and_modify(|element| element.revision = self.revision);
+                    self.inventory
+                        .elements
+                        .entry(*uuid)
+                        .and_modify(|element| element.revision = self.revision);
                 }
             }
         }
@@ -270,17 +341,36 @@ impl Replay {
     fn settle(&mut self) {
         for (uuid, before) in std::mem::take(&mut self.before) {
             let now = self.contents.get(&uuid).copied().unwrap_or_default();
-            if let Some(element) = self.inventory.elements.get_mut(&uuid).filter(|_| now != before) {
+            if let Some(element) = self
+                .inventory
+                .elements
+                .get_mut(&uuid)
+                .filter(|_| now != before)
+            {
                 (element.revision, element.is_held) = (self.revision, now.0 > 0);
             }
         }
     }
 
     fn add_summary_tags(&mut self) {
-        let Summary { tlp, alert_kind, severity, status, is_expired, .. } = self.summary;
+        let Summary {
+            tlp,
+            alert_kind,
+            severity,
+            status,
+            is_expired,
+            ..
+        } = self.summary;
         self.add_tag("tlp", tlp.as_str());
         self.add_tag("severity", severity.as_str());
-        self.add_tag("status", if is_expired { "expired" } else { status.as_str() });
+        self.add_tag(
+            "status",
+            if is_expired {
+                "expired"
+            } else {
+                status.as_str()
+            },
+        );
         if let Some(kind) = alert_kind {
             self.add_tag("kind", kind.as_str());
         }
@@ -302,19 +392,34 @@ mod tests {
     use crate::export::fixtures::Fixture;
 
     fn summary(tlp: Tlp) -> Summary {
-        Summary { tlp, ..View::Alert(Fixture::active().alert.into()).summary() }
+        Summary {
+            tlp,
+            ..View::Alert(Fixture::active().alert.into()).summary()
+        }
     }
 
     fn domain(iid: &str, name: &str) -> Indicator {
-        Indicator { iid: iid.into(), kind: "domain".into(), value: Some(name.into()), ..Indicator::default() }
+        Indicator {
+            iid: iid.into(),
+            kind: "domain".into(),
+            value: Some(name.into()),
+            ..Indicator::default()
+        }
     }
 
     fn add(iid: &str, name: &str) -> Op {
-        Op::Add { set: "indicators".into(), key: iid.into(), value: Value::Text(write_element(&domain(iid, name))) }
+        Op::Add {
+            set: "indicators".into(),
+            key: iid.into(),
+            value: Value::Text(write_element(&domain(iid, name))),
+        }
     }
 
     fn remove(iid: &str) -> Op {
-        Op::Remove { set: "indicators".into(), key: iid.into() }
+        Op::Remove {
+            set: "indicators".into(),
+            key: iid.into(),
+        }
     }
 
     fn start(ops: &[Op]) -> Replay {
@@ -328,19 +433,37 @@ mod tests {
     }
 
     fn revision(inventory: &Inventory, name: &str) -> Option<usize> {
-        inventory.elements.get(&uuid(Salt::default(), name)).map(|element| element.revision)
+        inventory
+            .elements
+            .get(&uuid(Salt::default(), name))
+            .map(|element| element.revision)
     }
 
     #[test]
     fn only_changed_values_get_a_new_revision() {
         let mut replay = start(&[add("a", "kept.example"), add("b", "old.example")]);
         replay.next_revision(summary(Tlp::Green));
-        replay.apply(None, &[remove("a"), add("c", "kept.example"), add("b", "new.example")]);
+        replay.apply(
+            None,
+            &[
+                remove("a"),
+                add("c", "kept.example"),
+                add("b", "new.example"),
+            ],
+        );
         replay.next_revision(summary(Tlp::Red));
         replay.apply(None, &[add("d", "secret.example")]);
         let inventory = replay.finish(Tlp::Green);
-        let names = ["kept.example", "old.example", "new.example", "secret.example"];
-        assert_eq!(names.map(|name| revision(&inventory, name)), [Some(0), Some(1), Some(1), None]);
+        let names = [
+            "kept.example",
+            "old.example",
+            "new.example",
+            "secret.example",
+        ];
+        assert_eq!(
+            names.map(|name| revision(&inventory, name)),
+            [Some(0), Some(1), Some(1), None]
+        );
         assert!(inventory.tags.contains("tlp:green") && !inventory.tags.contains("tlp:red"));
     }
 
@@ -360,12 +483,22 @@ mod tests {
         let mut replay = start(&[]);
         replay.apply(Some(("UA".parse().unwrap(), 1)), &[add("a", "a.example")]);
         replay.next_revision(summary(Tlp::Green));
-        replay.apply(None, &[Op::Add { set: "parts".into(), key: "UA".into(), value: Value::Text("[1]".into()) }]);
+        replay.apply(
+            None,
+            &[Op::Add {
+                set: "parts".into(),
+                key: "UA".into(),
+                value: Value::Text("[1]".into()),
+            }],
+        );
         assert_eq!(revision(&replay.finish(Tlp::Green), "a.example"), Some(1));
     }
 
     #[test]
     fn uuid_cannot_be_derived_without_the_create() {
-        assert_ne!(uuid(Salt::of(b"one"), "a.example"), uuid(Salt::of(b"two"), "a.example"));
+        assert_ne!(
+            uuid(Salt::of(b"one"), "a.example"),
+            uuid(Salt::of(b"two"), "a.example")
+        );
     }
 }

@@ -13,8 +13,8 @@ use vatra_model::view::AlertView;
 
 use super::inventory::ElementKind;
 use super::{
-    Publication, classification, element_uuid, is_cve, is_reserved_code, named_uuid, sector_names, strip_empty,
-    timestamp_prefix,
+    Publication, classification, element_uuid, is_cve, is_reserved_code, named_uuid, sector_names,
+    strip_empty, timestamp_prefix,
 };
 use crate::import::patterns::{is_indicator, parse_simple_pattern};
 
@@ -23,13 +23,19 @@ const INHERIT: u8 = 5;
 
 /// Returns the UUID of the MISP event from which the alert with this external ID was imported, if it is a whole event.
 pub fn source_uuid(external_id: &str) -> Option<Uuid> {
-    let text = external_id.strip_prefix("misp:").filter(|text| text.len() == 36)?;
+    let text = external_id
+        .strip_prefix("misp:")
+        .filter(|text| text.len() == 36)?;
     text.parse().ok().filter(|uuid: &Uuid| !uuid.is_nil())
 }
 
 /// Returns the event's entry in the feed's `manifest.json`.
 pub fn manifest_entry(publication: Publication<'_>) -> Value {
-    let Publication { alert, history, publisher } = publication;
+    let Publication {
+        alert,
+        history,
+        publisher,
+    } = publication;
     let level = match alert.severity {
         Severity::Extreme | Severity::Severe => 1,
         Severity::Moderate => 2,
@@ -93,13 +99,32 @@ fn tags(publication: Publication<'_>) -> Vec<String> {
         ("severity", alert.severity.as_str()),
         ("status", publication.status()),
     ];
-    words.extend(alert.sectors.iter().map(|sector| ("sectors", sector.as_str())));
-    words.extend(alert.handling.iter().map(|handling| ("handling", handling.as_str())));
-    words.extend(alert.countries.iter().map(|code| ("countries", code.as_str())));
+    words.extend(
+        alert
+            .sectors
+            .iter()
+            .map(|sector| ("sectors", sector.as_str())),
+    );
+    words.extend(
+        alert
+            .handling
+            .iter()
+            .map(|handling| ("handling", handling.as_str())),
+    );
+    words.extend(
+        alert
+            .countries
+            .iter()
+            .map(|code| ("countries", code.as_str())),
+    );
     words.extend(alert.urgency.map(|word| ("urgency", word.as_str())));
     words.extend(alert.certainty.map(|word| ("certainty", word.as_str())));
-    let tags = words.into_iter().filter_map(|(field, word)| tag(field, word));
-    tags.chain([publication.origin().mark()]).chain(classification(alert)).collect()
+    let tags = words
+        .into_iter()
+        .filter_map(|(field, word)| tag(field, word));
+    tags.chain([publication.origin().mark()])
+        .chain(classification(alert))
+        .collect()
 }
 
 /// Returns the contents of the event's file in the feed. `uuid_of` returns the UUID of an alert's event.
@@ -107,8 +132,18 @@ pub fn event(publication: Publication<'_>, uuid_of: impl Fn(RecordId) -> Uuid) -
     let alert = publication.alert;
     let mut event = manifest_entry(publication);
     let mut text = Vec::from_iter(alert.body.clone());
-    text.extend(alert.instruction.iter().map(|instruction| format!("## What to do\n\n{instruction}")));
-    text.extend(alert.timeline.iter().map(|entry| format!("- {}: {}", entry.at, entry.text)));
+    text.extend(
+        alert
+            .instruction
+            .iter()
+            .map(|instruction| format!("## What to do\n\n{instruction}")),
+    );
+    text.extend(
+        alert
+            .timeline
+            .iter()
+            .map(|entry| format!("- {}: {}", entry.at, entry.text)),
+    );
     text.push(format!(
         "Alert {} of {}: {}.",
         alert.serial.as_ref().unwrap_or(&alert.code),
@@ -131,12 +166,25 @@ pub fn event(publication: Publication<'_>, uuid_of: impl Fn(RecordId) -> Uuid) -
         Tlp::Amber | Tlp::AmberStrict | Tlp::Red => 0,
     }
     .into();
-    event["extends_uuid"] = alert.supersedes.first().map(|earlier| uuid_of(*earlier).to_string()).into();
+    event["extends_uuid"] = alert
+        .supersedes
+        .first()
+        .map(|earlier| uuid_of(*earlier).to_string())
+        .into();
     // MISP keeps a tag that is merely absent.
     let current = tags(publication);
-    let former = publication.history.inventory.tags.iter().filter(|name| !current.contains(name));
+    let former = publication
+        .history
+        .inventory
+        .tags
+        .iter()
+        .filter(|name| !current.contains(name));
     let former = former.map(|name| json!({"name": name, "deleted": true}));
-    event["Tag"] = current.iter().map(|name| json!({"name": name})).chain(former).collect();
+    event["Tag"] = current
+        .iter()
+        .map(|name| json!({"name": name}))
+        .chain(former)
+        .collect();
     event["Attribute"] = attributes(publication).into();
     // The source can update an event with its own UUID, which would give the merged parts the source's distribution.
     if event["distribution"] == 0 && uuid_of(alert.id) != super::record_uuid(alert.id) {
@@ -153,12 +201,29 @@ pub fn event(publication: Publication<'_>, uuid_of: impl Fn(RecordId) -> Uuid) -
 /// Returns the kind, attribute type and value of each vulnerability and reference.
 fn links(alert: &AlertView) -> impl Iterator<Item = (ElementKind, &'static str, String)> {
     // MISP drops a `vulnerability` attribute with another kind of identifier, such as GHSA or EUVD.
-    let vulnerability =
-        |id: &String| (ElementKind::Vulnerability, if is_cve(id) { "vulnerability" } else { "text" }, id.clone());
+    let vulnerability = |id: &String| {
+        (
+            ElementKind::Vulnerability,
+            if is_cve(id) { "vulnerability" } else { "text" },
+            id.clone(),
+        )
+    };
     let references = alert.references.iter().map(|reference| {
-        (ElementKind::Reference, if reference.url.is_some() { "link" } else { "text" }, reference.key())
+        (
+            ElementKind::Reference,
+            if reference.url.is_some() {
+                "link"
+            } else {
+                "text"
+            },
+            reference.key(),
+        )
     });
-    alert.vulnerabilities.iter().map(vulnerability).chain(references)
+    alert
+        .vulnerabilities
+        .iter()
+        .map(vulnerability)
+        .chain(references)
 }
 
 /// Returns the attributes. Each has the time of its own last change, because a newer one overrides local edits in MISP.
@@ -171,35 +236,64 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
             "timestamp": history.revision_time(revision).0 / 1000,
         })
     };
-    let (mut all, mut present, now) = (Vec::new(), BTreeSet::new(), history.time_of(history.last()));
+    let (mut all, mut present, now) =
+        (Vec::new(), BTreeSet::new(), history.time_of(history.last()));
     for (kind, misp_type, value) in links(alert) {
         let uuid = publication.uuid(kind, &value);
         present.insert(uuid);
-        all.push(attribute(uuid, history.revision_of(uuid, true), misp_type, &value));
+        all.push(attribute(
+            uuid,
+            history.revision_of(uuid, true),
+            misp_type,
+            &value,
+        ));
     }
     for (uuid, group) in publication.indicators() {
-        let Some(item) = publication.representative(&group, now) else { continue };
+        let Some(item) = publication.representative(&group, now) else {
+            continue;
+        };
         // The detection flag also changes with the first revision after the start or end of a validity period.
-        let bounds = group.iter().flat_map(|item| [item.valid_from, item.valid_until, alert.expires]).flatten();
+        let bounds = group
+            .iter()
+            .flat_map(|item| [item.valid_from, item.valid_until, alert.expires])
+            .flatten();
         let passed = bounds.filter(|bound| *bound <= now).max();
         let flipped = passed.map_or(0, |bound| {
             let by_version = history.versions.partition_point(|at| *at < bound);
-            by_version.min(history.revisions.partition_point(|at| *at < bound)).min(history.last())
+            by_version
+                .min(history.revisions.partition_point(|at| *at < bound))
+                .min(history.last())
         });
         let (misp_type, value) = attribute_type_and_value(item);
-        let mut entry = attribute(uuid, history.revision_of(uuid, true).max(flipped), &misp_type, &value);
+        let mut entry = attribute(
+            uuid,
+            history.revision_of(uuid, true).max(flipped),
+            &misp_type,
+            &value,
+        );
         entry["to_ids"] = publication.is_actionable(item, now).into();
-        let comment = (misp_type == "other").then_some(&*item.kind).into_iter().chain(item.comment.as_deref());
+        let comment = (misp_type == "other")
+            .then_some(&*item.kind)
+            .into_iter()
+            .chain(item.comment.as_deref());
         entry["comment"] = Vec::from_iter(comment).join(": ").into();
         (entry["first_seen"], entry["last_seen"]) = (json!(item.first_seen), json!(item.last_seen));
         present.insert(uuid);
         all.push(entry);
     }
     // MISP keeps an attribute that is merely absent from the event, so removed elements need explicit tombstones.
-    for kind in [ElementKind::Indicator, ElementKind::Vulnerability, ElementKind::Reference] {
+    for kind in [
+        ElementKind::Indicator,
+        ElementKind::Vulnerability,
+        ElementKind::Reference,
+    ] {
         for uuid in history.removed(kind, |uuid| present.contains(uuid)) {
-            let mut tombstone =
-                attribute(uuid, history.revision_of(uuid, false), "other", &format!("withdrawn {uuid}"));
+            let mut tombstone = attribute(
+                uuid,
+                history.revision_of(uuid, false),
+                "other",
+                &format!("withdrawn {uuid}"),
+            );
             tombstone["deleted"] = true.into();
             all.push(tombstone);
         }
@@ -231,12 +325,18 @@ fn category(kind: &str) -> &'static str {
         "vulnerability" | "link" | "text" => "External analysis",
         "other" => "Other",
         "btc" | "xmr" | "iban" => "Financial fraud",
-        "mutex" | "named pipe" | "pdb" | "process-state" | "pattern-in-memory" => "Artifacts dropped",
+        "mutex" | "named pipe" | "pdb" | "process-state" | "pattern-in-memory" => {
+            "Artifacts dropped"
+        }
         _ if kind.starts_with("regkey") || kind.starts_with("windows-") => "Artifacts dropped",
-        "AS" | "cookie" | "favicon-mmh3" | "http-method" | "onion-address" | "snort" | "uri" | "url" | "zeek" => {
+        "AS" | "cookie" | "favicon-mmh3" | "http-method" | "onion-address" | "snort" | "uri"
+        | "url" | "zeek" => "Network activity",
+        _ if ["ip-", "domain", "hostname"]
+            .iter()
+            .any(|start| kind.starts_with(start)) =>
+        {
             "Network activity"
         }
-        _ if ["ip-", "domain", "hostname"].iter().any(|start| kind.starts_with(start)) => "Network activity",
         _ => "Payload delivery",
     }
 }
@@ -250,7 +350,11 @@ pub fn hashes(publication: Publication<'_>) -> Vec<[u8; 16]> {
     let links = links(alert).map(|(_, kind, value)| (kind.to_owned(), value));
     for (kind, value) in links.chain(alert.indicators.iter().map(attribute_type_and_value)) {
         let value = fit(&value);
-        hashes.extend(value.splitn(kind.split('|').count(), '|').map(|part| <[u8; 16]>::from(Md5::digest(part))));
+        hashes.extend(
+            value
+                .splitn(kind.split('|').count(), '|')
+                .map(|part| <[u8; 16]>::from(Md5::digest(part))),
+        );
     }
     hashes
 }
@@ -266,15 +370,30 @@ mod tests {
 
     #[test]
     fn events_match_golden_files() {
-        assert_snapshot!("active", pretty(event(Fixture::active().publication(), record_uuid)));
-        assert_snapshot!("cancelled", pretty(event(Fixture::cancelled().publication(), record_uuid)));
+        assert_snapshot!(
+            "active",
+            pretty(event(Fixture::active().publication(), record_uuid))
+        );
+        assert_snapshot!(
+            "cancelled",
+            pretty(event(Fixture::cancelled().publication(), record_uuid))
+        );
     }
 
     /// Returns a field of the attribute of each indicator.
     fn of_indicators(fixture: &Fixture, field: &str) -> Vec<Value> {
         let all = attributes(fixture.publication());
-        let find = |item: &Indicator| all.iter().find(|attribute| attribute["value"] == json!(item.value)).unwrap();
-        fixture.alert.indicators.iter().map(|item| find(item)[field].clone()).collect()
+        let find = |item: &Indicator| {
+            all.iter()
+                .find(|attribute| attribute["value"] == json!(item.value))
+                .unwrap()
+        };
+        fixture
+            .alert
+            .indicators
+            .iter()
+            .map(|item| find(item)[field].clone())
+            .collect()
     }
 
     #[test]
@@ -289,9 +408,18 @@ mod tests {
     fn attribute_is_dated_again_only_when_its_validity_has_ended() {
         let mut fixture = Fixture::active();
         fixture.alert.indicators[0].valid_until = Some(fixture.history.revisions[0].plus(60_000));
-        let element = Element { kind: ElementKind::Indicator, label: Tlp::Amber, revision: 0, is_held: true };
+        let element = Element {
+            kind: ElementKind::Indicator,
+            label: Tlp::Amber,
+            revision: 0,
+            is_held: true,
+        };
         let uuids = Vec::from_iter(fixture.publication().indicators().into_keys());
-        fixture.history.inventory.elements.extend(uuids.into_iter().map(|uuid| (uuid, element)));
+        fixture
+            .history
+            .inventory
+            .elements
+            .extend(uuids.into_iter().map(|uuid| (uuid, element)));
         let [first, second] = [0, 1].map(|revision| fixture.history.revisions[revision].0 / 1000);
         assert_eq!(of_indicators(&fixture, "timestamp"), [second, first, first]);
     }
@@ -299,25 +427,47 @@ mod tests {
     #[test]
     fn event_has_nothing_that_misp_drops() {
         let mut fixture = Fixture::active();
-        (fixture.alert.title, fixture.alert.body) = ("\u{1f525} Пожежа".into(), Some("\u{1f525}".into()));
+        (fixture.alert.title, fixture.alert.body) =
+            ("\u{1f525} Пожежа".into(), Some("\u{1f525}".into()));
         fixture.alert.vulnerabilities = vec!["GHSA-2222-3333-4444".into()];
         let pattern = Some("[ipv4-addr:value = '192.0.2.7']".to_owned());
-        fixture.alert.indicators.push(Indicator { kind: "stix".into(), pattern, ..Indicator::default() });
+        fixture.alert.indicators.push(Indicator {
+            kind: "stix".into(),
+            pattern,
+            ..Indicator::default()
+        });
         let event = event(fixture.publication(), record_uuid)["Event"].take();
-        assert!(event["info"] == "\u{fffd} Пожежа" && !event.to_string().contains('\u{1f525}'), "{event}");
+        assert!(
+            event["info"] == "\u{fffd} Пожежа" && !event.to_string().contains('\u{1f525}'),
+            "{event}"
+        );
         assert_eq!(event["Attribute"][0]["type"], "text");
-        let same = event["Attribute"].as_array().unwrap().iter().filter(|attribute| attribute["value"] == "192.0.2.7");
-        assert_eq!(Vec::from_iter(same.map(|attribute| attribute["to_ids"] == true)), [true]);
+        let same = event["Attribute"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|attribute| attribute["value"] == "192.0.2.7");
+        assert_eq!(
+            Vec::from_iter(same.map(|attribute| attribute["to_ids"] == true)),
+            [true]
+        );
     }
 
     #[test]
     fn distribution_follows_label_and_audience() {
         let mut fixture = Fixture::active();
         fixture.alert.audience = None;
-        for (tlp, is_sealed, expected) in [(Tlp::Clear, false, 3), (Tlp::Green, false, 1), (Tlp::Clear, true, 0)] {
+        for (tlp, is_sealed, expected) in [
+            (Tlp::Clear, false, 3),
+            (Tlp::Green, false, 1),
+            (Tlp::Clear, true, 0),
+        ] {
             (fixture.alert.tlp, fixture.history.is_sealed) = (tlp, is_sealed);
             let event = event(fixture.publication(), record_uuid)["Event"].take();
-            assert!(event["distribution"] == expected && event["EventReport"][0]["distribution"] == 5, "{event}");
+            assert!(
+                event["distribution"] == expected && event["EventReport"][0]["distribution"] == 5,
+                "{event}"
+            );
         }
     }
 
@@ -326,13 +476,24 @@ mod tests {
         let mut fixture = Fixture::active();
         fixture.history.is_sealed = true;
         let event = event(fixture.publication(), |_| Uuid::from_u128(1))["Event"].take();
-        assert!(event["Attribute"][0]["distribution"] == 0 && event["EventReport"][0]["distribution"] == 0, "{event}");
+        assert!(
+            event["Attribute"][0]["distribution"] == 0
+                && event["EventReport"][0]["distribution"] == 0,
+            "{event}"
+        );
     }
 
     #[test]
     fn feed_indexes_match_golden_files() {
-        assert_snapshot!("manifest_entry", pretty(manifest_entry(Fixture::active().publication())));
-        let hashes = Vec::from_iter(hashes(Fixture::active().publication()).into_iter().map(hex::encode));
+        assert_snapshot!(
+            "manifest_entry",
+            pretty(manifest_entry(Fixture::active().publication()))
+        );
+        let hashes = Vec::from_iter(
+            hashes(Fixture::active().publication())
+                .into_iter()
+                .map(hex::encode),
+        );
         assert_snapshot!("hashes", hashes.join("\n"));
     }
 }

@@ -19,16 +19,28 @@ pub use self::indicators::{indicators_revision, is_indicator_or_observable};
 pub use self::shared::all_shared;
 use super::inventory::ElementKind;
 use super::{
-    History, Publication, Publisher, classification, element_uuid, encode_uri, is_cve, record_uuid, strip_empty,
+    History, Publication, Publisher, classification, element_uuid, encode_uri, is_cve, record_uuid,
+    strip_empty,
 };
 
 /// A STIX object. Objects that almost every record references are built once and borrowed.
 pub type Object = Cow<'static, Value>;
 
 /// All types of object that [`responses`] can return.
-pub const RESPONSE_TYPES: &[&str] = &["extension-definition", "identity", "marking-definition", "note", "opinion"];
+pub const RESPONSE_TYPES: &[&str] = &[
+    "extension-definition",
+    "identity",
+    "marking-definition",
+    "note",
+    "opinion",
+];
 /// All types of object that [`sightings`] can return.
-pub const SIGHTING_TYPES: &[&str] = &["extension-definition", "identity", "marking-definition", "sighting"];
+pub const SIGHTING_TYPES: &[&str] = &[
+    "extension-definition",
+    "identity",
+    "marking-definition",
+    "sighting",
+];
 /// All types of object that [`contact`] can return.
 pub const CONTACT_TYPES: &[&str] = &["extension-definition", "identity", "marking-definition"];
 
@@ -44,7 +56,9 @@ pub fn may_contain_type(object_type: &str, contents: Option<Contents>) -> bool {
         }
         "vulnerability" => contents.is_none_or(|contents| contents.has_vulnerabilities),
         "course-of-action" => contents.is_none_or(|contents| contents.has_instruction),
-        "language-content" | "location" | "note" => contents.is_none_or(|contents| contents.has_annotations),
+        "language-content" | "location" | "note" => {
+            contents.is_none_or(|contents| contents.has_annotations)
+        }
         _ => false,
     }
 }
@@ -52,13 +66,22 @@ pub fn may_contain_type(object_type: &str, contents: Option<Contents>) -> bool {
 /// Returns the TAXII version of an exported object. Observables have no timestamps, so theirs is in the extension.
 #[must_use]
 pub fn version(object: &Value) -> &str {
-    let times = [&object["modified"], &object["created"], &object["extensions"][shared::EXTENSION]["modified"]];
-    times.into_iter().find_map(Value::as_str).unwrap_or_default()
+    let times = [
+        &object["modified"],
+        &object["created"],
+        &object["extensions"][shared::EXTENSION]["modified"],
+    ];
+    times
+        .into_iter()
+        .find_map(Value::as_str)
+        .unwrap_or_default()
 }
 
 /// Returns the revision that last changed the object of an element, which the alert has now if `is_present` is set.
 fn revision_of(history: &History, uuid: Uuid, is_present: bool) -> usize {
-    history.revision_of(uuid, is_present).max(history.inventory.restyled)
+    history
+        .revision_of(uuid, is_present)
+        .max(history.inventory.restyled)
 }
 
 /// Builder for the STIX objects of one record, with the properties that they share.
@@ -81,7 +104,13 @@ impl<'a> ObjectListBuilder<'a> {
         is_revoked: bool,
     ) -> ObjectListBuilder<'a> {
         let mut list = vec![Cow::Borrowed(&shared::TLPS[tlp as usize])];
-        list.extend(handling.iter().copied().map(shared::handling).map(Cow::Owned));
+        list.extend(
+            handling
+                .iter()
+                .copied()
+                .map(shared::handling)
+                .map(Cow::Owned),
+        );
         let markings = list.iter().map(|marking| marking["id"].clone()).collect();
         list.extend(shared::EXTENSION_OBJECTS.iter().map(Cow::Borrowed));
         ObjectListBuilder {
@@ -97,7 +126,13 @@ impl<'a> ObjectListBuilder<'a> {
 
     fn for_alert(publication: Publication<'a>) -> ObjectListBuilder<'a> {
         let Publication { alert, history, .. } = publication;
-        ObjectListBuilder::new(alert.id, history, alert.tlp, &alert.handling, publication.is_cancelled())
+        ObjectListBuilder::new(
+            alert.id,
+            history,
+            alert.tlp,
+            &alert.handling,
+            publication.is_cancelled(),
+        )
     }
 
     fn set_author(&mut self, publisher: &Publisher, member: MemberCode) {
@@ -113,22 +148,40 @@ impl<'a> ObjectListBuilder<'a> {
 
     /// Appends an object that gets a new version with every change of the record, and returns its ID.
     fn add(&mut self, kind: &str, set: &str, key: &str, fields: Value) -> Value {
-        self.add_version(kind, element_uuid(self.record, set, key), self.history.modified, fields)
+        self.add_version(
+            kind,
+            element_uuid(self.record, set, key),
+            self.history.modified,
+            fields,
+        )
     }
 
     /// Appends the object for a current or removed element of an alert, and returns its ID.
     fn add_element(&mut self, kind: &str, uuid: Uuid, is_present: bool, fields: Value) -> Value {
-        self.add_version(kind, uuid, self.history.version(revision_of(self.history, uuid, is_present)), fields)
+        self.add_version(
+            kind,
+            uuid,
+            self.history
+                .version(revision_of(self.history, uuid, is_present)),
+            fields,
+        )
     }
 
     /// Appends an object, filling in the common properties, and returns its ID.
-    fn add_version(&mut self, kind: &str, uuid: Uuid, modified: WallMs, mut fields: Value) -> Value {
+    fn add_version(
+        &mut self,
+        kind: &str,
+        uuid: Uuid,
+        modified: WallMs,
+        mut fields: Value,
+    ) -> Value {
         // Importers recognise Vatra's own objects by this extension.
         if fields.get("extensions").is_none() {
             fields["extensions"] = extension(json!({"record": self.record}));
         }
         if fields["x_opencti_detection"].is_boolean() || fields["x_opencti_negative"].is_boolean() {
-            fields["extensions"][shared::OPENCTI_EXTENSION] = json!({"extension_type": "toplevel-property-extension"});
+            fields["extensions"][shared::OPENCTI_EXTENSION] =
+                json!({"extension_type": "toplevel-property-extension"});
             if !std::mem::replace(&mut self.has_opencti_definition, true) {
                 self.list.push(Cow::Borrowed(&shared::OPENCTI_DEFINITION));
             }
@@ -159,57 +212,113 @@ fn report_id(alert: RecordId) -> String {
 /// Returns the objects for an alert: its indicators and observables, the other objects that its report references, the
 /// report, the timeline notes and the translations.
 pub fn alert(publication: Publication<'_>) -> Vec<Object> {
-    let Publication { alert, history, publisher } = publication;
+    let Publication {
+        alert,
+        history,
+        publisher,
+    } = publication;
     let mut objects = ObjectListBuilder::for_alert(publication);
     objects.set_author(publisher, alert.owner);
-    let (mut refs, mut present, modified) = (Vec::new(), BTreeSet::new(), history.version(history.last()));
+    let (mut refs, mut present, modified) =
+        (Vec::new(), BTreeSet::new(), history.version(history.last()));
     let mut element = |kind: ElementKind, key: &str| {
         let uuid = publication.uuid(kind, key);
         present.insert(uuid);
         uuid
     };
     let context = indicators::add(&mut objects, publication, &mut refs);
-    refs.extend(alert.sectors.iter().map(|sector| objects.push(Cow::Borrowed(&shared::SECTORS[*sector as usize]))));
-    refs.extend(alert.countries.iter().map(|code| objects.push(Cow::Owned(shared::country(code)))));
+    refs.extend(
+        alert
+            .sectors
+            .iter()
+            .map(|sector| objects.push(Cow::Borrowed(&shared::SECTORS[*sector as usize]))),
+    );
+    refs.extend(
+        alert
+            .countries
+            .iter()
+            .map(|code| objects.push(Cow::Owned(shared::country(code)))),
+    );
     for id in &alert.vulnerabilities {
         let reference = is_cve(id).then(|| json!({"source_name": "cve", "external_id": id}));
         let fields = json!({"name": id, "external_references": [reference]});
-        refs.push(objects.add_element("vulnerability", element(ElementKind::Vulnerability, id), true, fields));
+        refs.push(objects.add_element(
+            "vulnerability",
+            element(ElementKind::Vulnerability, id),
+            true,
+            fields,
+        ));
     }
     if let Some(text) = &alert.instruction {
-        let fields = json!({"name": format!("What to do about {}", alert.code), "description": text});
-        refs.push(objects.add_element("course-of-action", element(ElementKind::Instruction, ""), true, fields));
+        let fields =
+            json!({"name": format!("What to do about {}", alert.code), "description": text});
+        refs.push(objects.add_element(
+            "course-of-action",
+            element(ElementKind::Instruction, ""),
+            true,
+            fields,
+        ));
     }
     // STIX requires a non-empty `object_refs`.
     if refs.is_empty() {
         refs.push(objects.author.clone());
     }
-    let report = objects.add_version("report", record_uuid(alert.id), modified, report(publication, refs, &context));
+    let report = objects.add_version(
+        "report",
+        record_uuid(alert.id),
+        modified,
+        report(publication, refs, &context),
+    );
     for entry in &alert.timeline {
         let uuid = element(ElementKind::Note, &entry.key());
         let version = history.version(revision_of(history, uuid, true));
-        let created = if entry.at <= version { entry.at } else { history.created };
-        let fields =
-            json!({"created": created, "content": entry.text, "authors": [entry.author], "object_refs": [report]});
+        let created = if entry.at <= version {
+            entry.at
+        } else {
+            history.created
+        };
+        let fields = json!({"created": created, "content": entry.text, "authors": [entry.author], "object_refs": [report]});
         objects.add_version("note", uuid, version, fields);
     }
     if !alert.translations.is_empty() {
         // Consumers keep an object that is omitted, so an outdated translation is marked instead.
         let texts = alert.translations.iter().map(|(lang, text)| {
-            let mark = if text.outdated { "[Outdated translation] " } else { "" };
-            (lang, json!({"name": format!("{mark}{}", text.title), "description": text.body}))
+            let mark = if text.outdated {
+                "[Outdated translation] "
+            } else {
+                ""
+            };
+            (
+                lang,
+                json!({"name": format!("{mark}{}", text.title), "description": text.body}),
+            )
         });
         let fields = json!({"object_ref": report, "contents": BTreeMap::from_iter(texts)});
-        objects.add_version("language-content", element(ElementKind::Translations, ""), modified, fields);
+        objects.add_version(
+            "language-content",
+            element(ElementKind::Translations, ""),
+            modified,
+            fields,
+        );
     }
     // Vulnerabilities are not overwritten, because platforms merge them by name with those of other sources.
-    for kind in [ElementKind::Note, ElementKind::Instruction, ElementKind::Translations] {
+    for kind in [
+        ElementKind::Note,
+        ElementKind::Instruction,
+        ElementKind::Translations,
+    ] {
         for uuid in history.removed(kind, |uuid| present.contains(uuid)) {
             let text = json!({"name": "Withdrawn", "description": "Withdrawn"});
             let (kind, fields) = match kind {
-                ElementKind::Note => ("note", json!({"content": "Withdrawn", "object_refs": [report]})),
+                ElementKind::Note => (
+                    "note",
+                    json!({"content": "Withdrawn", "object_refs": [report]}),
+                ),
                 ElementKind::Instruction => ("course-of-action", text),
-                _ => ("language-content", json!({"object_ref": report, "contents": {"en": text}})),
+                _ => (
+                    "language-content",
+                    json!({"object_ref": report, "contents": {"en": text}}),
+                ),
             };
             objects.add_element(kind, uuid, false, fields);
         }
@@ -231,9 +340,16 @@ fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]
         format!("vatra:kind={}", alert.kind),
         publication.origin().mark(),
     ];
-    labels.extend(alert.sectors.iter().map(|sector| format!("sector:{sector}")).chain(classification(alert)));
-    let mut references =
-        vec![json!({"source_name": "vatra", "external_id": alert.serial.as_ref().unwrap_or(&alert.code)})];
+    labels.extend(
+        alert
+            .sectors
+            .iter()
+            .map(|sector| format!("sector:{sector}"))
+            .chain(classification(alert)),
+    );
+    let mut references = vec![
+        json!({"source_name": "vatra", "external_id": alert.serial.as_ref().unwrap_or(&alert.code)}),
+    ];
     references.extend(alert.references.iter().map(|reference| {
         json!({
             "source_name": reference.source.as_deref().unwrap_or("reference"), "url": reference.url.as_deref().map(encode_uri),
@@ -257,11 +373,16 @@ fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]
 
 /// Returns a note for each member's response to an alert, and an opinion for each response that includes one.
 pub fn responses(publication: Publication<'_>) -> Vec<Object> {
-    let Publication { alert, publisher, .. } = publication;
+    let Publication {
+        alert, publisher, ..
+    } = publication;
     if alert.responses.is_empty() {
         return Vec::new();
     }
-    let (mut objects, about) = (ObjectListBuilder::for_alert(publication), [report_id(alert.id)]);
+    let (mut objects, about) = (
+        ObjectListBuilder::for_alert(publication),
+        [report_id(alert.id)],
+    );
     for (member, response) in &alert.responses {
         objects.set_author(publisher, *member);
         let step = match (&response.acknowledged, response.outdated) {
@@ -269,10 +390,22 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
             (Some(_), true) => "acknowledged before the severity was raised",
             (None, _) => "responded",
         };
-        let summary =
-            format!("{member} {step}{}", response.assessment.map(|word| format!(": {word}")).unwrap_or_default());
+        let summary = format!(
+            "{member} {step}{}",
+            response
+                .assessment
+                .map(|word| format!(": {word}"))
+                .unwrap_or_default()
+        );
         let mut extension_fields = json!(response);
-        for field in ["sightings", "version", "conflicts", "note", "comments", "cleared"] {
+        for field in [
+            "sightings",
+            "version",
+            "conflicts",
+            "note",
+            "comments",
+            "cleared",
+        ] {
             extension_fields[field] = Value::Null;
         }
         let fields = json!({
@@ -281,7 +414,12 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
         });
         objects.add("note", "responses", member.as_str(), fields);
         if let Some(opinion) = response.agreement {
-            objects.add("opinion", "opinions", member.as_str(), json!({"opinion": opinion, "object_refs": about}));
+            objects.add(
+                "opinion",
+                "opinions",
+                member.as_str(),
+                json!({"opinion": opinion, "object_refs": about}),
+            );
         }
     }
     objects.list
@@ -292,21 +430,32 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
 ///
 /// A negative sighting has `x_opencti_negative`, and a count of 0 for consumers that do not know this property.
 pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
-    let Publication { alert, publisher, .. } = publication;
-    let mut with_sightings = alert.responses.iter().filter(|(_, response)| !response.sightings.is_empty()).peekable();
+    let Publication {
+        alert, publisher, ..
+    } = publication;
+    let mut with_sightings = alert
+        .responses
+        .iter()
+        .filter(|(_, response)| !response.sightings.is_empty())
+        .peekable();
     if with_sightings.peek().is_none() {
         return Vec::new();
     }
     let mut objects = ObjectListBuilder::for_alert(publication);
     // A sighting cannot refer to an observable, so that of a context value refers to the report.
-    let indicators = alert.indicators.iter().filter(|item| !alert.is_context(item));
+    let indicators = alert
+        .indicators
+        .iter()
+        .filter(|item| !alert.is_context(item));
     let indicators = BTreeMap::from_iter(indicators.map(|item| (&item.iid, item)));
     for (member, response) in with_sightings {
         objects.set_author(publisher, *member);
         for sighting in &response.sightings {
             let of = sighting.of.as_ref().and_then(|iid| indicators.get(iid));
-            let of = of
-                .map_or_else(|| report_id(alert.id), |item| format!("indicator--{}", publication.indicator_uuid(item)));
+            let of = of.map_or_else(
+                || report_id(alert.id),
+                |item| format!("indicator--{}", publication.indicator_uuid(item)),
+            );
             let is_negative = !sighting.is_positive();
             let count = if is_negative { Some(0) } else { sighting.count };
             let fields = json!({
@@ -319,8 +468,16 @@ pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
                 })),
             });
             objects.is_revoked = publication.is_cancelled()
-                || response.sightings.iter().any(|later| later.replaces.as_ref() == Some(&sighting.id));
-            objects.add("sighting", "sightings", &format!("{member}/{}", sighting.id), fields);
+                || response
+                    .sightings
+                    .iter()
+                    .any(|later| later.replaces.as_ref() == Some(&sighting.id));
+            objects.add(
+                "sighting",
+                "sightings",
+                &format!("{member}/{}", sighting.id),
+                fields,
+            );
         }
     }
     objects.list
@@ -336,8 +493,11 @@ pub fn contact(contact: &ContactView, history: &History, publisher: &Publisher) 
         Some(Party::Organisation) => "organization",
         Some(Party::Team) | None => "group",
     };
-    let addresses =
-        contact.phones.iter().map(|phone| &*phone.number).chain(contact.emails.iter().map(|email| &*email.address));
+    let addresses = contact
+        .phones
+        .iter()
+        .map(|phone| &*phone.number)
+        .chain(contact.emails.iter().map(|email| &*email.address));
     let extension_fields = json!({
         "contact": contact.id, "agency": contact.agency, "team": contact.team, "languages": contact.languages,
         "chat": contact.chat, "keys": contact.keys, "valid_until": contact.valid_until, "audience": contact.audience,
@@ -363,13 +523,22 @@ mod tests {
     #[test]
     fn alerts_match_golden_files() {
         assert_snapshot!("active", pretty(alert(Fixture::active().publication())));
-        assert_snapshot!("cancelled", pretty(alert(Fixture::cancelled().publication())));
+        assert_snapshot!(
+            "cancelled",
+            pretty(alert(Fixture::cancelled().publication()))
+        );
     }
 
     #[test]
     fn responses_and_sightings_match_golden_files() {
-        assert_snapshot!("responses", pretty(responses(Fixture::active().publication())));
-        assert_snapshot!("sightings", pretty(sightings(Fixture::active().publication())));
+        assert_snapshot!(
+            "responses",
+            pretty(responses(Fixture::active().publication()))
+        );
+        assert_snapshot!(
+            "sightings",
+            pretty(sightings(Fixture::active().publication()))
+        );
     }
 
     #[test]
@@ -378,13 +547,22 @@ mod tests {
         fixture.alert.handling.push(Handling::NoAutomatedAction);
         fixture.history.inventory.elements.clear();
         let of_type = |fixture: &Fixture, kind: &str| {
-            Vec::from_iter(alert(fixture.publication()).into_iter().filter(|object| object["type"] == kind))
+            Vec::from_iter(
+                alert(fixture.publication())
+                    .into_iter()
+                    .filter(|object| object["type"] == kind),
+            )
         };
         let withdrawn = of_type(&fixture, "indicator");
-        assert!(withdrawn.len() == 3 && withdrawn.iter().all(|object| object["name"] == "Withdrawn"));
+        assert!(
+            withdrawn.len() == 3 && withdrawn.iter().all(|object| object["name"] == "Withdrawn")
+        );
         fixture.history.revisions.truncate(1);
         assert!(of_type(&fixture, "indicator").is_empty());
-        assert_eq!(of_type(&fixture, "domain-name")[0]["value"], "update.example");
+        assert_eq!(
+            of_type(&fixture, "domain-name")[0]["value"],
+            "update.example"
+        );
     }
 
     proptest::proptest! {
@@ -426,7 +604,12 @@ mod tests {
 
     #[test]
     fn contact_matches_golden_file() {
-        let Fixture { history, publisher, .. } = Fixture::active();
-        assert_snapshot!("contact", pretty(contact(&fixtures::contact(), &history, &publisher)));
+        let Fixture {
+            history, publisher, ..
+        } = Fixture::active();
+        assert_snapshot!(
+            "contact",
+            pretty(contact(&fixtures::contact(), &history, &publisher))
+        );
     }
 }

@@ -10,7 +10,12 @@ use super::{History, Publisher, encode_uri, record_uuid, timestamp_prefix, tlp_l
 const LINE_BYTES_MAX: usize = 75;
 
 pub(super) fn escape_text(value: &str) -> String {
-    value.replace('\\', "\\\\").replace(',', "\\,").replace(';', "\\;").replace('\r', "").replace('\n', "\\n")
+    value
+        .replace('\\', "\\\\")
+        .replace(',', "\\,")
+        .replace(';', "\\;")
+        .replace('\r', "")
+        .replace('\n', "\\n")
 }
 
 /// Returns the vCard for a contact.
@@ -20,9 +25,17 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
         _ => "org",
     };
     // Some address books show no name without `N`. The roster has one name field, so assume that the family name is last.
-    let (given, family) = contact.name.rsplit_once(' ').filter(|_| kind == "individual").unwrap_or(("", &contact.name));
-    let units = [&Some(publisher.name_of(contact.owner)), &contact.agency, &contact.team]
-        .map(|unit| unit.as_deref().map(escape_text));
+    let (given, family) = contact
+        .name
+        .rsplit_once(' ')
+        .filter(|_| kind == "individual")
+        .unwrap_or(("", &contact.name));
+    let units = [
+        &Some(publisher.name_of(contact.owner)),
+        &contact.agency,
+        &contact.team,
+    ]
+    .map(|unit| unit.as_deref().map(escape_text));
     let mut lines = vec![
         "BEGIN:VCARD".to_owned(),
         "VERSION:4.0".to_owned(),
@@ -30,13 +43,24 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
         format!("KIND:{kind}"),
         format!("FN:{}", escape_text(&contact.name)),
         format!("N:{};{};;;", escape_text(family), escape_text(given)),
-        format!("ORG:{}", Vec::from_iter(units.into_iter().flatten()).join(";")),
+        format!(
+            "ORG:{}",
+            Vec::from_iter(units.into_iter().flatten()).join(";")
+        ),
         format!("CATEGORIES:{},{}", contact.owner, tlp_label(contact.tlp)),
-        format!("REV:{}Z", timestamp_prefix(19, history.last_revision()).replace(['-', ':'], "")),
+        format!(
+            "REV:{}Z",
+            timestamp_prefix(19, history.last_revision()).replace(['-', ':'], "")
+        ),
     ];
     lines.extend(contact.role.map(|role| format!("ROLE:{role}")));
     lines.extend(contact.languages.iter().map(|lang| format!("LANG:{lang}")));
-    lines.extend(contact.tz.iter().map(|zone| format!("TZ:{}", escape_text(zone))));
+    lines.extend(
+        contact
+            .tz
+            .iter()
+            .map(|zone| format!("TZ:{}", escape_text(zone))),
+    );
     for phone in &contact.phones {
         let kind = match phone.usage {
             Some(PhoneUsage::Fax) => "fax",
@@ -47,21 +71,43 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
         };
         lines.push(format!("TEL;TYPE={kind}:{}", escape_text(&phone.number)));
     }
-    lines.extend(contact.emails.iter().map(|email| format!("EMAIL:{}", escape_text(&email.address))));
-    let by_uri = contact.chat.iter().filter(|chat| matches!(chat.service, ChatService::Xmpp | ChatService::Sip));
-    lines.extend(by_uri.map(|chat| format!("IMPP:{}", encode_uri(&chat.key()))));
-    lines.extend(contact.keys.iter().filter_map(|key| Some(format!("KEY:{}", encode_uri(key.url.as_ref()?)))));
     lines.extend(
-        [&contact.rfc2350, &contact.security_txt].into_iter().flatten().map(|url| format!("URL:{}", encode_uri(url))),
+        contact
+            .emails
+            .iter()
+            .map(|email| format!("EMAIL:{}", escape_text(&email.address))),
     );
-    lines.extend([format!("NOTE:{}", escape_text(&note(contact))), "END:VCARD".to_owned()]);
+    let by_uri = contact
+        .chat
+        .iter()
+        .filter(|chat| matches!(chat.service, ChatService::Xmpp | ChatService::Sip));
+    lines.extend(by_uri.map(|chat| format!("IMPP:{}", encode_uri(&chat.key()))));
+    lines.extend(
+        contact
+            .keys
+            .iter()
+            .filter_map(|key| Some(format!("KEY:{}", encode_uri(key.url.as_ref()?)))),
+    );
+    lines.extend(
+        [&contact.rfc2350, &contact.security_txt]
+            .into_iter()
+            .flatten()
+            .map(|url| format!("URL:{}", encode_uri(url))),
+    );
+    lines.extend([
+        format!("NOTE:{}", escape_text(&note(contact))),
+        "END:VCARD".to_owned(),
+    ]);
     lines.iter().map(|line| fold_line(line)).collect()
 }
 
 /// Returns the `NOTE` text: the details that a person needs to make contact and that have no vCard property. Every
 /// address book displays this property.
 fn note(contact: &ContactView) -> String {
-    let until = |end: Option<_>| end.map(|end| format!(", until {}", timestamp_prefix(10, end))).unwrap_or_default();
+    let until = |end: Option<_>| {
+        end.map(|end| format!(", until {}", timestamp_prefix(10, end)))
+            .unwrap_or_default()
+    };
     let mut lines = vec![tlp_label(contact.tlp) + &until(contact.valid_until)];
     for hours in contact.hours.iter().flat_map(|week| &week.0) {
         lines.push(format!(
@@ -72,10 +118,18 @@ fn note(contact: &ContactView) -> String {
         ));
     }
     lines.extend(
-        contact.phones.iter().filter_map(|phone| Some(format!("{}: {}", phone.number, phone.comment.as_ref()?))),
+        contact
+            .phones
+            .iter()
+            .filter_map(|phone| Some(format!("{}: {}", phone.number, phone.comment.as_ref()?))),
     );
     lines.extend(contact.chat.iter().map(Keyed::key));
-    lines.extend(contact.keys.iter().map(|key| key.key() + &until(key.expires)));
+    lines.extend(
+        contact
+            .keys
+            .iter()
+            .map(|key| key.key() + &until(key.expires)),
+    );
     lines.extend(contact.note.clone());
     lines.join("\n")
 }
@@ -103,10 +157,16 @@ mod tests {
 
     #[test]
     fn card_matches_golden_file() {
-        let Fixture { history, publisher, .. } = Fixture::active();
+        let Fixture {
+            history, publisher, ..
+        } = Fixture::active();
         let card = card(&contact(), &history, &publisher);
         // The snapshot comparison ignores the kind of line ending.
-        assert!(card.split_inclusive('\n').all(|line| line.ends_with("\r\n") && line.len() <= 75 + 2), "{card:?}");
+        assert!(
+            card.split_inclusive('\n')
+                .all(|line| line.ends_with("\r\n") && line.len() <= 75 + 2),
+            "{card:?}"
+        );
         assert_snapshot!("card", card);
     }
 }

@@ -7,9 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::draft::AlertDraft;
 use vatra_model::limits::EXTERNAL_ID_BYTES_MAX;
-use vatra_model::schema::alert_elements::{Element, Indicator, Keyed, Reference, TimelineEntry, Translation};
+use vatra_model::schema::alert_elements::{
+    Element, Indicator, Keyed, Reference, TimelineEntry, Translation,
+};
 use vatra_model::schema::area::Area;
-use vatra_model::schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+use vatra_model::schema::enums::{
+    Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency,
+};
 use vatra_model::schema::{INDICATORS_TOTAL_MAX, LINE_CHARS_MAX, check};
 use vatra_model::{Class, MemberCode, WallMs};
 
@@ -98,7 +102,12 @@ struct RankedIndicator {
 }
 
 impl DraftBuilder {
-    pub(crate) fn new(external_id: &str, kind: AlertKind, severity: Severity, tlp: Tlp) -> DraftBuilder {
+    pub(crate) fn new(
+        external_id: &str,
+        kind: AlertKind,
+        severity: Severity,
+        tlp: Tlp,
+    ) -> DraftBuilder {
         DraftBuilder {
             external_id: external_id.to_owned(),
             kind,
@@ -149,8 +158,10 @@ impl DraftBuilder {
     /// Appends a sentence about an omission or decision to the closing notes of the body.
     pub(crate) fn add_note(&mut self, sentence: &str) {
         if self.notes.len() < NOTES_BYTES_MAX {
-            self.notes.push_str(if self.notes.is_empty() { "" } else { "\n" });
-            self.notes.push_str(&text::single_line(sentence, NOTES_BYTES_MAX / 4).text);
+            self.notes
+                .push_str(if self.notes.is_empty() { "" } else { "\n" });
+            self.notes
+                .push_str(&text::single_line(sentence, NOTES_BYTES_MAX / 4).text);
         }
     }
 
@@ -173,14 +184,22 @@ impl DraftBuilder {
 
     pub(crate) fn add_reference(&mut self, mut reference: Reference) {
         let line = |text: Option<String>| {
-            text.map(|text| text::single_line(&text, LINE_CHARS_MAX).text).filter(|text| !text.is_empty())
+            text.map(|text| text::single_line(&text, LINE_CHARS_MAX).text)
+                .filter(|text| !text.is_empty())
         };
         reference.source = line(reference.source);
         reference.id = line(reference.id);
         reference.url = reference.url.map(|url| url.trim().to_owned());
         if reference.check().is_err() {
-            let target = reference.url.or(reference.id).or(reference.source).unwrap_or_default();
-            return self.add_note(&format!("A reference is not a valid URL: {}", text::excerpt(&target)));
+            let target = reference
+                .url
+                .or(reference.id)
+                .or(reference.source)
+                .unwrap_or_default();
+            return self.add_note(&format!(
+                "A reference is not a valid URL: {}",
+                text::excerpt(&target)
+            ));
         }
         self.references.entry(reference.key()).or_insert(reference);
     }
@@ -189,7 +208,10 @@ impl DraftBuilder {
         let id = id.trim();
         match check::id("", id) {
             Ok(()) => drop(self.vulnerabilities.insert(id.to_owned())),
-            Err(_) => self.add_note(&format!("A vulnerability has an invalid ID: {}", text::excerpt(id))),
+            Err(_) => self.add_note(&format!(
+                "A vulnerability has an invalid ID: {}",
+                text::excerpt(id)
+            )),
         }
     }
 
@@ -199,7 +221,8 @@ impl DraftBuilder {
 
     /// Adds a classification code. Whitespace is replaced with underscores, because a code cannot contain any.
     pub(crate) fn add_classification(&mut self, code: &str) {
-        self.classification.insert(code.split_whitespace().collect::<Vec<_>>().join("_"));
+        self.classification
+            .insert(code.split_whitespace().collect::<Vec<_>>().join("_"));
     }
 
     /// Adds a country. Anything other than a two-letter code is ignored.
@@ -217,36 +240,54 @@ impl DraftBuilder {
 
     /// Adds an observed value as context. An explicit indicator with the same value takes precedence.
     pub(crate) fn add_observable(&mut self, indicator: Indicator) {
-        self.push_ranked(Indicator { to_ids: Some(false), ..indicator }, true);
+        self.push_ranked(
+            Indicator {
+                to_ids: Some(false),
+                ..indicator
+            },
+            true,
+        );
     }
 
     fn push_ranked(&mut self, mut indicator: Indicator, observed: bool) {
-        let Indicator { first_seen, valid_until, .. } = indicator;
+        let Indicator {
+            first_seen,
+            valid_until,
+            ..
+        } = indicator;
         indicator.last_seen.take_if(|last| Some(*last) < first_seen);
         // Keep the end and drop the start, so that an indicator that has ended does not become permanent.
-        indicator.valid_from.take_if(|from| valid_until.is_some_and(|until| until < *from));
+        indicator
+            .valid_from
+            .take_if(|from| valid_until.is_some_and(|until| until < *from));
         let (written, is_known) = (indicator.value.clone(), indicator.has_known_type());
-        let pattern_of = |item: &Indicator| patterns::from_observable(&item.kind, item.value.as_deref()?);
+        let pattern_of =
+            |item: &Indicator| patterns::from_observable(&item.kind, item.value.as_deref()?);
         // A pattern that only repeats the value must follow its normalisation.
-        let repeats_value = |pattern: &str| patterns::parse_simple_pattern(pattern).map(|(_, value)| value) == written;
-        let is_derived = indicator
-            .pattern
-            .as_deref()
-            .is_some_and(|pattern| repeats_value(pattern) || pattern_of(&indicator).as_deref() == Some(pattern));
+        let repeats_value = |pattern: &str| {
+            patterns::parse_simple_pattern(pattern).map(|(_, value)| value) == written
+        };
+        let is_derived = indicator.pattern.as_deref().is_some_and(|pattern| {
+            repeats_value(pattern) || pattern_of(&indicator).as_deref() == Some(pattern)
+        });
         if let Err(error) = indicator.normalize().and_then(|()| indicator.check()) {
             return self.reject_indicator(&format!("{} {}", error.field, error.problem));
         }
         if is_known && is_derived && indicator.value != written {
             indicator.pattern = pattern_of(&indicator);
         }
-        self.indicators.push(RankedIndicator { observed, indicator });
+        self.indicators.push(RankedIndicator {
+            observed,
+            indicator,
+        });
     }
 
     /// Counts an invalid indicator. `problem` is a single line that names the field and its value.
     pub(crate) fn reject_indicator(&mut self, problem: &str) {
         self.invalid_indicators += 1;
         if self.invalid_listed.len() < INVALID_LISTED_MAX {
-            self.invalid_listed.push(format!("skipped an indicator: {problem}"));
+            self.invalid_listed
+                .push(format!("skipped an indicator: {problem}"));
         }
     }
 
@@ -264,15 +305,29 @@ impl DraftBuilder {
 
     /// Adds the source's comment on an indicator, unless it is empty or repeats the value.
     pub(crate) fn add_remark(&mut self, kind: &str, value: &str, remark: &str) {
-        let (value, remark) = (text::single_line(value, 80).text, text::single_line(remark, REMARK_CHARS_MAX).text);
+        let (value, remark) = (
+            text::single_line(value, 80).text,
+            text::single_line(remark, REMARK_CHARS_MAX).text,
+        );
         if !remark.is_empty() && remark != value {
-            self.remarks.insert(format!("\n- {kind} `{value}`: {remark}"));
+            self.remarks
+                .insert(format!("\n- {kind} `{value}`: {remark}"));
         }
     }
 
-    pub(crate) fn add_timeline_entry(&mut self, at: WallMs, author: Option<&str>, description: &str) {
-        let author = author.map(|a| text::single_line(a, LINE_CHARS_MAX).text).filter(|a| !a.is_empty());
-        let text = text::truncate(text::sanitize(description.trim()).into_owned(), TIMELINE_TEXT_BYTES_MAX);
+    pub(crate) fn add_timeline_entry(
+        &mut self,
+        at: WallMs,
+        author: Option<&str>,
+        description: &str,
+    ) {
+        let author = author
+            .map(|a| text::single_line(a, LINE_CHARS_MAX).text)
+            .filter(|a| !a.is_empty());
+        let text = text::truncate(
+            text::sanitize(description.trim()).into_owned(),
+            TIMELINE_TEXT_BYTES_MAX,
+        );
         let entry = TimelineEntry { at, author, text };
         self.timeline.insert(entry.key(), entry);
     }
@@ -281,12 +336,24 @@ impl DraftBuilder {
     pub(crate) fn add_translation(&mut self, lang: &str, title: &str, body: Option<&str>) {
         let title = text::single_line(title, LINE_CHARS_MAX).text;
         if check::language("", lang).is_err() || title.is_empty() {
-            return self.add_note(&format!("A translation into {} was left out.", text::excerpt(lang)));
+            return self.add_note(&format!(
+                "A translation into {} was left out.",
+                text::excerpt(lang)
+            ));
         }
-        let body = body.map(|body| text::truncate(text::sanitize(body.trim()).into_owned(), TRANSLATION_BYTES_MAX));
+        let body = body.map(|body| {
+            text::truncate(
+                text::sanitize(body.trim()).into_owned(),
+                TRANSLATION_BYTES_MAX,
+            )
+        });
         self.translations.insert(
             lang.to_owned(),
-            Translation { title, body: body.filter(|body| !body.is_empty()), ..Translation::default() },
+            Translation {
+                title,
+                body: body.filter(|body| !body.is_empty()),
+                ..Translation::default()
+            },
         );
     }
 
@@ -332,7 +399,10 @@ impl DraftBuilder {
         if !listed.is_empty() {
             push_paragraph(&mut self.body, &format!("Remarks on indicators:\n{listed}"));
         }
-        self.add_count_note(total - listed.matches("\n- ").count(), "more remarks on indicators were not imported.");
+        self.add_count_note(
+            total - listed.matches("\n- ").count(),
+            "more remarks on indicators were not imported.",
+        );
     }
 
     /// Removes and returns the indicators, deduplicated by ID and by value. Explicit indicators precede observed
@@ -341,7 +411,9 @@ impl DraftBuilder {
         let mut ranked = std::mem::take(&mut self.indicators);
         ranked.sort_by(|a, b| {
             let order = |r: &RankedIndicator| (r.observed, r.indicator.to_ids == Some(false));
-            order(a).cmp(&order(b)).then_with(|| a.indicator.iid.cmp(&b.indicator.iid))
+            order(a)
+                .cmp(&order(b))
+                .then_with(|| a.indicator.iid.cmp(&b.indicator.iid))
         });
         let (mut ids, mut values) = (BTreeSet::new(), BTreeSet::new());
         let mut distinct: Vec<Indicator> = ranked
@@ -356,7 +428,10 @@ impl DraftBuilder {
         let total = distinct.len() + self.invalid_indicators;
         distinct.truncate(INDICATORS_TOTAL_MAX);
         if distinct.len() < total {
-            self.add_note(&format!("{} of {total} indicators are here; the source has the others.", distinct.len()));
+            self.add_note(&format!(
+                "{} of {total} indicators are here; the source has the others.",
+                distinct.len()
+            ));
         }
         distinct
     }
@@ -364,12 +439,18 @@ impl DraftBuilder {
     /// Truncates each list to its limit, and lists or counts the dropped values in the closing notes.
     fn truncate_lists(&mut self) {
         let total = self.classification.len();
-        self.classification.retain(|code| check::classification("", code).is_ok());
+        self.classification
+            .retain(|code| check::classification("", code).is_ok());
         // The marks of other federations are exported again, so that they too recognise the alert when it returns.
         let excess = split_off_excess(&mut self.classification, CLASSIFICATION_MAX);
-        let origins = excess.into_iter().filter(|code| Origin::from_mark(code).is_some());
+        let origins = excess
+            .into_iter()
+            .filter(|code| Origin::from_mark(code).is_some());
         self.classification.extend(origins.take(ORIGINS_MAX));
-        self.add_count_note(total - self.classification.len(), "labels of the source were left out.");
+        self.add_count_note(
+            total - self.classification.len(),
+            "labels of the source were left out.",
+        );
         let more = split_off_excess(&mut self.countries, COUNTRIES_MAX);
         self.note_overflow("Countries", more);
         let more = split_off_excess(&mut self.vulnerabilities, VULNERABILITIES_MAX);
@@ -397,8 +478,15 @@ impl DraftBuilder {
             bytes += name.len() + 2;
             bytes < NOTES_BYTES_MAX / 4 - 80
         });
-        let more = if names.len() < count { format!(" and {} more", count - names.len()) } else { String::new() };
-        self.add_note(&format!("{list_name} beyond those listed: {}{more}.", names.join(", ")));
+        let more = if names.len() < count {
+            format!(" and {} more", count - names.len())
+        } else {
+            String::new()
+        };
+        self.add_note(&format!(
+            "{list_name} beyond those listed: {}{more}.",
+            names.join(", ")
+        ));
     }
 
     /// Builds the draft, halving the body, the references and then the areas until everything except the indicators
@@ -408,8 +496,15 @@ impl DraftBuilder {
         let mut draft = self.without_body(defaults);
         loop {
             draft.body = self.body_with_notes(body_bytes_max);
-            let audience = draft.audience.as_ref().map(|_| vec![placeholder_member().to_string()]);
-            let trial = AlertDraft { writers: Vec::new(), audience, ..draft.clone() };
+            let audience = draft
+                .audience
+                .as_ref()
+                .map(|_| vec![placeholder_member().to_string()]);
+            let trial = AlertDraft {
+                writers: Vec::new(),
+                audience,
+                ..draft.clone()
+            };
             match trial.into_create(placeholder_member(), [0; 16]) {
                 Ok(_) => return Ok(draft),
                 Err(_) if body_bytes_max > NOTES_BYTES_MAX => body_bytes_max /= 2,
@@ -436,7 +531,10 @@ impl DraftBuilder {
         AlertDraft {
             class: Some(defaults.class.unwrap_or(self.class)),
             instruction: (!instruction.is_empty()).then_some(instruction),
-            lang: self.lang.clone().filter(|tag| check::language("", tag).is_ok()),
+            lang: self
+                .lang
+                .clone()
+                .filter(|tag| check::language("", tag).is_ok()),
             translations: self.translations.clone(),
             confidence: self.confidence,
             urgency: self.urgency,
@@ -455,13 +553,22 @@ impl DraftBuilder {
             writers: defaults.writers.clone(),
             audience: defaults.audience.clone(),
             external_id: Some(self.external_id.clone()),
-            ..AlertDraft::new(self.kind, self.title.clone(), self.severity, sectors.into_iter().collect(), self.tlp)
+            ..AlertDraft::new(
+                self.kind,
+                self.title.clone(),
+                self.severity,
+                sectors.into_iter().collect(),
+                self.tlp,
+            )
         }
     }
 
     fn body_with_notes(&self, bytes_max: usize) -> Option<String> {
         let notes = text::truncate(self.notes.clone(), NOTES_BYTES_MAX / 2);
-        let mut body = text::truncate(self.body.clone(), bytes_max - notes.len().min(bytes_max / 2) - 2);
+        let mut body = text::truncate(
+            self.body.clone(),
+            bytes_max - notes.len().min(bytes_max / 2) - 2,
+        );
         push_paragraph(&mut body, &notes);
         (!body.is_empty()).then_some(body)
     }

@@ -25,7 +25,8 @@ use self::xml::{Position, children, text, texts};
 use crate::import::label::Label;
 use crate::import::text::{excerpt, single_line};
 use crate::import::{
-    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause, count, timestamps,
+    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause,
+    count, timestamps,
 };
 use crate::origin;
 
@@ -43,9 +44,15 @@ const REASON_CHARS_MAX: usize = 200;
 /// Returns the external IDs of all CAP messages that a draft or alert records. It is empty for other formats.
 #[must_use]
 pub fn message_ids(external_id: Option<&str>, timeline: &[TimelineEntry]) -> Vec<String> {
-    let Some(prefix) = external_id.and_then(sender_prefix) else { return Vec::new() };
-    let identifiers = timeline.iter().filter_map(|entry| entry.text.strip_prefix(MESSAGE_ENTRY));
-    identifiers.map(|identifier| format!("{prefix}{identifier}")).collect()
+    let Some(prefix) = external_id.and_then(sender_prefix) else {
+        return Vec::new();
+    };
+    let identifiers = timeline
+        .iter()
+        .filter_map(|entry| entry.text.strip_prefix(MESSAGE_ENTRY));
+    identifiers
+        .map(|identifier| format!("{prefix}{identifier}"))
+        .collect()
 }
 
 /// Returns the value of the list filter `external_id` that selects every alert to which the item `external_id` of any
@@ -59,18 +66,27 @@ pub fn candidate_filter(external_id: &str) -> String {
 #[must_use]
 pub fn is_alert_of(alert: &AlertView, external_id: &str) -> bool {
     let own = alert.external_id.as_deref();
-    own == Some(external_id) || message_ids(own, &alert.timeline).iter().any(|id| id == external_id)
+    own == Some(external_id)
+        || message_ids(own, &alert.timeline)
+            .iter()
+            .any(|id| id == external_id)
 }
 
 /// Returns the start of a CAP external ID that names the sender, `cap:<sender>|`.
 fn sender_prefix(external_id: &str) -> Option<&str> {
-    external_id.find('|').filter(|_| external_id.starts_with("cap:")).map(|end| &external_id[..=end])
+    external_id
+        .find('|')
+        .filter(|_| external_id.starts_with("cap:"))
+        .map(|end| &external_id[..=end])
 }
 
 /// Returns whether the first bytes of a file are those of a CAP message or of a feed.
 pub(super) fn is_cap(head: &[u8]) -> bool {
     let (text, ..) = encoding_rs::UTF_8.decode(head);
-    text.trim_start().starts_with('<') && [NAMESPACE, "<feed", ":feed", "<rss"].iter().any(|mark| text.contains(mark))
+    text.trim_start().starts_with('<')
+        && [NAMESPACE, "<feed", ":feed", "<rss"]
+            .iter()
+            .any(|mark| text.contains(mark))
 }
 
 /// Reads all messages of a document, and returns a reader that yields its problems and then one item per chain.
@@ -78,7 +94,10 @@ pub(super) fn read(bytes: &[u8], defaults: &ImportDefaults) -> Reader {
     let mut skipped = BTreeMap::new();
     let items = read_document(bytes, defaults, &mut skipped)
         .unwrap_or_else(|problem| vec![Imported::rejected(ItemLocation::File, problem)]);
-    Reader { items: items.into_iter(), skipped }
+    Reader {
+        items: items.into_iter(),
+        skipped,
+    }
 }
 
 pub(super) struct Reader {
@@ -95,7 +114,10 @@ impl FormatReader for Reader {
 
 fn is_message(node: &Node<'_, '_>) -> bool {
     let name = node.tag_name();
-    name.name() == "alert" && name.namespace().is_some_and(|namespace| namespace.starts_with(NAMESPACE))
+    name.name() == "alert"
+        && name
+            .namespace()
+            .is_some_and(|namespace| namespace.starts_with(NAMESPACE))
 }
 
 fn read_document(
@@ -108,18 +130,27 @@ fn read_document(
     let (mut items, mut messages, mut position) = (Vec::new(), Vec::new(), Position::START);
     match feed::links(&document) {
         Ok(links) => count(skipped, "link to a CAP message", links.len()),
-        Err(problem) if !document.descendants().any(|node| is_message(&node)) => return Err(problem),
+        Err(problem) if !document.descendants().any(|node| is_message(&node)) => {
+            return Err(problem);
+        }
         Err(_) => {}
     }
     for node in document.descendants().filter(is_message) {
         position.advance(&source, node.range().start);
         match Message::parse(node, position, defaults, skipped) {
             Ok(message) => messages.extend(message),
-            Err(problem) => items.push(Imported::rejected(position.location(), position.locate(problem))),
+            Err(problem) => items.push(Imported::rejected(
+                position.location(),
+                position.locate(problem),
+            )),
         }
     }
     messages.sort_by_key(|message| (message.sent, message.is_cancel, message.references.len()));
-    items.extend(chains(&messages).into_iter().map(|chain| chain.import(defaults, skipped)));
+    items.extend(
+        chains(&messages)
+            .into_iter()
+            .map(|chain| chain.import(defaults, skipped)),
+    );
     Ok(items)
 }
 
@@ -143,15 +174,22 @@ impl<'a> Message<'a> {
         defaults: &ImportDefaults,
         skipped: &mut BTreeMap<String, usize>,
     ) -> Result<Option<Message<'a>>, ImportProblem> {
-        let required = |field: &str| text(node, field).ok_or_else(|| ImportProblem::new(field, "is missing"));
+        let required =
+            |field: &str| text(node, field).ok_or_else(|| ImportProblem::new(field, "is missing"));
         let invalid = |field: &str, value: &str, expected: &str| {
-            ImportProblem::new(field, format!("is \"{}\", but must be {expected}", excerpt(value)))
+            ImportProblem::new(
+                field,
+                format!("is \"{}\", but must be {expected}", excerpt(value)),
+            )
         };
         let codes = children(node, "info").flat_map(|info| children(info, "eventCode"));
-        let marks = Vec::from_iter(texts(node, "code").chain(codes.filter_map(|code| text(code, "value"))));
+        let marks =
+            Vec::from_iter(texts(node, "code").chain(codes.filter_map(|code| text(code, "value"))));
         let (status, kind) = (required("status")?, required("msgType")?);
         let reason_to_skip = match (status.as_str(), kind.as_str()) {
-            _ if origin::is_own(&marks, defaults.federation.as_deref()) => Some(OWN_ALERT.to_owned()),
+            _ if origin::is_own(&marks, defaults.federation.as_deref()) => {
+                Some(OWN_ALERT.to_owned())
+            }
             ("Test" | "System" | "Draft", _) => Some(format!("{status} message")),
             (_, "Ack" | "Error") => Some(format!("{kind} message")),
             ("Exercise", _) => {
@@ -159,8 +197,20 @@ impl<'a> Message<'a> {
                 return Err(problem.caused_by(ProblemCause::Exercise));
             }
             ("Actual", "Alert" | "Update" | "Cancel") => None,
-            ("Actual", _) => return Err(invalid("msgType", &kind, "Alert, Update, Cancel, Ack or Error")),
-            _ => return Err(invalid("status", &status, "Actual, Exercise, System, Test or Draft")),
+            ("Actual", _) => {
+                return Err(invalid(
+                    "msgType",
+                    &kind,
+                    "Alert, Update, Cancel, Ack or Error",
+                ));
+            }
+            _ => {
+                return Err(invalid(
+                    "status",
+                    &status,
+                    "Actual, Exercise, System, Test or Draft",
+                ));
+            }
         };
         if let Some(reason) = reason_to_skip {
             count(skipped, &reason, 1);
@@ -168,15 +218,41 @@ impl<'a> Message<'a> {
         }
         let name_in = |field: &str| {
             let value = required(field)?;
-            name(&value).ok_or_else(|| invalid(field, &value, &format!("at most {NAME_BYTES_MAX} bytes long")))
+            name(&value).ok_or_else(|| {
+                invalid(
+                    field,
+                    &value,
+                    &format!("at most {NAME_BYTES_MAX} bytes long"),
+                )
+            })
         };
-        let (sender, identifier, sent) = (name_in("sender")?, name_in("identifier")?, required("sent")?);
-        let sent = timestamps::parse(&sent).ok_or_else(|| invalid("sent", &sent, "a date and time"))?;
-        let references = if kind == "Alert" { Vec::new() } else { references(node, sent) };
+        let (sender, identifier, sent) = (
+            name_in("sender")?,
+            name_in("identifier")?,
+            required("sent")?,
+        );
+        let sent =
+            timestamps::parse(&sent).ok_or_else(|| invalid("sent", &sent, "a date and time"))?;
+        let references = if kind == "Alert" {
+            Vec::new()
+        } else {
+            references(node, sent)
+        };
         if kind == "Cancel" && references.is_empty() {
-            return Err(ImportProblem::new("references", "names no message to cancel as sender,identifier,sent"));
+            return Err(ImportProblem::new(
+                "references",
+                "names no message to cancel as sender,identifier,sent",
+            ));
         }
-        Ok(Some(Message { node, position, sender, identifier, sent, is_cancel: kind == "Cancel", references }))
+        Ok(Some(Message {
+            node,
+            position,
+            sender,
+            identifier,
+            sent,
+            is_cancel: kind == "Cancel",
+            references,
+        }))
     }
 
     /// Returns the external ID of one of the sender's messages.
@@ -187,7 +263,10 @@ impl<'a> Message<'a> {
 
 /// Converts a sender or identifier to a part of an external ID. Returns `None` if it is empty or too long.
 fn name(text: &str) -> Option<String> {
-    let name = text.replace(|c: char| c.is_whitespace() || c.is_control() || c == '|', "_");
+    let name = text.replace(
+        |c: char| c.is_whitespace() || c.is_control() || c == '|',
+        "_",
+    );
     (1..=NAME_BYTES_MAX).contains(&name.len()).then_some(name)
 }
 
@@ -198,9 +277,17 @@ fn references(message: Node<'_, '_>, sent: WallMs) -> Vec<(WallMs, String)> {
     let parse = |reference: &str| {
         let mut parts = reference.split(',').skip(1);
         let identifier = name(parts.next()?)?;
-        Some((parts.next().and_then(timestamps::parse).unwrap_or(sent), identifier))
+        Some((
+            parts.next().and_then(timestamps::parse).unwrap_or(sent),
+            identifier,
+        ))
     };
-    let mut all = Vec::from_iter(text(message, "references").unwrap_or_default().split_whitespace().filter_map(parse));
+    let mut all = Vec::from_iter(
+        text(message, "references")
+            .unwrap_or_default()
+            .split_whitespace()
+            .filter_map(parse),
+    );
     all.sort_by_key(|(at, _)| *at);
     if all.len() > REFERENCES_MAX {
         all.drain(1..=all.len() - REFERENCES_MAX);
@@ -218,16 +305,35 @@ struct Chain<'m, 'a> {
 
 /// Groups `messages`, which are sorted by time, into chains.
 fn chains<'m, 'a>(messages: &'m [Message<'a>]) -> Vec<Chain<'m, 'a>> {
-    let (mut chains, mut by_id) = (Vec::<Chain<'m, 'a>>::new(), BTreeMap::<String, usize>::new());
+    let (mut chains, mut by_id) = (
+        Vec::<Chain<'m, 'a>>::new(),
+        BTreeMap::<String, usize>::new(),
+    );
     for message in messages {
-        let mut linked = Vec::from_iter(message.references.iter().map(|(at, identifier)| (*at, identifier.as_str())));
+        let mut linked = Vec::from_iter(
+            message
+                .references
+                .iter()
+                .map(|(at, identifier)| (*at, identifier.as_str())),
+        );
         linked.extend((!message.is_cancel).then_some((message.sent, message.identifier.as_str())));
         // A cancellation may end several alerts, so each of its references is followed separately.
         for group in linked.chunks(if message.is_cancel { 1 } else { linked.len() }) {
-            let ids = Vec::from_iter(group.iter().map(|(_, identifier)| message.external_id(identifier)));
-            let index = ids.iter().find_map(|id| by_id.get(id).copied()).unwrap_or(chains.len());
+            let ids = Vec::from_iter(
+                group
+                    .iter()
+                    .map(|(_, identifier)| message.external_id(identifier)),
+            );
+            let index = ids
+                .iter()
+                .find_map(|id| by_id.get(id).copied())
+                .unwrap_or(chains.len());
             if index == chains.len() {
-                chains.push(Chain { external_id: ids[0].clone(), history: BTreeMap::new(), latest: message });
+                chains.push(Chain {
+                    external_id: ids[0].clone(),
+                    history: BTreeMap::new(),
+                    latest: message,
+                });
             }
             chains[index].latest = message;
             for (id, &(at, identifier)) in ids.into_iter().zip(group) {
@@ -242,18 +348,26 @@ fn chains<'m, 'a>(messages: &'m [Message<'a>]) -> Vec<Chain<'m, 'a>> {
 impl Chain<'_, '_> {
     /// Converts the latest message, which replaces all earlier ones.
     fn import(self, defaults: &ImportDefaults, skipped: &mut BTreeMap<String, usize>) -> Imported {
-        let Chain { external_id, history, latest } = self;
+        let Chain {
+            external_id,
+            history,
+            latest,
+        } = self;
         let location = latest.position.location();
         if latest.is_cancel {
             // The note of a restricted message could reach more readers through an earlier, public alert.
-            let note =
-                text(latest.node, "note").filter(|_| info::label(latest.node) == Label::from_tlp(Some(Tlp::Clear)));
+            let note = text(latest.node, "note")
+                .filter(|_| info::label(latest.node) == Label::from_tlp(Some(Tlp::Clear)));
             let reason = note.map(|note| single_line(&note, REASON_CHARS_MAX).text);
             return Imported::withdrawn(location, external_id, Some(latest.sent), reason);
         }
         let builder = info::build(latest, &external_id, defaults, skipped).map(|mut builder| {
             for (identifier, at) in history {
-                builder.add_timeline_entry(at, Some(&latest.sender), &format!("{MESSAGE_ENTRY}{identifier}"));
+                builder.add_timeline_entry(
+                    at,
+                    Some(&latest.sender),
+                    &format!("{MESSAGE_ENTRY}{identifier}"),
+                );
             }
             builder
         });

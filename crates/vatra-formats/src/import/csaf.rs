@@ -25,7 +25,8 @@ use crate::import::json::{Fields, Items};
 use crate::import::label::{self, Label};
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{
-    FormatReader, ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, OWN_ALERT, count, sectors,
+    FormatReader, ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, OWN_ALERT,
+    count, sectors,
 };
 use crate::origin;
 
@@ -41,8 +42,14 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<
     // CSAF has no wrapper object for multiple documents, hence the empty key.
     let document = Items::from_list_or_single(bytes, "");
     let end_location = ItemLocation::Item(document.items.len() + 1);
-    let end = document.problem("document").map(|problem| Imported::rejected(end_location, problem));
-    Reader { documents: document.items.into_iter().enumerate(), trailing_problem: end, defaults }
+    let end = document
+        .problem("document")
+        .map(|problem| Imported::rejected(end_location, problem));
+    Reader {
+        documents: document.items.into_iter().enumerate(),
+        trailing_problem: end,
+        defaults,
+    }
 }
 
 /// Reader that yields one item per CSAF document.
@@ -56,25 +63,43 @@ pub(crate) struct Reader<'a> {
 impl FormatReader for Reader<'_> {
     fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
         let (location, advisory) = loop {
-            let Some((index, item)) = self.documents.next() else { return self.trailing_problem.take() };
+            let Some((index, item)) = self.documents.next() else {
+                return self.trailing_problem.take();
+            };
             let location = ItemLocation::Item(index + 1);
             let advisory = match Fields::read(item).and_then(Advisory::new) {
                 Ok(advisory) => advisory,
                 Err(problem) => return Some(Imported::rejected(location, problem)),
             };
-            if !origin::is_own(&advisory.tracking.texts("aliases"), self.defaults.federation.as_deref()) {
+            if !origin::is_own(
+                &advisory.tracking.texts("aliases"),
+                self.defaults.federation.as_deref(),
+            ) {
                 break (location, advisory);
             }
             count(skipped, OWN_ALERT, 1);
         };
         let (external_id, source_modified) = (advisory.external_id.clone(), advisory.released());
         if let Some(reason) = advisory.withdrawal_reason() {
-            let result = Ok(ImportedItem::Withdrawn { reason: Some(reason) });
-            return Some(Imported { location, external_id, source_modified, result, invalid_indicators: Vec::new() });
+            let result = Ok(ImportedItem::Withdrawn {
+                reason: Some(reason),
+            });
+            return Some(Imported {
+                location,
+                external_id,
+                source_modified,
+                result,
+                invalid_indicators: Vec::new(),
+            });
         }
         let builder = advisory.build(self.defaults, skipped);
         let result = builder.and_then(|builder| builder.finish(self.defaults));
-        Some(Imported::new(location, external_id, source_modified, result))
+        Some(Imported::new(
+            location,
+            external_id,
+            source_modified,
+            result,
+        ))
     }
 }
 
@@ -93,13 +118,24 @@ impl<'a> Advisory<'a> {
         let document = file.object("document");
         let (tracking, publisher) = (document.object("tracking"), document.object("publisher"));
         let Some(id) = tracking.text("id") else {
-            return Err(ImportProblem::new("document.tracking.id", "is missing: not a CSAF document"));
+            return Err(ImportProblem::new(
+                "document.tracking.id",
+                "is missing: not a CSAF document",
+            ));
         };
-        let namespace = publisher.text("namespace").or_else(|| publisher.text("name")).unwrap_or_default();
+        let namespace = publisher
+            .text("namespace")
+            .or_else(|| publisher.text("name"))
+            .unwrap_or_default();
         let external_id = format!("csaf:{}:{id}", namespace.trim_end_matches('/'));
         // A CSAF tracking ID may contain whitespace, but an external ID may not.
         let external_id = external_id.split_whitespace().collect::<Vec<_>>().join("_");
-        Ok(Advisory { file, document, tracking, external_id })
+        Ok(Advisory {
+            file,
+            document,
+            tracking,
+            external_id,
+        })
     }
 
     fn released(&self) -> Option<WallMs> {
@@ -111,7 +147,12 @@ impl<'a> Advisory<'a> {
         let revisions = self.tracking.objects("revision_history");
         let mut revisions: Vec<_> = revisions
             .iter()
-            .map(|revision| (revision.time("date"), revision.text("summary").unwrap_or_default().into_owned()))
+            .map(|revision| {
+                (
+                    revision.time("date"),
+                    revision.text("summary").unwrap_or_default().into_owned(),
+                )
+            })
             .collect();
         revisions.sort_by_key(|(at, _)| *at);
         revisions
@@ -121,9 +162,17 @@ impl<'a> Advisory<'a> {
     ///
     /// CSAF 2.1 has document categories for this. In 2.0 it must be inferred from the title or the last revision.
     fn withdrawal_reason(&self) -> Option<String> {
-        let category = self.document.text("category").unwrap_or_default().to_ascii_lowercase();
+        let category = self
+            .document
+            .text("category")
+            .unwrap_or_default()
+            .to_ascii_lowercase();
         let title = self.document.text("title").unwrap_or_default();
-        let last = self.revisions().pop().map(|(_, summary)| summary).unwrap_or_default();
+        let last = self
+            .revisions()
+            .pop()
+            .map(|(_, summary)| summary)
+            .unwrap_or_default();
         match category.as_str() {
             "csaf_superseded" => Some(format!("superseded. {last}")),
             "csaf_withdrawn" => Some(last),
@@ -138,13 +187,23 @@ impl<'a> Advisory<'a> {
     /// name a stricter TLP label.
     fn label(&self) -> Label {
         let distribution = self.document.object("distribution");
-        let word = distribution.object("tlp").text("label").or_else(|| distribution.text("tlp"));
-        let mut label = Label::from_tlp(
-            word.map(|word| label::parse_tlp_tag(&word).unwrap_or_else(|| label::parse_tlp_colour(&word))),
-        );
-        label.merge(Label::from_tlp(distribution.text("text").and_then(|text| label::find_tlp_in_text(&text))));
+        let word = distribution
+            .object("tlp")
+            .text("label")
+            .or_else(|| distribution.text("tlp"));
+        let mut label = Label::from_tlp(word.map(|word| {
+            label::parse_tlp_tag(&word).unwrap_or_else(|| label::parse_tlp_colour(&word))
+        }));
+        label.merge(Label::from_tlp(
+            distribution
+                .text("text")
+                .and_then(|text| label::find_tlp_in_text(&text)),
+        ));
         if distribution.get("sharing_group").is_some() {
-            let id = distribution.object("sharing_group").text("id").unwrap_or_default();
+            let id = distribution
+                .object("sharing_group")
+                .text("id")
+                .unwrap_or_default();
             label.is_restricted = !id.eq_ignore_ascii_case(PUBLIC_GROUP);
         }
         label
@@ -158,23 +217,48 @@ impl<'a> Advisory<'a> {
         let decision = self.label().decide("document.distribution", defaults)?;
         let vulnerabilities = self.file.objects("vulnerabilities");
         let kind = self.kind(!vulnerabilities.is_empty());
-        let mut builder = DraftBuilder::new(&self.external_id, kind, self.stated_severity(), decision.tlp);
-        let title = self.document.text("title").unwrap_or_else(|| "Advisory without a title".into());
+        let mut builder = DraftBuilder::new(
+            &self.external_id,
+            kind,
+            self.stated_severity(),
+            decision.tlp,
+        );
+        let title = self
+            .document
+            .text("title")
+            .unwrap_or_else(|| "Advisory without a title".into());
         let id = self.tracking.text("id").unwrap_or_default();
-        let title = if title.contains(&*id) { title.into_owned() } else { format!("{id}: {title}") };
-        let is_unaffected = !vulnerabilities.is_empty() && vulnerabilities.iter().all(vulnerabilities::affects_nothing);
-        builder.set_title(&if is_unaffected { format!("Not affected: {title}") } else { title });
+        let title = if title.contains(&*id) {
+            title.into_owned()
+        } else {
+            format!("{id}: {title}")
+        };
+        let is_unaffected = !vulnerabilities.is_empty()
+            && vulnerabilities.iter().all(vulnerabilities::affects_nothing);
+        builder.set_title(&if is_unaffected {
+            format!("Not affected: {title}")
+        } else {
+            title
+        });
         if is_unaffected {
             builder.severity = Severity::Minor;
         }
-        for alias in self.tracking.texts("aliases").iter().filter(|alias| alias.starts_with(origin::PREFIX)) {
+        for alias in self
+            .tracking
+            .texts("aliases")
+            .iter()
+            .filter(|alias| alias.starts_with(origin::PREFIX))
+        {
             builder.add_classification(alias);
         }
         if let Some(note) = &decision.note {
             builder.add_note(note);
         }
         builder.lang = self.document.text("lang").map(|lang| lang.into_owned());
-        builder.effective = self.tracking.time("initial_release_date").or_else(|| self.released());
+        builder.effective = self
+            .tracking
+            .time("initial_release_date")
+            .or_else(|| self.released());
         self.add_summary(&mut builder);
         let products = products::Products::from_tree(&self.file.object("product_tree"));
         vulnerabilities::read(&mut builder, &vulnerabilities, &products);
@@ -192,7 +276,12 @@ impl<'a> Advisory<'a> {
     }
 
     fn kind(&self, has_vulnerabilities: bool) -> AlertKind {
-        match &*self.document.text("category").unwrap_or_default().to_ascii_lowercase() {
+        match &*self
+            .document
+            .text("category")
+            .unwrap_or_default()
+            .to_ascii_lowercase()
+        {
             "csaf_security_incident_response" => AlertKind::Incident,
             _ if has_vulnerabilities => AlertKind::Vulnerability,
             _ => AlertKind::Advisory,
@@ -201,9 +290,16 @@ impl<'a> Advisory<'a> {
 
     /// Maps `aggregate_severity` to a severity, recognising the terms used by Red Hat, Microsoft, CERT-Bund and others.
     fn stated_severity(&self) -> Severity {
-        let word = self.document.object("aggregate_severity").text("text").unwrap_or_default().to_ascii_lowercase();
+        let word = self
+            .document
+            .object("aggregate_severity")
+            .text("text")
+            .unwrap_or_default()
+            .to_ascii_lowercase();
         match word.as_str() {
-            "critical" | "important" | "high" | "kritisch" | "sehr hoch" | "hoch" => Severity::Severe,
+            "critical" | "important" | "high" | "kritisch" | "sehr hoch" | "hoch" => {
+                Severity::Severe
+            }
             "moderate" | "medium" | "mittel" => Severity::Moderate,
             "low" | "niedrig" => Severity::Minor,
             other => Severity::find(other).unwrap_or(Severity::Unknown),
@@ -212,7 +308,10 @@ impl<'a> Advisory<'a> {
 
     /// Appends the summary notes, which form the start of the body.
     fn add_summary(&self, builder: &mut DraftBuilder) {
-        for note in self.notes().filter(|(category, _, _)| SUMMARIES.contains(&category.as_str())) {
+        for note in self
+            .notes()
+            .filter(|(category, _, _)| SUMMARIES.contains(&category.as_str()))
+        {
             push_paragraph(&mut builder.body, &note.2);
         }
     }
@@ -223,7 +322,9 @@ impl<'a> Advisory<'a> {
         let mut last = String::new();
         for (category, title, text) in self.notes() {
             if title.eq_ignore_ascii_case("critical infrastructure sectors") {
-                builder.sectors.extend(text.split([',', ';']).filter_map(sectors::from_dhs_name));
+                builder
+                    .sectors
+                    .extend(text.split([',', ';']).filter_map(sectors::from_dhs_name));
             }
             match category.as_str() {
                 "legal_disclaimer" => *skipped.entry(category).or_default() += 1,
@@ -240,16 +341,26 @@ impl<'a> Advisory<'a> {
     fn notes(&self) -> impl Iterator<Item = (String, String, String)> {
         let text = |note: &Fields<'_>, key: &str| note.text(key).unwrap_or_default().into_owned();
         let notes = self.document.objects("notes").into_iter();
-        notes.map(move |note| (text(&note, "category").to_ascii_lowercase(), text(&note, "title"), text(&note, "text")))
+        notes.map(move |note| {
+            (
+                text(&note, "category").to_ascii_lowercase(),
+                text(&note, "title"),
+                text(&note, "text"),
+            )
+        })
     }
 
     fn add_provenance(&self, builder: &mut DraftBuilder) {
-        let text = |fields: &Fields<'_>, key: &str| fields.text(key).unwrap_or_default().into_owned();
+        let text =
+            |fields: &Fields<'_>, key: &str| fields.text(key).unwrap_or_default().into_owned();
         let status = text(&self.tracking, "status");
         if !status.is_empty() && status != "final" {
             builder.add_note(&format!("At its source its status is {status}."));
         }
-        let (publisher, id) = (text(&self.document.object("publisher"), "name"), text(&self.tracking, "id"));
+        let (publisher, id) = (
+            text(&self.document.object("publisher"), "name"),
+            text(&self.tracking, "id"),
+        );
         builder.add_note(&format!("Imported from CSAF advisory {id} of {publisher}."));
     }
 }
@@ -264,28 +375,48 @@ const FILLER_WORDS: [&str; 8] = ["this", "the", "has", "been", "was", "is", "we"
 /// Ambiguous text yields `false`, because an advisory that stays active too long does less harm than a missing one.
 fn announces_withdrawal(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
-    let mut words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()).peekable();
+    let mut words = text
+        .split(|c: char| !c.is_alphanumeric())
+        .filter(|word| !word.is_empty())
+        .peekable();
     let mut names_itself = false;
-    while let Some(word) = words.next_if(|word| ADVISORY_NOUNS.contains(word) || FILLER_WORDS.contains(word)) {
+    while let Some(word) =
+        words.next_if(|word| ADVISORY_NOUNS.contains(word) || FILLER_WORDS.contains(word))
+    {
         names_itself |= ADVISORY_NOUNS.contains(&word);
     }
-    let Some(end) = words.next().filter(|word| matches!(*word, "withdrawn" | "retracted" | "rescinded")) else {
+    let Some(end) = words
+        .next()
+        .filter(|word| matches!(*word, "withdrawn" | "retracted" | "rescinded"))
+    else {
         return false;
     };
     let rest = text.split_once(end).map_or("", |(_, rest)| rest);
     // Matches a title prefix such as "[Withdrawn] ...", or an explanation after a colon.
-    let stands_alone = !rest.starts_with(|c: char| c.is_alphanumeric() || c == ' ') || rest.starts_with(" -");
-    let gives_reason = matches!(words.peek(), None | Some(&("by" | "on" | "as" | "because" | "since")));
+    let stands_alone =
+        !rest.starts_with(|c: char| c.is_alphanumeric() || c == ' ') || rest.starts_with(" -");
+    let gives_reason = matches!(
+        words.peek(),
+        None | Some(&("by" | "on" | "as" | "because" | "since"))
+    );
     names_itself
         || stands_alone
         || gives_reason
-        || words.find(|word| !FILLER_WORDS.contains(word)).is_some_and(|word| ADVISORY_NOUNS.contains(&word))
+        || words
+            .find(|word| !FILLER_WORDS.contains(word))
+            .is_some_and(|word| ADVISORY_NOUNS.contains(&word))
 }
 
 /// Adds an entry of a document's or vulnerability's `references` to the draft.
 fn add_external_reference(builder: &mut DraftBuilder, reference: &Fields<'_>) {
     if let Some(url) = reference.text("url") {
-        let source = reference.text("summary").map(|summary| summary.into_owned());
-        builder.add_reference(Reference { source, url: Some(url.into_owned()), ..Reference::default() });
+        let source = reference
+            .text("summary")
+            .map(|summary| summary.into_owned());
+        builder.add_reference(Reference {
+            source,
+            url: Some(url.into_owned()),
+            ..Reference::default()
+        });
     }
 }

@@ -16,7 +16,10 @@ const NESTED_STRINGS_MAX: usize = 64;
 #[must_use]
 pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     let head = &head[..head.len().min(DETECT_HEAD_BYTES)];
-    let head = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(head).trim_ascii_start();
+    let head = head
+        .strip_prefix(b"\xef\xbb\xbf")
+        .unwrap_or(head)
+        .trim_ascii_start();
     let lower = name.to_ascii_lowercase();
     if lower.ends_with(".ndjson") || lower.ends_with(".jsonl") {
         return Some(Format::Ndjson);
@@ -27,13 +30,29 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     if cap::is_cap(head) {
         return Some(Format::Cap);
     }
-    let Some(outline) = Outline::scan(head) else { return list::detect(&String::from_utf8_lossy(head)) };
+    let Some(outline) = Outline::scan(head) else {
+        return list::detect(&String::from_utf8_lossy(head));
+    };
     let has = |key: &str| outline.keys.iter().any(|(candidate, _)| candidate == key);
-    let value =
-        |key: &str| outline.keys.iter().find(|(candidate, _)| candidate == key).and_then(|(_, value)| value.as_deref());
-    let event = ["Event", "Attribute", "Object", "Orgc", "threat_level_id", "event_id", "to_ids", "response"]
-        .iter()
-        .any(|key| has(key));
+    let value = |key: &str| {
+        outline
+            .keys
+            .iter()
+            .find(|(candidate, _)| candidate == key)
+            .and_then(|(_, value)| value.as_deref())
+    };
+    let event = [
+        "Event",
+        "Attribute",
+        "Object",
+        "Orgc",
+        "threat_level_id",
+        "event_id",
+        "to_ids",
+        "response",
+    ]
+    .iter()
+    .any(|key| has(key));
     let is_stix_id = value("id").is_some_and(|id| id.contains("--"));
     if has("objects") || value("type") == Some("bundle") || (is_stix_id && has("type")) {
         Some(Format::Stix)
@@ -46,7 +65,9 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     } else if has("vulnerabilities") && outline.nested_strings.iter().any(|key| key == "cveID") {
         // The `vulnerabilities` array precedes the catalogue's metadata and extends beyond `head`.
         Some(Format::Kev)
-    } else if !outline.is_list && (has("severity") || has("tlp") || has("sectors") || (has("kind") && has("title"))) {
+    } else if !outline.is_list
+        && (has("severity") || has("tlp") || has("sectors") || (has("kind") && has("title")))
+    {
         Some(Format::Ndjson)
     } else if has("vulnerabilities") && !outline.nested_strings.is_empty() {
         Some(Format::Csaf)
@@ -72,7 +93,11 @@ impl Outline {
             _ => return None,
         };
         let wanted_depth = 1 + usize::from(is_list);
-        let mut outline = Outline { is_list, keys: Vec::new(), nested_strings: Vec::new() };
+        let mut outline = Outline {
+            is_list,
+            keys: Vec::new(),
+            nested_strings: Vec::new(),
+        };
         let (mut depth, mut at) = (0_usize, 0);
         while let Some(&byte) = head.get(at) {
             match byte {
@@ -86,12 +111,17 @@ impl Outline {
                 b'"' => {
                     let end = string_end(head, at + 1);
                     if depth == wanted_depth {
-                        outline
-                            .record_string(&head[at + 1..end.min(head.len())], head.get(end + 1..).unwrap_or_default());
-                    } else if depth > wanted_depth && outline.nested_strings.len() < NESTED_STRINGS_MAX {
-                        outline
-                            .nested_strings
-                            .push(String::from_utf8_lossy(&head[at + 1..end.min(head.len())]).into_owned());
+                        outline.record_string(
+                            &head[at + 1..end.min(head.len())],
+                            head.get(end + 1..).unwrap_or_default(),
+                        );
+                    } else if depth > wanted_depth
+                        && outline.nested_strings.len() < NESTED_STRINGS_MAX
+                    {
+                        outline.nested_strings.push(
+                            String::from_utf8_lossy(&head[at + 1..end.min(head.len())])
+                                .into_owned(),
+                        );
                     }
                     at = end;
                 }
@@ -133,21 +163,57 @@ mod tests {
     #[test]
     fn format_is_detected_from_top_level_keys() {
         let cases: [(&str, &str, Option<Format>); 19] = [
-            (r#"{"kind":"threat","title":"x","sev"#, "a.json", Some(Format::Ndjson)),
+            (
+                r#"{"kind":"threat","title":"x","sev"#,
+                "a.json",
+                Some(Format::Ndjson),
+            ),
             ("whatever", "alerts.NDJSON", Some(Format::Ndjson)),
-            (r#"{ "title": "t", "catalogVersion": "1", "vulner"#, "", Some(Format::Kev)),
+            (
+                r#"{ "title": "t", "catalogVersion": "1", "vulner"#,
+                "",
+                Some(Format::Kev),
+            ),
             (r#"{"Event": {"id": 1}}"#, "", Some(Format::Misp)),
             (r#"[ {"Event": {"id": 1}}, "#, "", Some(Format::Misp)),
             (r#"{"response": ["#, "", Some(Format::Misp)),
             (r#"{"Attribute": [{"severity": "#, "", Some(Format::Misp)),
-            (r#"{"id": "bundle--1", "type" : "bundle", "#, "", Some(Format::Stix)),
-            (r#"{"objects": [{"type": "indicator", "severity": "#, "", Some(Format::Stix)),
+            (
+                r#"{"id": "bundle--1", "type" : "bundle", "#,
+                "",
+                Some(Format::Stix),
+            ),
+            (
+                r#"{"objects": [{"type": "indicator", "severity": "#,
+                "",
+                Some(Format::Stix),
+            ),
             (r#"{"more": false, "objects": []}"#, "", Some(Format::Stix)),
-            (r#"[{"type": "bundle", "id": "bundle--1"}]"#, "", Some(Format::Stix)),
-            (r#"{"type": "indicator", "id": "indicator--1", "#, "", Some(Format::Stix)),
-            (r#"{"document":{"tlp":1},"vulnerabilities":[]}"#, "csaf.json", Some(Format::Csaf)),
-            (r#"{"vulnerabilities":[{"notes": [{"text": "#, "", Some(Format::Csaf)),
-            (r#"{"vulnerabilities":[{"vendorProject": "x", "cveID": "#, "", Some(Format::Kev)),
+            (
+                r#"[{"type": "bundle", "id": "bundle--1"}]"#,
+                "",
+                Some(Format::Stix),
+            ),
+            (
+                r#"{"type": "indicator", "id": "indicator--1", "#,
+                "",
+                Some(Format::Stix),
+            ),
+            (
+                r#"{"document":{"tlp":1},"vulnerabilities":[]}"#,
+                "csaf.json",
+                Some(Format::Csaf),
+            ),
+            (
+                r#"{"vulnerabilities":[{"notes": [{"text": "#,
+                "",
+                Some(Format::Csaf),
+            ),
+            (
+                r#"{"vulnerabilities":[{"vendorProject": "x", "cveID": "#,
+                "",
+                Some(Format::Kev),
+            ),
             (r#"{"a\"kind":"title","b":["kind","severity"]}"#, "", None),
             ("[1,2]", "", None),
             ("<alert/>", "", None),

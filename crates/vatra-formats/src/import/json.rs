@@ -34,12 +34,21 @@ impl<'a> Fields<'a> {
     /// Parses a top-level item of a file. Fails if the item is not an object or exceeds a nesting or field limit.
     pub(crate) fn read(item: &'a RawValue) -> Result<Fields<'a>, ImportProblem> {
         if is_too_deep(item.get().as_bytes()) {
-            return Err(ImportProblem::new("", format!("JSON is nested deeper than {NESTING_MAX} levels")));
+            return Err(ImportProblem::new(
+                "",
+                format!("JSON is nested deeper than {NESTING_MAX} levels"),
+            ));
         }
         serde_json::from_str(item.get()).map_err(|error| {
             // Strip the line and column, which are relative to the item and not to the file.
             let text = error.to_string();
-            ImportProblem::new("", excerpt(text.rsplit_once(" at line ").map_or(text.as_str(), |(message, _)| message)))
+            ImportProblem::new(
+                "",
+                excerpt(
+                    text.rsplit_once(" at line ")
+                        .map_or(text.as_str(), |(message, _)| message),
+                ),
+            )
         })
     }
 
@@ -50,7 +59,11 @@ impl<'a> Fields<'a> {
 
     /// Returns the objects in the array under `key`. A single object is treated as an array of one.
     pub(crate) fn objects(&self, key: &str) -> Vec<Fields<'a>> {
-        elements(self.get(key)).0.into_iter().filter_map(parse_object).collect()
+        elements(self.get(key))
+            .0
+            .into_iter()
+            .filter_map(parse_object)
+            .collect()
     }
 
     /// Returns the last non-null value under `key`. Most JSON parsers also use the last of several duplicate keys.
@@ -118,7 +131,9 @@ impl<'de: 'a, 'a> Deserialize<'de> for Fields<'a> {
                 let mut fields = Vec::new();
                 while let Some((key, value)) = map.next_entry::<Key<'de>, &'de RawValue>()? {
                     if fields.len() == FIELDS_MAX {
-                        return Err(de::Error::custom(format!("an object has more than {FIELDS_MAX} fields")));
+                        return Err(de::Error::custom(format!(
+                            "an object has more than {FIELDS_MAX} fields"
+                        )));
                     }
                     fields.push((key.0, value));
                 }
@@ -151,7 +166,12 @@ pub(crate) fn scalar(value: &RawValue) -> Option<Cow<'_, str>> {
 }
 
 fn is_true(value: &RawValue) -> bool {
-    scalar(value).is_some_and(|text| matches!(text.to_ascii_lowercase().as_str(), "true" | "1" | "1.0" | "yes"))
+    scalar(value).is_some_and(|text| {
+        matches!(
+            text.to_ascii_lowercase().as_str(),
+            "true" | "1" | "1.0" | "yes"
+        )
+    })
 }
 
 /// Decodes a JSON string literal. Unpaired surrogates, which some producers emit, become U+FFFD.
@@ -172,13 +192,20 @@ fn string(json: &str) -> Option<Cow<'_, str>> {
     if !inner.contains('\\') {
         return Some(Cow::Borrowed(inner));
     }
-    serde_json::Deserializer::from_str(json).deserialize_bytes(Bytes).ok().map(Cow::Owned)
+    serde_json::Deserializer::from_str(json)
+        .deserialize_bytes(Bytes)
+        .ok()
+        .map(Cow::Owned)
 }
 
 /// Returns the scalars of an array as text. A single scalar is treated as an array of one.
 pub(crate) fn texts(value: &RawValue) -> Vec<Cow<'_, str>> {
     match value.get().starts_with('[') {
-        true => elements(Some(value)).0.into_iter().filter_map(scalar).collect(),
+        true => elements(Some(value))
+            .0
+            .into_iter()
+            .filter_map(scalar)
+            .collect(),
         false => scalar(value).into_iter().collect(),
     }
 }
@@ -202,11 +229,16 @@ pub(crate) fn elements(list: Option<&RawValue>) -> (Vec<&RawValue>, usize) {
 
 /// Returns the same as [`elements`], with a limit of `count_max`.
 pub(crate) fn elements_up_to(list: Option<&RawValue>, count_max: usize) -> (Vec<&RawValue>, usize) {
-    let Some(list) = list else { return (Vec::new(), 0) };
+    let Some(list) = list else {
+        return (Vec::new(), 0);
+    };
     match list.get().as_bytes().first() {
         Some(b'[') => {
             let mut items = Items::default();
-            let elements = List { items: &mut items, count_max };
+            let elements = List {
+                items: &mut items,
+                count_max,
+            };
             // This cannot fail, because the array was validated when the document was parsed.
             let _ = elements.deserialize(&mut serde_json::Deserializer::from_str(list.get()));
             (items.items, items.excess)

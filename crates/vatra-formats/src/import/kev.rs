@@ -15,7 +15,9 @@ use vatra_model::schema::enums::{Action, AlertKind, Severity, Tlp};
 use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items, number};
 use crate::import::text::{excerpt, push_paragraph};
-use crate::import::{Catalogue, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, timestamps};
+use crate::import::{
+    Catalogue, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, timestamps,
+};
 
 /// Prefix of the external ID of every entry.
 const PREFIX: &str = "kev:";
@@ -35,19 +37,38 @@ pub(crate) struct Reader<'a> {
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<'a> {
     let document = Items::from_document(bytes, "vulnerabilities");
     let end_location = ItemLocation::Item(document.items.len() + 1);
-    let end = document.problem("vulnerabilities").map(|problem| Imported::rejected(end_location, problem));
-    let version = document.head("catalogVersion").and_then(|version| timestamps::parse(&version.replace('.', "-")));
-    let released = document.head("dateReleased").and_then(timestamps::parse).or(version);
+    let end = document
+        .problem("vulnerabilities")
+        .map(|problem| Imported::rejected(end_location, problem));
+    let version = document
+        .head("catalogVersion")
+        .and_then(|version| timestamps::parse(&version.replace('.', "-")));
+    let released = document
+        .head("dateReleased")
+        .and_then(timestamps::parse)
+        .or(version);
     // An extract has fewer entries than `count`, or no catalogue metadata at all.
-    let count = document.head("count").and_then(number).and_then(|count| usize::try_from(count).ok());
+    let count = document
+        .head("count")
+        .and_then(number)
+        .and_then(|count| usize::try_from(count).ok());
     let is_catalogue = document.head("catalogVersion").is_some() || released.is_some();
-    let is_complete = is_catalogue && end.is_none() && count.is_none_or(|count| count == document.items.len());
-    Reader { entries: document.items.into_iter().enumerate(), trailing_problem: end, released, is_complete, defaults }
+    let is_complete =
+        is_catalogue && end.is_none() && count.is_none_or(|count| count == document.items.len());
+    Reader {
+        entries: document.items.into_iter().enumerate(),
+        trailing_problem: end,
+        released,
+        is_complete,
+        defaults,
+    }
 }
 
 impl FormatReader for Reader<'_> {
     fn next_item(&mut self, _: &mut BTreeMap<String, usize>) -> Option<Imported> {
-        let Some((index, item)) = self.entries.next() else { return self.trailing_problem.take() };
+        let Some((index, item)) = self.entries.next() else {
+            return self.trailing_problem.take();
+        };
         let location = ItemLocation::Item(index + 1);
         Some(match parse_entry(item) {
             Ok((entry, cve)) => {
@@ -63,17 +84,26 @@ impl FormatReader for Reader<'_> {
     }
 
     fn catalogue(&self) -> Option<Catalogue> {
-        self.is_complete.then_some(Catalogue { prefix: PREFIX, released: self.released })
+        self.is_complete.then_some(Catalogue {
+            prefix: PREFIX,
+            released: self.released,
+        })
     }
 }
 
 /// Parses an entry and returns it with its upper-case CVE ID.
 fn parse_entry(item: &RawValue) -> Result<(Fields<'_>, String), ImportProblem> {
     let entry = Fields::read(item)?;
-    let cve = entry.text("cveID").ok_or_else(|| ImportProblem::new("cveID", "is missing"))?.to_ascii_uppercase();
+    let cve = entry
+        .text("cveID")
+        .ok_or_else(|| ImportProblem::new("cveID", "is missing"))?
+        .to_ascii_uppercase();
     match is_cve(&cve) {
         true => Ok((entry, cve)),
-        false => Err(ImportProblem::new("cveID", format!("is not a valid CVE ID: {:?}", excerpt(&cve)))),
+        false => Err(ImportProblem::new(
+            "cveID",
+            format!("is not a valid CVE ID: {:?}", excerpt(&cve)),
+        )),
     }
 }
 
@@ -87,22 +117,44 @@ fn is_cve(text: &str) -> bool {
 }
 
 fn build(entry: &Fields<'_>, cve: &str, external_id: &str) -> DraftBuilder {
-    let is_ransomware = entry.text("knownRansomwareCampaignUse").is_some_and(|use_| use_.eq_ignore_ascii_case("known"));
-    let severity = if is_ransomware { Severity::Severe } else { Severity::Moderate };
-    let mut builder = DraftBuilder::new(external_id, AlertKind::Vulnerability, severity, Tlp::Clear);
+    let is_ransomware = entry
+        .text("knownRansomwareCampaignUse")
+        .is_some_and(|use_| use_.eq_ignore_ascii_case("known"));
+    let severity = if is_ransomware {
+        Severity::Severe
+    } else {
+        Severity::Moderate
+    };
+    let mut builder =
+        DraftBuilder::new(external_id, AlertKind::Vulnerability, severity, Tlp::Clear);
     builder.set_title(&title(entry, cve));
-    push_paragraph(&mut builder.body, &entry.text("shortDescription").unwrap_or_default());
+    push_paragraph(
+        &mut builder.body,
+        &entry.text("shortDescription").unwrap_or_default(),
+    );
     if is_ransomware {
-        push_paragraph(&mut builder.body, "Known to be used in ransomware campaigns.");
+        push_paragraph(
+            &mut builder.body,
+            "Known to be used in ransomware campaigns.",
+        );
     }
-    push_paragraph(&mut builder.instruction, &entry.text("requiredAction").unwrap_or_default());
+    push_paragraph(
+        &mut builder.instruction,
+        &entry.text("requiredAction").unwrap_or_default(),
+    );
     if let Some(due) = entry.text("dueDate") {
-        push_paragraph(&mut builder.instruction, &format!("Due date set by CISA for US federal agencies: {due}."));
+        push_paragraph(
+            &mut builder.instruction,
+            &format!("Due date set by CISA for US federal agencies: {due}."),
+        );
     }
     builder.actions.insert(Action::Patch);
     builder.effective = entry.time("dateAdded");
     if let (None, Some(text)) = (builder.effective, entry.text("dateAdded")) {
-        builder.add_note(&format!("It was listed with an invalid date: {}", excerpt(&text)));
+        builder.add_note(&format!(
+            "It was listed with an invalid date: {}",
+            excerpt(&text)
+        ));
     }
     builder.add_vulnerability(cve);
     for cwe in entry.texts("cwes") {
@@ -115,8 +167,16 @@ fn build(entry: &Fields<'_>, cve: &str, external_id: &str) -> DraftBuilder {
 /// Builds the title from the CVE ID, vendor, product and vulnerability name, without repeating the vendor or product.
 fn title(entry: &Fields<'_>, cve: &str) -> String {
     let text = |key| entry.text(key).unwrap_or_default();
-    let (vendor, product, name) = (text("vendorProject"), text("product"), text("vulnerabilityName"));
-    let affected = if product.starts_with(&*vendor) { product.into_owned() } else { format!("{vendor} {product}") };
+    let (vendor, product, name) = (
+        text("vendorProject"),
+        text("product"),
+        text("vulnerabilityName"),
+    );
+    let affected = if product.starts_with(&*vendor) {
+        product.into_owned()
+    } else {
+        format!("{vendor} {product}")
+    };
     match (affected.trim(), &*name) {
         ("", "") => cve.to_owned(),
         (affected, "") => format!("{cve}: {affected}"),

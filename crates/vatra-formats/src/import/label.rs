@@ -42,7 +42,10 @@ pub(crate) struct Decision {
 
 impl Label {
     pub(crate) fn from_tlp(tlp: Option<Tlp>) -> Label {
-        Label { tlp, ..Label::default() }
+        Label {
+            tlp,
+            ..Label::default()
+        }
     }
 
     /// Parses the value of a field that holds a TLP label, such as `AMBER` or `tlp:amber`.
@@ -58,7 +61,10 @@ impl Label {
     /// Returns the restrictions in the properties of `object` whose names refer to TLP, such as `x_tlp`.
     pub(crate) fn from_tlp_properties(object: &Fields<'_>) -> Label {
         let mut label = Label::default();
-        for (_, value) in object.iter().filter(|(name, value)| is_tlp_field(name) && value.get() != "null") {
+        for (_, value) in object
+            .iter()
+            .filter(|(name, value)| is_tlp_field(name) && value.get() != "null")
+        {
             label.merge(Label::from_tlp_field(scalar(value).as_deref()));
         }
         label
@@ -66,7 +72,10 @@ impl Label {
 
     /// Creates a label with one unrecognised marking. `name` may appear in the body of a relabelled alert.
     pub(crate) fn from_unknown(name: &str) -> Label {
-        Label { unknown: BTreeSet::from([name.to_owned()]), ..Label::default() }
+        Label {
+            unknown: BTreeSet::from([name.to_owned()]),
+            ..Label::default()
+        }
     }
 
     /// Merges the restrictions of `other`; the more restrictive value wins.
@@ -78,14 +87,18 @@ impl Label {
 
     /// Removes the unrecognised markings that the operator accepts.
     pub(crate) fn without_accepted(mut self, defaults: &ImportDefaults) -> Label {
-        self.unknown.retain(|name| !defaults.accepted_markings.contains(name));
+        self.unknown
+            .retain(|name| !defaults.accepted_markings.contains(name));
         self
     }
 
     /// Returns the TLP label under which the item must be handled, or `None` if the item has no restrictions or label.
     fn effective(&self) -> Option<Tlp> {
         match self.is_restricted || !self.unknown.is_empty() {
-            true => Some(self.tlp.map_or(Tlp::AmberStrict, |tlp| tlp.max(Tlp::AmberStrict))),
+            true => Some(
+                self.tlp
+                    .map_or(Tlp::AmberStrict, |tlp| tlp.max(Tlp::AmberStrict)),
+            ),
             false => self.tlp,
         }
     }
@@ -99,7 +112,9 @@ impl Label {
     /// Returns whether a part with this label is restricted, but no more than the sealed alert (labelled `alert`) that
     /// contains it.
     pub(crate) fn is_covered_by(&self, alert: Tlp) -> bool {
-        !self.is_restricted && self.unknown.is_empty() && self.tlp.is_some_and(|tlp| tlp > OPEN_MAX && tlp <= alert)
+        !self.is_restricted
+            && self.unknown.is_empty()
+            && self.tlp.is_some_and(|tlp| tlp > OPEN_MAX && tlp <= alert)
     }
 
     /// Returns whether the whole federation may read a part with this label. An unlabelled part counts as open, because
@@ -109,27 +124,55 @@ impl Label {
     }
 
     /// Decides the label of the draft, or returns a problem on `field` if `defaults` do not permit importing the item.
-    pub(crate) fn decide(&self, field: &str, defaults: &ImportDefaults) -> Result<Decision, ImportProblem> {
-        match (self.effective(), defaults.unlabelled_tlp, defaults.relabel_tlp) {
+    pub(crate) fn decide(
+        &self,
+        field: &str,
+        defaults: &ImportDefaults,
+    ) -> Result<Decision, ImportProblem> {
+        match (
+            self.effective(),
+            defaults.unlabelled_tlp,
+            defaults.relabel_tlp,
+        ) {
             (Some(tlp), _, _) if tlp <= OPEN_MAX => Ok(Decision { tlp, note: None }),
             (Some(_), _, Some(chosen)) => {
                 // The chosen label replaces only a label that is too strict. TLP:GREEN with an unrecognised marking
                 // stays TLP:GREEN.
-                let tlp = self.tlp.filter(|tlp| *tlp <= OPEN_MAX).map_or(chosen, |tlp| tlp.max(chosen));
-                let note = format!("At its source this {}; its importer chose TLP:{}.", self.describe(), upper(tlp));
-                Ok(Decision { tlp, note: Some(note) })
+                let tlp = self
+                    .tlp
+                    .filter(|tlp| *tlp <= OPEN_MAX)
+                    .map_or(chosen, |tlp| tlp.max(chosen));
+                let note = format!(
+                    "At its source this {}; its importer chose TLP:{}.",
+                    self.describe(),
+                    upper(tlp)
+                );
+                Ok(Decision {
+                    tlp,
+                    note: Some(note),
+                })
             }
             (Some(tlp), _, None) if defaults.audience.is_some() && self.unknown.is_empty() => {
                 Ok(Decision { tlp, note: None })
             }
             (None, None, _) if defaults.audience.is_some() => {
-                let note = "It had no label at its source and counts as TLP:AMBER+STRICT.".to_owned();
-                Ok(Decision { tlp: Tlp::AmberStrict, note: Some(note) })
+                let note =
+                    "It had no label at its source and counts as TLP:AMBER+STRICT.".to_owned();
+                Ok(Decision {
+                    tlp: Tlp::AmberStrict,
+                    note: Some(note),
+                })
             }
             (Some(_), _, None) => Err(self.rejection(field)),
             (None, Some(tlp), _) => {
-                let note = format!("It had no label at its source; its importer chose TLP:{}.", upper(tlp));
-                Ok(Decision { tlp, note: Some(note) })
+                let note = format!(
+                    "It had no label at its source; its importer chose TLP:{}.",
+                    upper(tlp)
+                );
+                Ok(Decision {
+                    tlp,
+                    note: Some(note),
+                })
             }
             (None, None, _) => {
                 let detail = "the item has no TLP label and is treated as TLP:AMBER+STRICT";
@@ -144,11 +187,16 @@ impl Label {
         let description = self.describe();
         if self.is_restricted || self.tlp > Some(OPEN_MAX) {
             let detail = format!("the item {description}, so it requires an explicit audience");
-            return ImportProblem::new(field, detail).caused_by(ProblemCause::TooStrict).with_remedy(REMEDY_TOO_STRICT);
+            return ImportProblem::new(field, detail)
+                .caused_by(ProblemCause::TooStrict)
+                .with_remedy(REMEDY_TOO_STRICT);
         }
-        let detail =
-            format!("the item {description}, which may be more restrictive, so it is treated as TLP:AMBER+STRICT");
-        ImportProblem::new(field, detail).caused_by(ProblemCause::UnknownMarking).with_remedy(REMEDY_UNKNOWN_MARKING)
+        let detail = format!(
+            "the item {description}, which may be more restrictive, so it is treated as TLP:AMBER+STRICT"
+        );
+        ImportProblem::new(field, detail)
+            .caused_by(ProblemCause::UnknownMarking)
+            .with_remedy(REMEDY_UNKNOWN_MARKING)
     }
 
     /// Describes the restrictions as a predicate that follows "the item".
@@ -158,14 +206,25 @@ impl Label {
         let mut description = match (self.tlp, self.is_restricted) {
             (Some(tlp), false) => format!("is labelled TLP:{}", upper(tlp)),
             (Some(tlp), true) => {
-                format!("is labelled TLP:{} and restricted to named organisations at its source", upper(tlp))
+                format!(
+                    "is labelled TLP:{} and restricted to named organisations at its source",
+                    upper(tlp)
+                )
             }
             (None, true) => "is restricted to named organisations at its source".to_owned(),
             (None, false) => "has no TLP label".to_owned(),
         };
         if !self.unknown.is_empty() {
-            let names: Vec<String> = self.unknown.iter().take(MARKINGS_NAMED_MAX).map(|name| excerpt(name)).collect();
-            description.push_str(&format!(" and carries an unknown marking ({}", names.join(", ")));
+            let names: Vec<String> = self
+                .unknown
+                .iter()
+                .take(MARKINGS_NAMED_MAX)
+                .map(|name| excerpt(name))
+                .collect();
+            description.push_str(&format!(
+                " and carries an unknown marking ({}",
+                names.join(", ")
+            ));
             match self.unknown.len() - names.len() {
                 0 => description.push(')'),
                 more => description.push_str(&format!(" and {more} more)")),
@@ -180,7 +239,9 @@ impl Label {
 ///
 /// Returns `None` if `text` is not a TLP label. An unrecognised colour is treated as TLP:AMBER+STRICT.
 pub(crate) fn parse_tlp_tag(text: &str) -> Option<Tlp> {
-    strip_tlp_prefix(text).filter(|_| !is_chatham_house(text)).map(parse_tlp_colour)
+    strip_tlp_prefix(text)
+        .filter(|_| !is_chatham_house(text))
+        .map(parse_tlp_colour)
 }
 
 /// Parses free text that consists of only a valid TLP label, such as `TLP:AMBER`.
@@ -190,18 +251,32 @@ pub(crate) fn parse_tlp_text(text: &str) -> Option<Tlp> {
 
 /// Returns the text after a `TLP` prefix, or `None` if there is no such prefix.
 fn strip_tlp_prefix(text: &str) -> Option<&str> {
-    let (_, rest) = text.trim().split_at_checked(3).filter(|(prefix, _)| prefix.eq_ignore_ascii_case("tlp"))?;
+    let (_, rest) = text
+        .trim()
+        .split_at_checked(3)
+        .filter(|(prefix, _)| prefix.eq_ignore_ascii_case("tlp"))?;
     // `tlp2:red`, `tlpv2:red` and `TLP RED` are labels; `tlpx:red` is not.
-    let rest = rest.trim_start_matches(|c: char| matches!(c, 'v' | 'V' | '.') || c.is_ascii_digit());
-    rest.starts_with(|c: char| !c.is_alphanumeric()).then_some(rest)
+    let rest =
+        rest.trim_start_matches(|c: char| matches!(c, 'v' | 'V' | '.') || c.is_ascii_digit());
+    rest.starts_with(|c: char| !c.is_alphanumeric())
+        .then_some(rest)
 }
 
 /// Parses a bare colour such as `GREEN` or `amber+strict`.
 ///
 /// An unrecognised colour is treated as TLP:AMBER+STRICT, or as TLP:RED if it contains the word "red".
 pub(crate) fn parse_tlp_colour(text: &str) -> Tlp {
-    let has_red = || text.split(|c: char| !c.is_alphabetic()).any(|word| word.eq_ignore_ascii_case("red"));
-    known_colour(text).unwrap_or_else(|| if has_red() { Tlp::Red } else { Tlp::AmberStrict })
+    let has_red = || {
+        text.split(|c: char| !c.is_alphabetic())
+            .any(|word| word.eq_ignore_ascii_case("red"))
+    };
+    known_colour(text).unwrap_or_else(|| {
+        if has_red() {
+            Tlp::Red
+        } else {
+            Tlp::AmberStrict
+        }
+    })
 }
 
 fn known_colour(text: &str) -> Option<Tlp> {
@@ -217,13 +292,19 @@ fn known_colour(text: &str) -> Option<Tlp> {
 
 /// Returns whether a field with this name holds a TLP label, such as `tlp`, `extra.TLP` or `traffic-light-protocol`.
 pub(crate) fn is_tlp_field(name: &str) -> bool {
-    let contains =
-        |part: &str| name.as_bytes().windows(part.len()).any(|window| window.eq_ignore_ascii_case(part.as_bytes()));
+    let contains = |part: &str| {
+        name.as_bytes()
+            .windows(part.len())
+            .any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
+    };
     contains("tlp") || (contains("traffic") && contains("light"))
 }
 
 fn lowercase_letters(text: &str) -> String {
-    text.chars().filter(|c| c.is_alphabetic()).map(|c| c.to_ascii_lowercase()).collect()
+    text.chars()
+        .filter(|c| c.is_alphabetic())
+        .map(|c| c.to_ascii_lowercase())
+        .collect()
 }
 
 /// Returns whether `tag` is `tlp:ex:chr`, the Chatham House Rule in the TLP taxonomy. It restricts attribution and is
@@ -241,12 +322,13 @@ pub(crate) fn parse_pap(text: &str) -> Option<Handling> {
     let rest = text.trim().to_ascii_lowercase();
     let rest = rest.strip_prefix("pap")?;
     let letters: String = rest.chars().filter(char::is_ascii_alphabetic).collect();
-    rest.starts_with(|c: char| !c.is_alphanumeric()).then_some(match letters.as_str() {
-        "white" | "clear" => Handling::PapClear,
-        "green" => Handling::PapGreen,
-        "amber" => Handling::PapAmber,
-        _ => Handling::PapRed,
-    })
+    rest.starts_with(|c: char| !c.is_alphanumeric())
+        .then_some(match letters.as_str() {
+            "white" | "clear" => Handling::PapClear,
+            "green" => Handling::PapGreen,
+            "amber" => Handling::PapAmber,
+            _ => Handling::PapRed,
+        })
 }
 
 /// Returns the most restrictive TLP label mentioned in free text, such as "(TLPv2: TLP:CLEAR)".
@@ -256,7 +338,9 @@ pub(crate) fn find_tlp_in_text(text: &str) -> Option<Tlp> {
     starts
         .map(|rest| {
             let rest = rest.trim_start();
-            let end = rest.find(|c: char| !c.is_ascii_alphabetic() && c != '+').unwrap_or(rest.len());
+            let end = rest
+                .find(|c: char| !c.is_ascii_alphabetic() && c != '+')
+                .unwrap_or(rest.len());
             &rest[..end]
         })
         // In `TLPv2: TLP:CLEAR`, the colour follows the second colon.
@@ -274,41 +358,95 @@ mod tests {
     use super::*;
 
     fn label(tlp: Option<Tlp>, is_restricted: bool) -> Label {
-        Label { tlp, is_restricted, unknown: BTreeSet::new() }
+        Label {
+            tlp,
+            is_restricted,
+            unknown: BTreeSet::new(),
+        }
     }
 
     #[test]
     fn restricted_items_are_rejected_unless_relabelled() {
         let strict = ImportDefaults::default();
-        let tlp = |label: Label, defaults: &ImportDefaults| label.decide("Tag", defaults).map(|d| d.tlp).ok();
-        assert_eq!(tlp(label(Some(Tlp::Green), false), &strict), Some(Tlp::Green));
+        let tlp = |label: Label, defaults: &ImportDefaults| {
+            label.decide("Tag", defaults).map(|d| d.tlp).ok()
+        };
+        assert_eq!(
+            tlp(label(Some(Tlp::Green), false), &strict),
+            Some(Tlp::Green)
+        );
         assert_eq!(tlp(label(Some(Tlp::Amber), false), &strict), None);
         assert_eq!(tlp(label(Some(Tlp::Clear), true), &strict), None);
         assert_eq!(tlp(label(None, false), &strict), None);
-        let unlabelled = ImportDefaults { unlabelled_tlp: Some(Tlp::Clear), ..ImportDefaults::default() };
+        let unlabelled = ImportDefaults {
+            unlabelled_tlp: Some(Tlp::Clear),
+            ..ImportDefaults::default()
+        };
         assert_eq!(tlp(label(None, false), &unlabelled), Some(Tlp::Clear));
-        assert_eq!(tlp(label(None, true), &unlabelled), None, "a restricted item does not count as unlabelled");
+        assert_eq!(
+            tlp(label(None, true), &unlabelled),
+            None,
+            "a restricted item does not count as unlabelled"
+        );
         assert_eq!(tlp(label(Some(Tlp::Red), false), &unlabelled), None);
-        let relabel = ImportDefaults { relabel_tlp: Some(Tlp::Green), ..ImportDefaults::default() };
-        let decision = label(Some(Tlp::Red), false).decide("Tag", &relabel).expect("relabelled");
+        let relabel = ImportDefaults {
+            relabel_tlp: Some(Tlp::Green),
+            ..ImportDefaults::default()
+        };
+        let decision = label(Some(Tlp::Red), false)
+            .decide("Tag", &relabel)
+            .expect("relabelled");
         assert_eq!(decision.tlp, Tlp::Green);
         assert!(decision.note.is_some_and(|note| note.contains("TLP:RED")));
-        assert_eq!(tlp(label(Some(Tlp::Clear), false), &relabel), Some(Tlp::Clear));
+        assert_eq!(
+            tlp(label(Some(Tlp::Clear), false), &relabel),
+            Some(Tlp::Clear)
+        );
     }
 
     #[test]
     fn unknown_marking_is_treated_as_restrictive() {
-        let marked = |tlp| Label { unknown: ["marking--1".to_owned()].into(), ..label(tlp, false) };
-        let problem = marked(Some(Tlp::Green)).decide("m", &ImportDefaults::default()).expect_err("may be stricter");
+        let marked = |tlp| Label {
+            unknown: ["marking--1".to_owned()].into(),
+            ..label(tlp, false)
+        };
+        let problem = marked(Some(Tlp::Green))
+            .decide("m", &ImportDefaults::default())
+            .expect_err("may be stricter");
         assert_eq!(problem.cause, ProblemCause::UnknownMarking);
-        assert!(problem.detail.contains("TLP:GREEN and carries an unknown marking (marking--1)"));
-        assert!(problem.remedy.is_some_and(|remedy| remedy.contains("--relabel-tlp")));
-        let unlabelled = ImportDefaults { unlabelled_tlp: Some(Tlp::Clear), ..ImportDefaults::default() };
-        assert!(marked(None).decide("m", &unlabelled).is_err(), "a marked item does not count as unlabelled");
-        let relabel = ImportDefaults { relabel_tlp: Some(Tlp::Clear), ..ImportDefaults::default() };
-        let decision = marked(Some(Tlp::Green)).decide("m", &relabel).expect("relabelling is enabled");
-        assert_eq!(decision.tlp, Tlp::Green, "relabelling overrides the unknown marking but not the TLP label");
-        let amber = marked(Some(Tlp::Amber)).decide("m", &ImportDefaults::default()).expect_err("too strict");
+        assert!(
+            problem
+                .detail
+                .contains("TLP:GREEN and carries an unknown marking (marking--1)")
+        );
+        assert!(
+            problem
+                .remedy
+                .is_some_and(|remedy| remedy.contains("--relabel-tlp"))
+        );
+        let unlabelled = ImportDefaults {
+            unlabelled_tlp: Some(Tlp::Clear),
+            ..ImportDefaults::default()
+        };
+        assert!(
+            marked(None).decide("m", &unlabelled).is_err(),
+            "a marked item does not count as unlabelled"
+        );
+        let relabel = ImportDefaults {
+            relabel_tlp: Some(Tlp::Clear),
+            ..ImportDefaults::default()
+        };
+        let decision = marked(Some(Tlp::Green))
+            .decide("m", &relabel)
+            .expect("relabelling is enabled");
+        assert_eq!(
+            decision.tlp,
+            Tlp::Green,
+            "relabelling overrides the unknown marking but not the TLP label"
+        );
+        let amber = marked(Some(Tlp::Amber))
+            .decide("m", &ImportDefaults::default())
+            .expect_err("too strict");
         assert_eq!(amber.cause, ProblemCause::TooStrict);
     }
 
@@ -335,8 +473,14 @@ mod tests {
         for (text, tlp) in cases {
             assert_eq!(parse_tlp_tag(text), tlp, "{text}");
         }
-        assert_eq!(find_tlp_in_text("Disclosure is not limited. (TLPv2: TLP:CLEAR)"), Some(Tlp::Clear));
-        assert_eq!(find_tlp_in_text("This is tlp: amber+strict, not TLP:GREEN."), Some(Tlp::AmberStrict));
+        assert_eq!(
+            find_tlp_in_text("Disclosure is not limited. (TLPv2: TLP:CLEAR)"),
+            Some(Tlp::Clear)
+        );
+        assert_eq!(
+            find_tlp_in_text("This is tlp: amber+strict, not TLP:GREEN."),
+            Some(Tlp::AmberStrict)
+        );
         assert_eq!(find_tlp_in_text("For everybody."), None);
     }
 }

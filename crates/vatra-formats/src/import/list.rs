@@ -15,7 +15,8 @@ use crate::import::builder::{DraftBuilder, comment};
 use crate::import::label::{self, Label};
 use crate::import::text::single_line;
 use crate::import::{
-    Format, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, patterns, timestamps,
+    Format, FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, patterns,
+    timestamps,
 };
 use crate::indicators::hazards::has_known_suffix;
 
@@ -36,11 +37,25 @@ pub(crate) struct Reader<'a> {
 impl FormatReader for Reader<'_> {
     fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
         let bytes = self.bytes.take()?;
-        let name = single_line(self.defaults.file_name.as_deref().unwrap_or_default(), NAME_CHARS_MAX).text;
-        let id = if name.is_empty() { hex::encode(&Sha256::digest(bytes)[..16]) } else { name.replace(' ', "%20") };
+        let name = single_line(
+            self.defaults.file_name.as_deref().unwrap_or_default(),
+            NAME_CHARS_MAX,
+        )
+        .text;
+        let id = if name.is_empty() {
+            hex::encode(&Sha256::digest(bytes)[..16])
+        } else {
+            name.replace(' ', "%20")
+        };
         let id = format!("list:{id}");
         let builder = self.build(&String::from_utf8_lossy(bytes), &id, &name);
-        Some(Imported::built(ItemLocation::File, id, builder, self.defaults, skipped))
+        Some(Imported::built(
+            ItemLocation::File,
+            id,
+            builder,
+            self.defaults,
+            skipped,
+        ))
     }
 }
 
@@ -48,37 +63,72 @@ impl Reader<'_> {
     fn build(&self, text: &str, id: &str, name: &str) -> Result<DraftBuilder, ImportProblem> {
         let rows = match self.format {
             Format::Csv => table_rows(text)?,
-            _ => data_lines(text).map(list_row).take(INDICATORS_TOTAL_MAX + 1).collect(),
+            _ => data_lines(text)
+                .map(list_row)
+                .take(INDICATORS_TOTAL_MAX + 1)
+                .collect(),
         };
         if rows.len() > INDICATORS_TOTAL_MAX {
-            let detail = format!("the file has more than the maximum of {INDICATORS_TOTAL_MAX} indicators per alert");
+            let detail = format!(
+                "the file has more than the maximum of {INDICATORS_TOTAL_MAX} indicators per alert"
+            );
             return Err(ImportProblem::new("", detail).with_remedy("split the file"));
         }
         let comments = text.lines().filter(|line| is_comment(line));
         let mut file_label = Label::from_tlp(comments.filter_map(label::find_tlp_in_text).max());
         // The label of one row does not permit sharing the rows that have none.
-        let is_unlabelled = file_label.tlp.is_none() && rows.iter().any(|row| row.label == Label::default());
-        rows.iter().for_each(|row| file_label.merge(row.label.clone()));
+        let is_unlabelled =
+            file_label.tlp.is_none() && rows.iter().any(|row| row.label == Label::default());
+        rows.iter()
+            .for_each(|row| file_label.merge(row.label.clone()));
         let mut decision = file_label.decide("tlp", self.defaults)?;
         if is_unlabelled {
-            decision = std::cmp::max_by_key(Label::default().decide("tlp", self.defaults)?, decision, |one| one.tlp);
+            decision = std::cmp::max_by_key(
+                Label::default().decide("tlp", self.defaults)?,
+                decision,
+                |one| one.tlp,
+            );
         }
         let mut builder = DraftBuilder::new(id, AlertKind::Threat, Severity::Unknown, decision.tlp);
-        builder.set_title(if name.is_empty() { "List of indicators" } else { name });
+        builder.set_title(if name.is_empty() {
+            "List of indicators"
+        } else {
+            name
+        });
         if let Some(note) = &decision.note {
             builder.add_note(note);
         }
-        let words =
-            text.lines().filter(|line| is_comment(line)).flat_map(|line| line.split([' ', '\t', ',', ';', '#']));
-        builder.handling.extend(words.filter(|word| word.contains(':')).filter_map(label::parse_pap));
-        for Row { indicator, invalid_time, .. } in rows {
+        let words = text
+            .lines()
+            .filter(|line| is_comment(line))
+            .flat_map(|line| line.split([' ', '\t', ',', ';', '#']));
+        builder.handling.extend(
+            words
+                .filter(|word| word.contains(':'))
+                .filter_map(label::parse_pap),
+        );
+        for Row {
+            indicator,
+            invalid_time,
+            ..
+        } in rows
+        {
             if let Some(time) = invalid_time {
-                builder.reject_indicator(&format!("validity is not a time such as 2026-01-31T00:00:00Z: {time:?}"));
+                builder.reject_indicator(&format!(
+                    "validity is not a time such as 2026-01-31T00:00:00Z: {time:?}"
+                ));
                 continue;
             }
-            match indicator.value.as_deref().filter(|_| indicator.kind.is_empty()).and_then(Observable::detect) {
+            match indicator
+                .value
+                .as_deref()
+                .filter(|_| indicator.kind.is_empty())
+                .and_then(Observable::detect)
+            {
                 Some(Observable::Domain(name)) if !has_known_suffix(&name) => {
-                    builder.reject_indicator(&format!("value has an unknown top-level domain: {name:?}"));
+                    builder.reject_indicator(&format!(
+                        "value has an unknown top-level domain: {name:?}"
+                    ));
                 }
                 _ => builder.add_indicator(indicator),
             }
@@ -86,7 +136,9 @@ impl Reader<'_> {
         // An empty or garbled download must not remove the indicators of the previous import.
         if !builder.has_indicators() {
             let remedy = "write one indicator per line, or give the table a column named `value`";
-            return Err(ImportProblem::new("", "the file has no valid indicator").with_remedy(remedy));
+            return Err(
+                ImportProblem::new("", "the file has no valid indicator").with_remedy(remedy)
+            );
         }
         Ok(builder)
     }
@@ -95,14 +147,34 @@ impl Reader<'_> {
 /// Detects a list or table from its first lines.
 pub(super) fn detect(head: &str) -> Option<Format> {
     let lines = || data_lines(head).take(DETECT_LINES);
-    let cells = |line: &'_ str| Vec::from_iter(line.split([',', ';', '\t']).map(|cell| cell.replace('"', "")));
+    let cells = |line: &'_ str| {
+        Vec::from_iter(
+            line.split([',', ';', '\t'])
+                .map(|cell| cell.replace('"', "")),
+        )
+    };
     let first = cells(lines().next()?);
-    if !first.iter().any(|cell| is_value(cell)) && first.iter().any(|cell| Column::of(cell).has_values()) {
+    if !first.iter().any(|cell| is_value(cell))
+        && first.iter().any(|cell| Column::of(cell).has_values())
+    {
         return Some(Format::Csv);
     }
-    let listed = lines().filter(|line| list_row(line).indicator.value.is_some_and(|value| is_value(&value))).count();
-    let tabulated = lines().filter(|line| cells(line).iter().any(|cell| is_value(cell))).count();
-    (listed + tabulated > 0).then_some(if listed >= tabulated { Format::List } else { Format::Csv })
+    let listed = lines()
+        .filter(|line| {
+            list_row(line)
+                .indicator
+                .value
+                .is_some_and(|value| is_value(&value))
+        })
+        .count();
+    let tabulated = lines()
+        .filter(|line| cells(line).iter().any(|cell| is_value(cell)))
+        .count();
+    (listed + tabulated > 0).then_some(if listed >= tabulated {
+        Format::List
+    } else {
+        Format::Csv
+    })
 }
 
 #[derive(Clone, Default)]
@@ -115,28 +187,42 @@ struct Row {
 
 impl Row {
     fn set_comment(&mut self, text: &str) {
-        self.label.merge(Label::from_tlp(label::find_tlp_in_text(text)));
+        self.label
+            .merge(Label::from_tlp(label::find_tlp_in_text(text)));
         self.indicator.comment = self.indicator.comment.take().or_else(|| comment(text));
     }
 }
 
 fn is_value(text: &str) -> bool {
-    Indicator { value: Some(text.to_owned()), ..Indicator::default() }.normalize().is_ok()
+    Indicator {
+        value: Some(text.to_owned()),
+        ..Indicator::default()
+    }
+    .normalize()
+    .is_ok()
 }
 
 fn is_comment(line: &str) -> bool {
     let line = line.trim();
-    line.starts_with('#') || line.starts_with("; ") || line.starts_with("//") || label::parse_tlp_text(line).is_some()
+    line.starts_with('#')
+        || line.starts_with("; ")
+        || line.starts_with("//")
+        || label::parse_tlp_text(line).is_some()
 }
 
 fn data_lines(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().filter(|line| !line.trim().is_empty() && !is_comment(line))
+    text.lines()
+        .filter(|line| !line.trim().is_empty() && !is_comment(line))
 }
 
 /// Parses a value with an optional comment, or a line of a hosts file.
 fn list_row(line: &str) -> Row {
     let is_mark = |(at, _): &(usize, &str)| line[..*at].ends_with(char::is_whitespace);
-    let (value, rest) = line.split_at(line.match_indices(['#', ';']).find(is_mark).map_or(line.len(), |(at, _)| at));
+    let (value, rest) = line.split_at(
+        line.match_indices(['#', ';'])
+            .find(is_mark)
+            .map_or(line.len(), |(at, _)| at),
+    );
     let value = match value.trim().split_once(char::is_whitespace) {
         Some(("0.0.0.0" | "127.0.0.1", name)) => name,
         _ => value,
@@ -167,8 +253,13 @@ enum Column {
 
 impl Column {
     fn of(heading: &str) -> Column {
-        match heading.to_ascii_lowercase().replace([' ', '-', '_'], "").as_str() {
-            "value" | "indicator" | "indicatorvalue" | "ioc" | "iocvalue" | "observable" | "hash" => Column::Value,
+        match heading
+            .to_ascii_lowercase()
+            .replace([' ', '-', '_'], "")
+            .as_str()
+        {
+            "value" | "indicator" | "indicatorvalue" | "ioc" | "iocvalue" | "observable"
+            | "hash" => Column::Value,
             "type" | "indicatortype" | "ioctype" | "kind" => Column::Type,
             "pattern" => Column::Pattern,
             "comment" | "context" | "description" | "note" | "notes" => Column::Comment,
@@ -200,27 +291,58 @@ impl Column {
 
 /// Reads the rows of a table, stopping once there are too many.
 fn table_rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
-    let Some(first) = data_lines(text).next() else { return Ok(Vec::new()) };
-    let delimiter = DELIMITERS.into_iter().max_by_key(|mark| first.bytes().filter(|byte| byte == mark).count());
-    let delimiter = delimiter.filter(|mark| first.as_bytes().contains(mark)).unwrap_or(b',');
-    let start: usize =
-        text.split_inclusive('\n').take_while(|line| data_lines(line).next().is_none()).map(str::len).sum();
+    let Some(first) = data_lines(text).next() else {
+        return Ok(Vec::new());
+    };
+    let delimiter = DELIMITERS
+        .into_iter()
+        .max_by_key(|mark| first.bytes().filter(|byte| byte == mark).count());
+    let delimiter = delimiter
+        .filter(|mark| first.as_bytes().contains(mark))
+        .unwrap_or(b',');
+    let start: usize = text
+        .split_inclusive('\n')
+        .take_while(|line| data_lines(line).next().is_none())
+        .map(str::len)
+        .sum();
     let mut builder = csv::ReaderBuilder::new();
-    builder.delimiter(delimiter).has_headers(false).flexible(true).trim(csv::Trim::All).comment(Some(b'#'));
+    builder
+        .delimiter(delimiter)
+        .has_headers(false)
+        .flexible(true)
+        .trim(csv::Trim::All)
+        .comment(Some(b'#'));
     let (mut header, mut rows) = (None, Vec::new());
-    for (index, record) in builder.from_reader(&text.as_bytes()[start..]).into_records().enumerate() {
-        let record = record.map_err(|error| ImportProblem::new("", format!("invalid CSV: {error}")))?;
-        if index == 0 && !record.iter().any(is_value) && record.iter().any(|cell| Column::of(cell).has_values()) {
+    for (index, record) in builder
+        .from_reader(&text.as_bytes()[start..])
+        .into_records()
+        .enumerate()
+    {
+        let record =
+            record.map_err(|error| ImportProblem::new("", format!("invalid CSV: {error}")))?;
+        if index == 0
+            && !record.iter().any(is_value)
+            && record.iter().any(|cell| Column::of(cell).has_values())
+        {
             header = Some(Vec::from_iter(record.iter().map(Column::of)));
         } else if let Some(columns) = &header {
             add_rows(columns, &record, &mut rows);
         } else {
             let mut columns = Vec::from_iter(record.iter().map(Column::guess));
             // Only the first value is the indicator. Without a valid one, report the first cell that could be it.
-            let value =
-                [Column::Value, Column::Comment].iter().find_map(|kind| columns.iter().position(|one| one == kind));
-            for (index, column) in columns.iter_mut().enumerate().filter(|(_, column)| **column != Column::Type) {
-                *column = if Some(index) == value { Column::Value } else { Column::Comment };
+            let value = [Column::Value, Column::Comment]
+                .iter()
+                .find_map(|kind| columns.iter().position(|one| one == kind));
+            for (index, column) in columns
+                .iter_mut()
+                .enumerate()
+                .filter(|(_, column)| **column != Column::Type)
+            {
+                *column = if Some(index) == value {
+                    Column::Value
+                } else {
+                    Column::Comment
+                };
             }
             add_rows(&columns, &record, &mut rows);
         }
@@ -233,7 +355,12 @@ fn table_rows(text: &str) -> Result<Vec<Row>, ImportProblem> {
 
 /// Appends the indicator in a record's value column or, if there is no such column, those in its typed columns.
 fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>) {
-    let cells = || record.iter().zip(columns).filter(|(cell, _)| !cell.is_empty());
+    let cells = || {
+        record
+            .iter()
+            .zip(columns)
+            .filter(|(cell, _)| !cell.is_empty())
+    };
     let mut row = Row::default();
     for (cell, column) in cells() {
         let item = &mut row.indicator;
@@ -241,7 +368,12 @@ fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>)
             Column::Value => drop(item.value.get_or_insert_with(|| cell.to_owned())),
             Column::Type => item.kind = Vec::from_iter(cell.split_whitespace()).join("-"),
             Column::Pattern => item.pattern = Some(cell.to_owned()),
-            Column::ToIds => item.to_ids = Some(matches!(&*cell.to_ascii_lowercase(), "1" | "true" | "yes" | "y")),
+            Column::ToIds => {
+                item.to_ids = Some(matches!(
+                    &*cell.to_ascii_lowercase(),
+                    "1" | "true" | "yes" | "y"
+                ))
+            }
             Column::FirstSeen => item.first_seen = timestamps::parse(cell),
             Column::LastSeen => item.last_seen = timestamps::parse(cell),
             Column::ValidFrom | Column::ValidUntil if timestamps::parse(cell).is_none() => {
@@ -256,9 +388,18 @@ fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>)
     }
     if !columns.contains(&Column::Value) {
         for (cell, column) in cells() {
-            let Column::Typed(kind) = column else { continue };
-            let indicator = Indicator { kind: kind.clone(), value: Some(cell.to_owned()), ..row.indicator.clone() };
-            rows.push(Row { indicator, ..row.clone() });
+            let Column::Typed(kind) = column else {
+                continue;
+            };
+            let indicator = Indicator {
+                kind: kind.clone(),
+                value: Some(cell.to_owned()),
+                ..row.indicator.clone()
+            };
+            rows.push(Row {
+                indicator,
+                ..row.clone()
+            });
             if rows.len() > INDICATORS_TOTAL_MAX {
                 return;
             }
@@ -266,7 +407,9 @@ fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>)
     } else if row.indicator.value.is_some() || row.indicator.pattern.is_some() {
         // Many tables have a category such as "C2" as the type. The value then determines the real one.
         let item = &mut row.indicator;
-        if !item.has_known_type() && !patterns::is_indicator(&item.kind) && item.value.as_deref().is_some_and(is_value)
+        if !item.has_known_type()
+            && !patterns::is_indicator(&item.kind)
+            && item.value.as_deref().is_some_and(is_value)
         {
             item.kind.clear();
         }

@@ -36,7 +36,8 @@ use crate::import::misp::entries::{Entry, Event};
 use crate::import::misp::tags::Tags;
 use crate::import::text::{excerpt, push_paragraph};
 use crate::import::{
-    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause, count,
+    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause,
+    count,
 };
 
 /// Key under which local tags are counted in [`crate::Importer::skipped`].
@@ -46,8 +47,14 @@ const LOCAL_TAG: &str = "local tag";
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<'a> {
     let document = Items::from_list_or_single(bytes, "response");
     let end_location = ItemLocation::Item(document.items.len() + 1);
-    let end = document.problem("response").map(|problem| Imported::rejected(end_location, problem));
-    Reader { entries: entries::group(&document.items).into_iter(), trailing_problem: end, defaults }
+    let end = document
+        .problem("response")
+        .map(|problem| Imported::rejected(end_location, problem));
+    Reader {
+        entries: entries::group(&document.items).into_iter(),
+        trailing_problem: end,
+        defaults,
+    }
 }
 
 /// Reader that yields one item per MISP event.
@@ -61,29 +68,45 @@ pub(crate) struct Reader<'a> {
 impl FormatReader for Reader<'_> {
     fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
         let (location, event) = loop {
-            let Some((location, entry)) = self.entries.next() else { return self.trailing_problem.take() };
-            match entry.into_event().map(|event| returned::without_own_content(event, self.defaults)).transpose() {
+            let Some((location, entry)) = self.entries.next() else {
+                return self.trailing_problem.take();
+            };
+            match entry
+                .into_event()
+                .map(|event| returned::without_own_content(event, self.defaults))
+                .transpose()
+            {
                 Some(event) => break (location, event),
                 None => count(skipped, OWN_ALERT, 1),
             }
         };
-        Some(match event.and_then(|event| Ok((event_id(&event)?, event))) {
-            Ok((external_id, event)) if !self.defaults.include_unpublished && event.is_unpublished() => {
-                let problem = ImportProblem::new("published", "the event has not been published at its source")
+        Some(
+            match event.and_then(|event| Ok((event_id(&event)?, event))) {
+                Ok((external_id, event))
+                    if !self.defaults.include_unpublished && event.is_unpublished() =>
+                {
+                    let problem = ImportProblem::new("published", "the event has not been published at its source")
                     .caused_by(ProblemCause::Unpublished)
                     .with_remedy("publish the event in MISP, or use --include-unpublished if its author agrees");
-                Imported::new(location, external_id, event.modified(), Err(problem))
-            }
-            Ok((external_id, event)) if event.tags().vatra_value("status") == Some("cancelled") => {
-                Imported::withdrawn(location, external_id, event.modified(), None)
-            }
-            Ok((external_id, event)) => {
-                let builder = build(&event, &external_id, self.defaults, skipped);
-                let imported = Imported::built(location, external_id, builder, self.defaults, skipped);
-                Imported { source_modified: event.modified(), ..imported }
-            }
-            Err(problem) => Imported::rejected(location, problem),
-        })
+                    Imported::new(location, external_id, event.modified(), Err(problem))
+                }
+                Ok((external_id, event))
+                    if event.tags().vatra_value("status") == Some("cancelled") =>
+                {
+                    Imported::withdrawn(location, external_id, event.modified(), None)
+                }
+                Ok((external_id, event)) => {
+                    let builder = build(&event, &external_id, self.defaults, skipped);
+                    let imported =
+                        Imported::built(location, external_id, builder, self.defaults, skipped);
+                    Imported {
+                        source_modified: event.modified(),
+                        ..imported
+                    }
+                }
+                Err(problem) => Imported::rejected(location, problem),
+            },
+        )
     }
 }
 
@@ -94,9 +117,15 @@ fn event_id(event: &Event<'_>) -> Result<String, ImportProblem> {
     };
     let uuid = uuid.to_ascii_lowercase();
     if !is_uuid(&uuid) {
-        return Err(ImportProblem::new("uuid", format!("is not a UUID: {:?}", excerpt(&uuid))));
+        return Err(ImportProblem::new(
+            "uuid",
+            format!("is not a UUID: {:?}", excerpt(&uuid)),
+        ));
     }
-    Ok(format!("misp:{uuid}{}", if event.is_selection { "/selection" } else { "" }))
+    Ok(format!(
+        "misp:{uuid}{}",
+        if event.is_selection { "/selection" } else { "" }
+    ))
 }
 
 pub(crate) fn is_uuid(text: &str) -> bool {
@@ -128,20 +157,44 @@ fn build(
     if !minimum.is_open() {
         label.merge(minimum);
     }
-    let decision = label.decide("Tag", defaults).map_err(|problem| match problem.cause {
-        ProblemCause::Unlabelled if event.is_selection => {
-            let detail = format!("{}; attribute search results do not include event tags", problem.detail);
-            ImportProblem { detail, ..problem }
-        }
-        _ => problem,
-    })?;
-    let severity = tags.vatra_value("severity").and_then(Severity::find).unwrap_or_else(|| severity(event));
-    let mut builder = DraftBuilder::new(external_id, tags.kind.unwrap_or(AlertKind::Threat), severity, decision.tlp);
+    let decision = label
+        .decide("Tag", defaults)
+        .map_err(|problem| match problem.cause {
+            ProblemCause::Unlabelled if event.is_selection => {
+                let detail = format!(
+                    "{}; attribute search results do not include event tags",
+                    problem.detail
+                );
+                ImportProblem { detail, ..problem }
+            }
+            _ => problem,
+        })?;
+    let severity = tags
+        .vatra_value("severity")
+        .and_then(Severity::find)
+        .unwrap_or_else(|| severity(event));
+    let mut builder = DraftBuilder::new(
+        external_id,
+        tags.kind.unwrap_or(AlertKind::Threat),
+        severity,
+        decision.tlp,
+    );
     builder.raise_tlp(open_minimum.unwrap_or(decision.tlp));
     count(skipped, LOCAL_TAG, Tags::parse(&event.fields).local.len());
-    let uuid = event.fields.text("uuid").unwrap_or_default().to_ascii_lowercase();
-    let title = event.fields.text("info").unwrap_or_else(|| format!("MISP event {uuid}").into());
-    builder.set_title(if event.is_returned { returned::without_status(&title) } else { &title });
+    let uuid = event
+        .fields
+        .text("uuid")
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let title = event
+        .fields
+        .text("info")
+        .unwrap_or_else(|| format!("MISP event {uuid}").into());
+    builder.set_title(if event.is_returned {
+        returned::without_status(&title)
+    } else {
+        &title
+    });
     if let Some(note) = &decision.note {
         builder.add_note(note);
     }
@@ -155,7 +208,10 @@ fn build(
     }
     // Each pull of our feed sets these times, so importing them would cause another revision and another pull.
     if !event.is_returned {
-        builder.effective = event.fields.time("publish_timestamp").or_else(|| event.fields.time("timestamp"));
+        builder.effective = event
+            .fields
+            .time("publish_timestamp")
+            .or_else(|| event.fields.time("timestamp"));
     }
     builder.onset = event.fields.time("date");
     add_reports(&mut builder, event, defaults, skipped);
@@ -189,7 +245,9 @@ fn add_reports(
             unreadable += 1;
             continue;
         };
-        if report.is_true("deleted") || (event.is_returned && returned::is_own_report(&report, defaults)) {
+        if report.is_true("deleted")
+            || (event.is_returned && returned::is_own_report(&report, defaults))
+        {
             continue;
         }
         if !admit(builder, &part_label(&report, defaults, skipped), defaults) {
@@ -203,7 +261,10 @@ fn add_reports(
             push_paragraph(&mut builder.body, &content);
         }
     }
-    builder.add_count_note(restricted, "event reports with a stricter distribution were left out.");
+    builder.add_count_note(
+        restricted,
+        "event reports with a stricter distribution were left out.",
+    );
     builder.add_count_note(unreadable, "event reports could not be read.");
 }
 
@@ -214,10 +275,18 @@ fn add_analyst_notes(
     defaults: &ImportDefaults,
     skipped: &mut BTreeMap<String, usize>,
 ) {
-    let notes = event.fields.objects("Note").into_iter().map(|note| (note.text("note").unwrap_or_default(), note));
+    let notes = event
+        .fields
+        .objects("Note")
+        .into_iter()
+        .map(|note| (note.text("note").unwrap_or_default(), note));
     let opinions = event.fields.objects("Opinion").into_iter().map(|opinion| {
         let (value, comment) = (opinion.text("opinion"), opinion.text("comment"));
-        let text = format!("Opinion, 0 to 100: {}. {}", value.unwrap_or_default(), comment.unwrap_or_default());
+        let text = format!(
+            "Opinion, 0 to 100: {}. {}",
+            value.unwrap_or_default(),
+            comment.unwrap_or_default()
+        );
         (text.into(), opinion)
     });
     let mut omitted = 0;
@@ -229,7 +298,10 @@ fn add_analyst_notes(
             _ => omitted += 1,
         }
     }
-    builder.add_count_note(omitted, "notes without a time or with a stricter distribution were left out.");
+    builder.add_count_note(
+        omitted,
+        "notes without a time or with a stricter distribution were left out.",
+    );
 }
 
 fn add_provenance(builder: &mut DraftBuilder, event: &Event<'_>, uuid: &str) {
@@ -238,9 +310,16 @@ fn add_provenance(builder: &mut DraftBuilder, event: &Event<'_>, uuid: &str) {
         id: Some(uuid.to_owned()),
         ..Reference::default()
     });
-    let org = event.fields.object("Orgc").text("name").map(|name| format!(" of {name}")).unwrap_or_default();
+    let org = event
+        .fields
+        .object("Orgc")
+        .text("name")
+        .map(|name| format!(" of {name}"))
+        .unwrap_or_default();
     match event.is_selection {
-        true => builder.add_note(&format!("Excerpt of MISP event {uuid}{org}, which may contain more.")),
+        true => builder.add_note(&format!(
+            "Excerpt of MISP event {uuid}{org}, which may contain more."
+        )),
         false => builder.add_note(&format!("Imported from MISP event {uuid}{org}.")),
     }
     if let Some(extended) = event.fields.text("extends_uuid") {
@@ -255,13 +334,25 @@ fn earlier(a: Option<WallMs>, b: Option<WallMs>) -> Option<WallMs> {
 
 /// Returns the restrictions of a part of an event, derived from its tags, distribution and comment. Counts the part's
 /// local tags in `skipped`.
-fn part_label(part: &Fields<'_>, defaults: &ImportDefaults, skipped: &mut BTreeMap<String, usize>) -> Label {
-    let Tags { label, local_label, local, .. } = Tags::parse(part);
+fn part_label(
+    part: &Fields<'_>,
+    defaults: &ImportDefaults,
+    skipped: &mut BTreeMap<String, usize>,
+) -> Label {
+    let Tags {
+        label,
+        local_label,
+        local,
+        ..
+    } = Tags::parse(part);
     let mut label = label.without_accepted(defaults);
     count(skipped, LOCAL_TAG, local.len());
     label.merge(local_label);
     label.merge(Label::from_tlp_properties(part));
-    label.merge(Label::from_tlp(part.text("comment").and_then(|comment| label::parse_tlp_text(&comment))));
+    label.merge(Label::from_tlp(
+        part.text("comment")
+            .and_then(|comment| label::parse_tlp_text(&comment)),
+    ));
     label.is_restricted |= has_restricted_distribution(part);
     label
 }
@@ -279,11 +370,20 @@ fn admit(builder: &mut DraftBuilder, label: &Label, defaults: &ImportDefaults) -
 /// Returns whether an event or part is restricted to its own organisation (distribution 0) or a sharing group (4). An
 /// unrecognised distribution also counts as restricted.
 fn has_restricted_distribution(part: &Fields<'_>) -> bool {
-    let mut distributions = part.all("distribution").filter(|value| value.get() != "\"\"").peekable();
+    let mut distributions = part
+        .all("distribution")
+        .filter(|value| value.get() != "\"\"")
+        .peekable();
     if distributions.peek().is_none() {
-        return part.get("SharingGroup").is_some_and(|group| group.get() != "[]")
+        return part
+            .get("SharingGroup")
+            .is_some_and(|group| group.get() != "[]")
             || part.number("sharing_group_id").is_some_and(|id| id != 0);
     }
-    distributions
-        .any(|value| !matches!(scalar(value).and_then(|text| crate::import::json::number(&text)), Some(1..=3 | 5)))
+    distributions.any(|value| {
+        !matches!(
+            scalar(value).and_then(|text| crate::import::json::number(&text)),
+            Some(1..=3 | 5)
+        )
+    })
 }

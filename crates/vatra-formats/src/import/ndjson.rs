@@ -14,10 +14,14 @@ pub const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 ///
 /// A line without an `external_id` gets `line:` followed by the first 32 hexadecimal digits of its SHA-256 hash, which
 /// makes importing it idempotent. To create two identical alerts, give them explicit IDs.
-pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> impl Iterator<Item = Imported> + 'a {
+pub(crate) fn read<'a>(
+    bytes: &'a [u8],
+    defaults: &'a ImportDefaults,
+) -> impl Iterator<Item = Imported> + 'a {
     let lines = bytes.split(|&byte| byte == b'\n').enumerate();
-    let alerts =
-        lines.map(|(index, line)| (ItemLocation::Line(index + 1), line.trim_ascii())).filter(|(_, l)| !l.is_empty());
+    let alerts = lines
+        .map(|(index, line)| (ItemLocation::Line(index + 1), line.trim_ascii()))
+        .filter(|(_, l)| !l.is_empty());
     alerts.enumerate().take(ITEMS_MAX + 1).map(move |(index, (location, line))| {
         if index == ITEMS_MAX {
             let detail =
@@ -36,18 +40,35 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> impl It
 
 fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
     if line.len() > LINE_BYTES_MAX {
-        let detail = format!("the line has {} bytes, the limit is {LINE_BYTES_MAX}", line.len());
+        let detail = format!(
+            "the line has {} bytes, the limit is {LINE_BYTES_MAX}",
+            line.len()
+        );
         return Err(ImportProblem::new("", detail));
     }
     if let Err(error) = std::str::from_utf8(line) {
-        return Err(ImportProblem::new("", format!("invalid UTF-8 at byte {} of the line", error.valid_up_to() + 1)));
+        return Err(ImportProblem::new(
+            "",
+            format!(
+                "invalid UTF-8 at byte {} of the line",
+                error.valid_up_to() + 1
+            ),
+        ));
     }
     if json::is_too_deep(line) {
-        return Err(ImportProblem::new("", format!("JSON is nested deeper than {NESTING_MAX} levels")));
+        return Err(ImportProblem::new(
+            "",
+            format!("JSON is nested deeper than {NESTING_MAX} levels"),
+        ));
     }
     let read = vatra_model::draft::json::parse(line, &[]).and_then(|mut draft: AlertDraft| {
         // A line must not override the audience that the operator specified for the import.
-        if draft.audience.as_ref().zip(defaults.audience.as_ref()).is_some_and(|(own, given)| own != given) {
+        if draft
+            .audience
+            .as_ref()
+            .zip(defaults.audience.as_ref())
+            .is_some_and(|(own, given)| own != given)
+        {
             return Err(DraftError::new(
                 "audience",
                 "differs from the audience specified for the whole file",
@@ -59,7 +80,10 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
         draft.check().map(|()| draft)
     });
     let mut draft = read.map_err(|error| {
-        ImportProblem::new(excerpt(&error.field), format!("{}; {}", escape_message(&error.problem), error.remedy))
+        ImportProblem::new(
+            excerpt(&error.field),
+            format!("{}; {}", escape_message(&error.problem), error.remedy),
+        )
     })?;
     draft.class = draft.class.or(defaults.class);
     if draft.writers.is_empty() {
@@ -73,10 +97,21 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
 
 /// Escapes control characters and truncates `text` to 512 characters.
 fn escape_message(text: &str) -> String {
-    text.chars().take(512).flat_map(|c| if c.is_control() { c.escape_debug().collect() } else { vec![c] }).collect()
+    text.chars()
+        .take(512)
+        .flat_map(|c| {
+            if c.is_control() {
+                c.escape_debug().collect()
+            } else {
+                vec![c]
+            }
+        })
+        .collect()
 }
 
 fn derived_id(line: &[u8]) -> String {
     let hash = Sha256::digest(line);
-    hash[..16].iter().fold("line:".to_owned(), |id, byte| format!("{id}{byte:02x}"))
+    hash[..16]
+        .iter()
+        .fold("line:".to_owned(), |id, byte| format!("{id}{byte:02x}"))
 }

@@ -13,7 +13,11 @@ use crate::import::builder::{BODY_BYTES_MAX, INSTRUCTION_BYTES_MAX};
 use crate::import::text::{push_paragraph, truncate};
 
 /// Headings of the lists that importers append to a body, in order.
-const HEADINGS: [&str; 3] = ["Related objects:", "Descriptions from the source:", "Remarks on indicators:"];
+const HEADINGS: [&str; 3] = [
+    "Related objects:",
+    "Descriptions from the source:",
+    "Remarks on indicators:",
+];
 /// Start of the closing note of a MISP search result, whose text is a selection too.
 const EXCERPT: &str = "Excerpt of MISP event ";
 
@@ -22,18 +26,32 @@ const EXCERPT: &str = "Excerpt of MISP event ";
 ///
 /// Does nothing unless an importer wrote the draft's body. The texts stay within the limits of an import.
 pub fn merge_partial(ops: &mut Vec<Op>, alert: &AlertView) {
-    let Some(body) = text_of(ops, "body") else { return };
-    let Some(new) = Body::parse(&body) else { return };
+    let Some(body) = text_of(ops, "body") else {
+        return;
+    };
+    let Some(new) = Body::parse(&body) else {
+        return;
+    };
     if let Some(old) = alert.body.as_deref().and_then(Body::parse) {
         replace_text(ops, "body", alert.body.as_deref(), &old.merged(&new));
     }
-    if let (Some(mut merged), Some(old)) = (text_of(ops, "instruction"), alert.instruction.as_deref()) {
+    if let (Some(mut merged), Some(old)) =
+        (text_of(ops, "instruction"), alert.instruction.as_deref())
+    {
         if old.contains(&merged) {
             merged.clear();
         }
-        let kept = Vec::from_iter(old.split("\n\n").filter(|paragraph| !merged.contains(paragraph)));
+        let kept = Vec::from_iter(
+            old.split("\n\n")
+                .filter(|paragraph| !merged.contains(paragraph)),
+        );
         push_paragraph(&mut merged, &kept.join("\n\n"));
-        replace_text(ops, "instruction", Some(old), &truncate(merged, INSTRUCTION_BYTES_MAX));
+        replace_text(
+            ops,
+            "instruction",
+            Some(old),
+            &truncate(merged, INSTRUCTION_BYTES_MAX),
+        );
     }
     // This is the fallback for an item that names no sector.
     let fallback = Sector::DigitalInfrastructure.as_str();
@@ -42,7 +60,10 @@ pub fn merge_partial(ops: &mut Vec<Op>, alert: &AlertView) {
 
 fn text_of(ops: &[Op], name: &str) -> Option<String> {
     ops.iter().find_map(|op| match op {
-        Op::Set { field, value: Value::Text(text) } if field == name => Some(text.clone()),
+        Op::Set {
+            field,
+            value: Value::Text(text),
+        } if field == name => Some(text.clone()),
         _ => None,
     })
 }
@@ -51,7 +72,10 @@ fn text_of(ops: &[Op], name: &str) -> Option<String> {
 fn replace_text(ops: &mut Vec<Op>, name: &str, current: Option<&str>, text: &str) {
     ops.retain(|op| !matches!(op, Op::Set { field, .. } if field == name));
     if current != Some(text) {
-        ops.push(Op::Set { field: name.to_owned(), value: Value::Text(text.to_owned()) });
+        ops.push(Op::Set {
+            field: name.to_owned(),
+            value: Value::Text(text.to_owned()),
+        });
     }
 }
 
@@ -73,7 +97,9 @@ impl<'a> Body<'a> {
                 (text, *list) = (before.trim_end(), lines);
             }
         }
-        let is_imported = notes.lines().any(|line| line.starts_with("Imported from ") || line.starts_with(EXCERPT));
+        let is_imported = notes
+            .lines()
+            .any(|line| line.starts_with("Imported from ") || line.starts_with(EXCERPT));
         is_imported.then_some(Body { text, lists, notes })
     }
 
@@ -92,8 +118,14 @@ impl<'a> Body<'a> {
             }
         }
         // The counts in the new notes describe the partial input, not the alert.
-        let added = new.notes.lines().filter(|line| !line.starts_with(|c: char| c.is_ascii_digit()));
-        let notes = truncate(union(self.notes.lines().chain(added)).join("\n"), BODY_BYTES_MAX / 4);
+        let added = new
+            .notes
+            .lines()
+            .filter(|line| !line.starts_with(|c: char| c.is_ascii_digit()));
+        let notes = truncate(
+            union(self.notes.lines().chain(added)).join("\n"),
+            BODY_BYTES_MAX / 4,
+        );
         let mut body = truncate(body, BODY_BYTES_MAX - notes.len());
         push_paragraph(&mut body, &notes);
         body
@@ -103,7 +135,9 @@ impl<'a> Body<'a> {
 /// Returns the distinct non-empty `parts` in order.
 fn union<'a>(parts: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let mut seen = BTreeSet::new();
-    parts.filter(|part| !part.is_empty() && seen.insert(*part)).collect()
+    parts
+        .filter(|part| !part.is_empty() && seen.insert(*part))
+        .collect()
 }
 
 #[cfg(test)]
@@ -111,29 +145,44 @@ mod tests {
     use super::*;
     use crate::export::fixtures::Fixture;
 
-    const OLD: &str = "Old text.\n\nRelated objects:\n\n- malware: A\n\nImported from STIX report--1.";
+    const OLD: &str =
+        "Old text.\n\nRelated objects:\n\n- malware: A\n\nImported from STIX report--1.";
 
     fn merged(texts: &[(&str, &str)]) -> Vec<Op> {
         let (body, instruction) = (Some(OLD.to_owned()), Some("Patch.\n\nIsolate.".to_owned()));
         let mut ops = sets(texts);
-        merge_partial(&mut ops, &AlertView { body, instruction, ..Fixture::active().alert });
+        merge_partial(
+            &mut ops,
+            &AlertView {
+                body,
+                instruction,
+                ..Fixture::active().alert
+            },
+        );
         ops
     }
 
     fn sets(texts: &[(&str, &str)]) -> Vec<Op> {
-        let set = |(field, text): &(&str, &str)| Op::Set { field: (*field).into(), value: Value::Text((*text).into()) };
+        let set = |(field, text): &(&str, &str)| Op::Set {
+            field: (*field).into(),
+            value: Value::Text((*text).into()),
+        };
         texts.iter().map(set).collect()
     }
 
     #[test]
     fn unmentioned_sections_are_kept() {
-        let notes = "2 objects that it refers to are not in the bundle.\nImported from STIX report--1.";
+        let notes =
+            "2 objects that it refers to are not in the bundle.\nImported from STIX report--1.";
         assert!(merged(&[("body", notes), ("instruction", "Isolate.")]).is_empty());
         let new = format!("New text.\n\nRelated objects:\n\n- tool: B\n\n{notes}");
         let expected = "New text.\n\nRelated objects:\n\n- malware: A\n- tool: B\n\nImported from STIX report--1.";
         assert_eq!(
             merged(&[("body", &new), ("instruction", "Report.")]),
-            sets(&[("body", expected), ("instruction", "Report.\n\nPatch.\n\nIsolate.")])
+            sets(&[
+                ("body", expected),
+                ("instruction", "Report.\n\nPatch.\n\nIsolate.")
+            ])
         );
     }
 

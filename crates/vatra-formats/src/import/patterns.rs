@@ -7,7 +7,8 @@ use core::net::{Ipv4Addr, Ipv6Addr};
 
 /// Returns whether attributes of the MISP type `kind` are indicators, as opposed to context.
 pub(crate) fn is_indicator(kind: &str) -> bool {
-    INDICATOR_TYPES.binary_search(&kind).is_ok() || (kind.starts_with("filename|") && hash_name(&kind[9..]).is_some())
+    INDICATOR_TYPES.binary_search(&kind).is_ok()
+        || (kind.starts_with("filename|") && hash_name(&kind[9..]).is_some())
 }
 
 /// MISP attribute types that are indicators. Sorted for binary search.
@@ -88,12 +89,22 @@ const INDICATOR_TYPES: &[&str] = &[
 
 /// Returns the STIX pattern for an indicator whose type is a MISP type or a type returned by [`parse_simple_pattern`].
 pub(crate) fn from_observable(kind: &str, value: &str) -> Option<String> {
-    from_misp(if matches!(kind, "ipv4-addr" | "ipv6-addr") { "ip-dst" } else { kind }, value)
+    from_misp(
+        if matches!(kind, "ipv4-addr" | "ipv6-addr") {
+            "ip-dst"
+        } else {
+            kind
+        },
+        value,
+    )
 }
 
 /// Returns the indicator type for a hash algorithm in any spelling, such as `SHA-256`, `sha256` or `SHA_256`.
 pub(crate) fn hash_type(algorithm: &str) -> Option<&'static str> {
-    let letters: String = algorithm.chars().filter(char::is_ascii_alphanumeric).collect();
+    let letters: String = algorithm
+        .chars()
+        .filter(char::is_ascii_alphanumeric)
+        .collect();
     Some(match letters.to_ascii_lowercase().as_str() {
         "md5" => "md5",
         "sha1" => "sha1",
@@ -153,10 +164,16 @@ pub(crate) fn from_misp(kind: &str, value: &str) -> Option<String> {
             ))
         }
         "AS" => {
-            let number: u32 = value.trim_start_matches(['A', 'S', 'a', 's']).parse().ok()?;
+            let number: u32 = value
+                .trim_start_matches(['A', 'S', 'a', 's'])
+                .parse()
+                .ok()?;
             Some(format!("[autonomous-system:number = {number}]"))
         }
-        "user-agent" => equality("network-traffic:extensions.'http-request-ext'.request_header.'User-Agent'", value),
+        "user-agent" => equality(
+            "network-traffic:extensions.'http-request-ext'.request_header.'User-Agent'",
+            value,
+        ),
         "x509-fingerprint-md5" => equality("x509-certificate:hashes.MD5", value),
         "x509-fingerprint-sha1" => equality("x509-certificate:hashes.'SHA-1'", value),
         "x509-fingerprint-sha256" => equality("x509-certificate:hashes.'SHA-256'", value),
@@ -165,7 +182,11 @@ pub(crate) fn from_misp(kind: &str, value: &str) -> Option<String> {
             Some(hash) => {
                 let (name, digest) = split_composite(value)?;
                 let hash = hash_name(hash)?;
-                Some(format!("[file:name = {} AND file:hashes.{hash} = {}]", quote(name), quote(digest)))
+                Some(format!(
+                    "[file:name = {} AND file:hashes.{hash} = {}]",
+                    quote(name),
+                    quote(digest)
+                ))
             }
             None => equality(&format!("file:hashes.{}", hash_name(kind)?), value),
         },
@@ -273,8 +294,16 @@ mod tests {
     #[test]
     fn attribute_patterns_match_misp_stix() {
         let cases = [
-            ("ip-dst", "198.51.100.7", "[ipv4-addr:value = '198.51.100.7']"),
-            ("ip-src", "2001:db8::/32", "[ipv6-addr:value = '2001:db8::/32']"),
+            (
+                "ip-dst",
+                "198.51.100.7",
+                "[ipv4-addr:value = '198.51.100.7']",
+            ),
+            (
+                "ip-src",
+                "2001:db8::/32",
+                "[ipv6-addr:value = '2001:db8::/32']",
+            ),
             (
                 "ip-dst|port",
                 "192.0.2.1|443",
@@ -286,18 +315,29 @@ mod tests {
                 "a.example|192.0.2.1",
                 "[domain-name:value = 'a.example' AND domain-name:resolves_to_refs[*].value = '192.0.2.1']",
             ),
-            ("filename|sha1", "a.exe|00ff", "[file:name = 'a.exe' AND file:hashes.'SHA-1' = '00ff']"),
+            (
+                "filename|sha1",
+                "a.exe|00ff",
+                "[file:name = 'a.exe' AND file:hashes.'SHA-1' = '00ff']",
+            ),
             ("sha256", "ab", "[file:hashes.'SHA-256' = 'ab']"),
             ("filename", r"C:\it's", r"[file:name = 'C:\\it\'s']"),
             ("AS", "AS174", "[autonomous-system:number = 174]"),
         ];
         for (kind, value, pattern) in cases {
-            assert_eq!(from_misp(kind, value).as_deref(), Some(pattern), "{kind} {value}");
+            assert_eq!(
+                from_misp(kind, value).as_deref(),
+                Some(pattern),
+                "{kind} {value}"
+            );
             assert!(is_indicator(kind), "{kind}");
         }
-        for (kind, value) in
-            [("ip-dst", "not an address"), ("ip-dst", "1.2.3.4/99"), ("domain|ip", "a|"), ("text", "x")]
-        {
+        for (kind, value) in [
+            ("ip-dst", "not an address"),
+            ("ip-dst", "1.2.3.4/99"),
+            ("domain|ip", "a|"),
+            ("text", "x"),
+        ] {
             assert_eq!(from_misp(kind, value), None, "{kind} {value}");
         }
         assert!(!is_indicator("comment") && !is_indicator("filename|text"));
@@ -306,10 +346,17 @@ mod tests {
 
     #[test]
     fn simple_patterns_round_trip() {
-        for (kind, value) in [("domain", "a.example"), ("url", "http://a/?b='c'"), ("sha1", "00"), ("filename", r"a\b")]
-        {
+        for (kind, value) in [
+            ("domain", "a.example"),
+            ("url", "http://a/?b='c'"),
+            ("sha1", "00"),
+            ("filename", r"a\b"),
+        ] {
             let pattern = from_misp(kind, value).expect("has a pattern");
-            assert_eq!(parse_simple_pattern(&pattern), Some((kind, value.to_owned())));
+            assert_eq!(
+                parse_simple_pattern(&pattern),
+                Some((kind, value.to_owned()))
+            );
         }
         for pattern in [
             "[a:b = 'c']",

@@ -86,7 +86,10 @@ pub(crate) fn from_dhs_name(name: &str) -> Option<Sector> {
         ("transportation", Sector::Transport),
         ("water and wastewater", Sector::Water),
     ];
-    names.iter().find(|(start, _)| lower.starts_with(start)).map(|(_, sector)| *sector)
+    names
+        .iter()
+        .find(|(start, _)| lower.starts_with(start))
+        .map(|(_, sector)| *sector)
 }
 
 fn galaxy(value: &str) -> Option<Sector> {
@@ -108,7 +111,9 @@ fn galaxy(value: &str) -> Option<Sector> {
         "chemical" => Sector::Chemical,
         "nuclear" | "civil nuclear" => Sector::Nuclear,
         "manufacturing" | "industrial" => Sector::Manufacturing,
-        "academia - university" | "academia" | "education" | "research - innovation" => Sector::Research,
+        "academia - university" | "academia" | "education" | "research - innovation" => {
+            Sector::Research
+        }
         "news - media" | "media" => Sector::Media,
         "post" | "postal" => Sector::Postal,
         _ => return None,
@@ -127,7 +132,9 @@ pub(crate) fn from_stix(word: &str) -> Option<Sector> {
         "financial-services" => Sector::Banking,
         "insurance" => Sector::FinancialMarkets,
         "water" | "dams" => Sector::Water,
-        "government" | "government-national" | "government-local" | "government-regional" => Sector::Government,
+        "government" | "government-national" | "government-local" | "government-regional" => {
+            Sector::Government
+        }
         "government-public-services" => Sector::StateRegistries,
         "elections" => Sector::Elections,
         "emergency-services" | "government-emergency-services" => Sector::CivilDefence,
@@ -149,10 +156,22 @@ mod tests {
     #[test]
     fn sector_tags_map_across_taxonomies() {
         let cases = [
-            ("nis2:impact-sectors-impacted=\"waste-water\"", Some(Sector::Water)),
-            ("dhs-ciip-sectors:DHS-critical-sectors=\"dib\"", Some(Sector::DefenceCivil)),
-            ("eu-nis-sector-and-subsectors:eu-nis-oes=\"digitalinfrastructure\"", Some(Sector::DigitalInfrastructure)),
-            ("misp-galaxy:sector=\"Government, Administration\"", Some(Sector::Government)),
+            (
+                "nis2:impact-sectors-impacted=\"waste-water\"",
+                Some(Sector::Water),
+            ),
+            (
+                "dhs-ciip-sectors:DHS-critical-sectors=\"dib\"",
+                Some(Sector::DefenceCivil),
+            ),
+            (
+                "eu-nis-sector-and-subsectors:eu-nis-oes=\"digitalinfrastructure\"",
+                Some(Sector::DigitalInfrastructure),
+            ),
+            (
+                "misp-galaxy:sector=\"Government, Administration\"",
+                Some(Sector::Government),
+            ),
             ("sector:elections", Some(Sector::Elections)),
             ("vatra:sector=\"space\"", Some(Sector::Space)),
             ("nis2:impact-outlook=\"stable\"", None),

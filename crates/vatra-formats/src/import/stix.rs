@@ -39,28 +39,46 @@ use crate::import::stix::contents::PartCollector;
 use crate::import::stix::loose::Root;
 use crate::import::text::{excerpt, push_paragraph, single_line};
 use crate::import::{
-    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause, count, label, sectors,
+    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause,
+    count, label, sectors,
 };
 
 /// Maximum length of a title derived from a description, in characters.
 const TITLE_CHARS_MAX: usize = 120;
 
 /// Indexes the objects of a file and returns a reader for its alerts.
-pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Box<dyn FormatReader + 'a> {
-    let reject = |problem| Box::new(std::iter::once(Imported::rejected(ItemLocation::File, problem)));
+pub(crate) fn read<'a>(
+    bytes: &'a [u8],
+    defaults: &'a ImportDefaults,
+) -> Box<dyn FormatReader + 'a> {
+    let reject = |problem| {
+        Box::new(std::iter::once(Imported::rejected(
+            ItemLocation::File,
+            problem,
+        )))
+    };
     let document = Items::from_list_or_single(bytes, "objects");
     if let Some(problem) = document.problem("objects") {
         return reject(problem);
     }
-    if let Some(version) = document.head("spec_version").filter(|version| !version.starts_with("2.")) {
-        let detail = format!("unsupported version {}; convert the bundle to STIX 2.1", excerpt(version));
+    if let Some(version) = document
+        .head("spec_version")
+        .filter(|version| !version.starts_with("2."))
+    {
+        let detail = format!(
+            "unsupported version {}; convert the bundle to STIX 2.1",
+            excerpt(version)
+        );
         return reject(ImportProblem::new("spec_version", detail));
     }
     let (bundle, unreadable) = Bundle::new(&document.items, defaults);
-    let (exported, alerts): (Vec<usize>, Vec<usize>) =
-        bundle.alerts().into_iter().partition(|index| bundle.objects[*index].is_exported);
+    let (exported, alerts): (Vec<usize>, Vec<usize>) = bundle
+        .alerts()
+        .into_iter()
+        .partition(|index| bundle.objects[*index].is_exported);
     let alerts = loose::roots(&bundle, &alerts, document.head("id"));
-    let to_rejected = |(item_number, problem)| Imported::rejected(ItemLocation::Item(item_number), problem);
+    let to_rejected =
+        |(item_number, problem)| Imported::rejected(ItemLocation::Item(item_number), problem);
     let unreadable: Vec<Imported> = unreadable.into_iter().map(to_rejected).collect();
     let has_more_pages = document.head("more") == Some("true");
     Box::new(Reader {
@@ -114,7 +132,10 @@ impl FormatReader for Reader<'_> {
         let id = self.bundle.objects[index].id.clone().into_owned();
         if !is_stix_id(&id) {
             let detail = format!("is not a valid STIX ID: {:?}", excerpt(&id));
-            return Some(Imported::rejected(location, ImportProblem::new("id", detail)));
+            return Some(Imported::rejected(
+                location,
+                ImportProblem::new("id", detail),
+            ));
         }
         let modified = self.bundle.modified(index);
         if self.bundle.objects[index].is_revoked {
@@ -123,23 +144,46 @@ impl FormatReader for Reader<'_> {
         }
         let builder = self.build_draft(index, &id);
         let imported = Imported::built(location, id, builder, self.defaults, skipped);
-        Some(Imported { source_modified: imported.source_modified.or(modified), ..imported })
+        Some(Imported {
+            source_modified: imported.source_modified.or(modified),
+            ..imported
+        })
     }
 }
 
 impl Reader<'_> {
     /// Imports two or more loose indicators with the same markings as one alert.
-    fn import_group(&mut self, members: &[usize], id: String, skipped: &mut BTreeMap<String, usize>) -> Imported {
+    fn import_group(
+        &mut self,
+        members: &[usize],
+        id: String,
+        skipped: &mut BTreeMap<String, usize>,
+    ) -> Imported {
         self.consumed.extend(members);
         let location = ItemLocation::Item(self.bundle.objects[members[0]].item_number);
-        if members.iter().all(|index| self.bundle.objects[*index].is_revoked) {
-            let modified = members.iter().filter_map(|index| self.bundle.modified(*index)).max();
+        if members
+            .iter()
+            .all(|index| self.bundle.objects[*index].is_revoked)
+        {
+            let modified = members
+                .iter()
+                .filter_map(|index| self.bundle.modified(*index))
+                .max();
             return Imported::withdrawn(location, id, modified, None);
         }
         let builder = self.bundle.read(members[0]).and_then(|first| {
-            let decision = self.bundle.label(&first).decide("object_marking_refs", self.defaults)?;
-            let mut builder = DraftBuilder::new(&id, AlertKind::Threat, Severity::Unknown, decision.tlp);
-            builder.set_title(self.defaults.file_name.as_deref().unwrap_or("STIX indicators"));
+            let decision = self
+                .bundle
+                .label(&first)
+                .decide("object_marking_refs", self.defaults)?;
+            let mut builder =
+                DraftBuilder::new(&id, AlertKind::Threat, Severity::Unknown, decision.tlp);
+            builder.set_title(
+                self.defaults
+                    .file_name
+                    .as_deref()
+                    .unwrap_or("STIX indicators"),
+            );
             if let Some(note) = &decision.note {
                 builder.add_note(note);
             }
@@ -157,15 +201,30 @@ impl Reader<'_> {
         // Mark the object and its parts as consumed before any check can fail, so that a rejection is reported once and
         // its parts are not also counted as skipped.
         self.consumed.insert(index);
-        let refs = ["object_refs", "created_by_ref"].into_iter().flat_map(|key| object.texts(key));
-        self.consumed.extend(refs.filter_map(|id| self.bundle.find(&id)));
-        if object.texts("labels").iter().any(|label| is_exercise(label)) {
+        let refs = ["object_refs", "created_by_ref"]
+            .into_iter()
+            .flat_map(|key| object.texts(key));
+        self.consumed
+            .extend(refs.filter_map(|id| self.bundle.find(&id)));
+        if object
+            .texts("labels")
+            .iter()
+            .any(|label| is_exercise(label))
+        {
             let problem = ImportProblem::new("labels", "the object belongs to an exercise");
             return Err(problem.caused_by(ProblemCause::Exercise));
         }
         let kind = &*self.bundle.objects[index].kind;
-        let decision = self.bundle.label(&object).decide("object_marking_refs", self.defaults)?;
-        let mut builder = DraftBuilder::new(id, alert_kind(kind, &object), severity(&object), decision.tlp);
+        let decision = self
+            .bundle
+            .label(&object)
+            .decide("object_marking_refs", self.defaults)?;
+        let mut builder = DraftBuilder::new(
+            id,
+            alert_kind(kind, &object),
+            severity(&object),
+            decision.tlp,
+        );
         builder.set_title(&title(kind, &object));
         if let Some(note) = &decision.note {
             builder.add_note(note);
@@ -180,10 +239,14 @@ impl Reader<'_> {
         let mut contents = PartCollector::new(&self.bundle, self.defaults, &mut builder);
         // Only a container lists its parts. The relationships of any other object may be in another file.
         let is_open_ended = !self.bundle.objects[index].is_container && kind != "indicator";
-        contents.is_partial = is_open_ended && (self.is_page || self.bundle.related(index).is_empty());
+        contents.is_partial =
+            is_open_ended && (self.is_page || self.bundle.related(index).is_empty());
         contents.collect(index, &object)?;
         self.consumed.extend(contents.consumed);
-        for marking in marking::ids(&object).iter().filter(|id| self.defaults.accepted_markings.contains(id)) {
+        for marking in marking::ids(&object)
+            .iter()
+            .filter(|id| self.defaults.accepted_markings.contains(id))
+        {
             builder.add_note(&format!("Its importer accepted the marking {marking}."));
         }
         builder.add_note(&format!("Imported from STIX {id}."));
@@ -192,11 +255,20 @@ impl Reader<'_> {
 
     /// Counts the reports of the importing federation, and marks their parts as consumed.
     fn count_exported(&mut self, skipped: &mut BTreeMap<String, usize>) {
-        for &index in self.exported.iter().filter(|index| self.bundle.objects[**index].is_container) {
+        for &index in self
+            .exported
+            .iter()
+            .filter(|index| self.bundle.objects[**index].is_container)
+        {
             count(skipped, OWN_ALERT, 1);
-            let Ok(report) = self.bundle.read(index) else { continue };
-            let refs = ["object_refs", "created_by_ref"].into_iter().flat_map(|key| report.texts(key));
-            self.consumed.extend(refs.filter_map(|id| self.bundle.find(&id)).chain([index]));
+            let Ok(report) = self.bundle.read(index) else {
+                continue;
+            };
+            let refs = ["object_refs", "created_by_ref"]
+                .into_iter()
+                .flat_map(|key| report.texts(key));
+            self.consumed
+                .extend(refs.filter_map(|id| self.bundle.find(&id)).chain([index]));
             self.consumed.extend(self.bundle.annotations(index));
         }
     }
@@ -206,7 +278,11 @@ impl Reader<'_> {
     /// Marking and extension definitions are exempt because they only describe other objects. A relationship counts as
     /// included if both of its endpoints are.
     fn count_skipped(&self, skipped: &mut BTreeMap<String, usize>) {
-        for index in self.bundle.current().filter(|index| !self.consumed.contains(index)) {
+        for index in self
+            .bundle
+            .current()
+            .filter(|index| !self.consumed.contains(index))
+        {
             let kind = &*self.bundle.objects[index].kind;
             let is_included = match kind {
                 "marking-definition" | "extension-definition" => true,
@@ -222,7 +298,9 @@ impl Reader<'_> {
                 _ => false,
             };
             if !is_included {
-                *skipped.entry(single_line(kind, TITLE_CHARS_MAX).text).or_default() += 1;
+                *skipped
+                    .entry(single_line(kind, TITLE_CHARS_MAX).text)
+                    .or_default() += 1;
             }
         }
         if self.has_more_pages {
@@ -234,8 +312,12 @@ impl Reader<'_> {
 /// Returns whether `id` has the form `<type>--<suffix>`. The suffix need not be a UUID, because some producers use
 /// other identifiers.
 fn is_stix_id(id: &str) -> bool {
-    let is_name = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    id.split_once("--").is_some_and(|(kind, rest)| !kind.is_empty() && !rest.is_empty() && is_name(id))
+    let is_name = |text: &str| {
+        text.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+    };
+    id.split_once("--")
+        .is_some_and(|(kind, rest)| !kind.is_empty() && !rest.is_empty() && is_name(id))
 }
 
 fn is_exercise(label: &str) -> bool {
@@ -244,8 +326,10 @@ fn is_exercise(label: &str) -> bool {
 }
 
 fn alert_kind(kind: &str, object: &Fields<'_>) -> AlertKind {
-    if let Some(named) =
-        object.texts("labels").iter().find_map(|label| AlertKind::find(label.strip_prefix("vatra:kind=")?))
+    if let Some(named) = object
+        .texts("labels")
+        .iter()
+        .find_map(|label| AlertKind::find(label.strip_prefix("vatra:kind=")?))
     {
         return named;
     }
@@ -265,10 +349,21 @@ fn alert_kind(kind: &str, object: &Fields<'_>) -> AlertKind {
 /// on incidents, cases and vulnerabilities, directly or in an extension.
 fn severity(object: &Fields<'_>) -> Severity {
     let labels = object.texts("labels");
-    if let Some(named) = labels.iter().filter_map(|label| Severity::find(label.strip_prefix("severity:")?)).max() {
+    if let Some(named) = labels
+        .iter()
+        .filter_map(|label| Severity::find(label.strip_prefix("severity:")?))
+        .max()
+    {
         return named;
     }
-    let word = property(object, &["severity", "x_opencti_severity", "x_opencti_cvss_base_severity"]);
+    let word = property(
+        object,
+        &[
+            "severity",
+            "x_opencti_severity",
+            "x_opencti_cvss_base_severity",
+        ],
+    );
     match word.unwrap_or_default().to_ascii_lowercase().as_str() {
         "critical" | "extreme" => Severity::Extreme,
         "high" | "severe" => Severity::Severe,
@@ -281,9 +376,13 @@ fn severity(object: &Fields<'_>) -> Severity {
 /// Returns the value of the first of `keys` that is set on the object or on one of its extensions.
 fn property(object: &Fields<'_>, keys: &[&str]) -> Option<String> {
     let extensions = object.object("extensions");
-    let extended = extensions.iter().filter_map(|(_, extension)| parse_object(extension));
+    let extended = extensions
+        .iter()
+        .filter_map(|(_, extension)| parse_object(extension));
     let all: Vec<Fields<'_>> = std::iter::once(object.clone()).chain(extended).collect();
-    keys.iter().find_map(|key| all.iter().find_map(|fields| fields.text(key))).map(|text| text.into_owned())
+    keys.iter()
+        .find_map(|key| all.iter().find_map(|fields| fields.text(key)))
+        .map(|text| text.into_owned())
 }
 
 /// Derives a title from the object's name, pattern, description or context, in that order of preference.
@@ -300,16 +399,27 @@ fn title(kind: &str, object: &Fields<'_>) -> String {
 }
 
 fn add_common_properties(builder: &mut DraftBuilder, object: &Fields<'_>) {
-    push_paragraph(&mut builder.body, &object.text("description").unwrap_or_default());
-    push_paragraph(&mut builder.body, &object.text("content").unwrap_or_default());
+    push_paragraph(
+        &mut builder.body,
+        &object.text("description").unwrap_or_default(),
+    );
+    push_paragraph(
+        &mut builder.body,
+        &object.text("content").unwrap_or_default(),
+    );
     if let Some(priority) = property(object, &["priority", "x_opencti_priority"]) {
         push_paragraph(
             &mut builder.body,
-            &format!("Priority at its source: {}.", single_line(&priority, TITLE_CHARS_MAX).text),
+            &format!(
+                "Priority at its source: {}.",
+                single_line(&priority, TITLE_CHARS_MAX).text
+            ),
         );
     }
     builder.lang = object.text("lang").map(|lang| lang.into_owned());
-    builder.confidence = object.number("confidence").filter(|confidence| (0..=100).contains(confidence));
+    builder.confidence = object
+        .number("confidence")
+        .filter(|confidence| (0..=100).contains(confidence));
     let times = ["published", "valid_from", "created"];
     builder.effective = times.iter().find_map(|key| object.time(key));
     builder.onset = object.time("first_seen");
@@ -318,7 +428,10 @@ fn add_common_properties(builder: &mut DraftBuilder, object: &Fields<'_>) {
 }
 
 fn add_labels_and_references(builder: &mut DraftBuilder, object: &Fields<'_>) {
-    for label in ["labels", "report_types", "indicator_types"].iter().flat_map(|key| object.texts(key)) {
+    for label in ["labels", "report_types", "indicator_types"]
+        .iter()
+        .flat_map(|key| object.texts(key))
+    {
         add_label(builder, &label);
     }
     for reference in object.objects("external_references") {

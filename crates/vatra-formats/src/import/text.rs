@@ -14,7 +14,10 @@ const EXCERPT_CHARS_MAX: usize = 80;
 pub(crate) fn single_line(text: &str, chars_max: usize) -> Line {
     let mut out = String::new();
     let mut chars = 0;
-    for word in text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty()) {
+    for word in text
+        .split(|c: char| c.is_whitespace() || c.is_control())
+        .filter(|word| !word.is_empty())
+    {
         let gap = usize::from(chars > 0);
         if gap == 1 {
             out.push(' ');
@@ -22,13 +25,19 @@ pub(crate) fn single_line(text: &str, chars_max: usize) -> Line {
         chars += gap;
         for c in word.chars() {
             if chars >= chars_max {
-                return Line { text: with_ellipsis(&out, chars_max), is_complete: false };
+                return Line {
+                    text: with_ellipsis(&out, chars_max),
+                    is_complete: false,
+                };
             }
             out.push(c);
             chars += 1;
         }
     }
-    Line { text: out, is_complete: true }
+    Line {
+        text: out,
+        is_complete: true,
+    }
 }
 
 /// The result of [`single_line`].
@@ -48,7 +57,11 @@ fn with_ellipsis(text: &str, chars_max: usize) -> String {
 /// Replaces control characters other than line breaks and tabs with U+FFFD.
 pub(crate) fn sanitize(text: &str) -> Cow<'_, str> {
     let is_forbidden = |c: char| c.is_control() && !matches!(c, '\n' | '\r' | '\t');
-    if text.contains(is_forbidden) { Cow::Owned(text.replace(is_forbidden, "\u{fffd}")) } else { Cow::Borrowed(text) }
+    if text.contains(is_forbidden) {
+        Cow::Owned(text.replace(is_forbidden, "\u{fffd}"))
+    } else {
+        Cow::Borrowed(text)
+    }
 }
 
 /// Appends `text` to `body` as a sanitised paragraph, unless it is blank.
@@ -81,8 +94,16 @@ pub(crate) fn truncate(mut text: String, bytes_max: usize) -> String {
 
 /// Returns a short, single-line excerpt of untrusted text for an error message, with control characters escaped.
 pub(crate) fn excerpt(text: &str) -> String {
-    let head: String = text.chars().take(EXCERPT_CHARS_MAX).flat_map(char::escape_debug).collect();
-    if text.chars().nth(EXCERPT_CHARS_MAX).is_some() { format!("{head}…") } else { head }
+    let head: String = text
+        .chars()
+        .take(EXCERPT_CHARS_MAX)
+        .flat_map(char::escape_debug)
+        .collect();
+    if text.chars().nth(EXCERPT_CHARS_MAX).is_some() {
+        format!("{head}…")
+    } else {
+        head
+    }
 }
 
 #[cfg(test)]
@@ -91,13 +112,55 @@ mod tests {
 
     #[test]
     fn single_line_collapses_whitespace_and_reports_truncation() {
-        assert_eq!(single_line(" a\n\tb\u{0}c  d ", 10), Line { text: "a b c d".into(), is_complete: true });
-        assert_eq!(single_line("абвгд", 5), Line { text: "абвгд".into(), is_complete: true });
-        assert_eq!(single_line("абвгде", 5), Line { text: "абвг…".into(), is_complete: false });
-        assert_eq!(single_line("ab cd", 3), Line { text: "ab…".into(), is_complete: false });
-        assert_eq!(single_line("abc de fg", 3), Line { text: "ab…".into(), is_complete: false });
-        assert_eq!(single_line("abc ", 3), Line { text: "abc".into(), is_complete: true });
-        assert_eq!(single_line("\n", 5), Line { text: String::new(), is_complete: true });
+        assert_eq!(
+            single_line(" a\n\tb\u{0}c  d ", 10),
+            Line {
+                text: "a b c d".into(),
+                is_complete: true
+            }
+        );
+        assert_eq!(
+            single_line("абвгд", 5),
+            Line {
+                text: "абвгд".into(),
+                is_complete: true
+            }
+        );
+        assert_eq!(
+            single_line("абвгде", 5),
+            Line {
+                text: "абвг…".into(),
+                is_complete: false
+            }
+        );
+        assert_eq!(
+            single_line("ab cd", 3),
+            Line {
+                text: "ab…".into(),
+                is_complete: false
+            }
+        );
+        assert_eq!(
+            single_line("abc de fg", 3),
+            Line {
+                text: "ab…".into(),
+                is_complete: false
+            }
+        );
+        assert_eq!(
+            single_line("abc ", 3),
+            Line {
+                text: "abc".into(),
+                is_complete: true
+            }
+        );
+        assert_eq!(
+            single_line("\n", 5),
+            Line {
+                text: String::new(),
+                is_complete: true
+            }
+        );
     }
 
     #[test]

@@ -25,7 +25,9 @@ pub(crate) fn parse(text: &str) -> Option<WallMs> {
     }
     let (date, rest) = text.split_at_checked(10)?;
     let rest = rest.trim_start_matches(['T', 't', ' ']);
-    let (clock, zone) = rest.find(['Z', 'z', '+', '-', 'U', 'G']).map_or((rest, "Z"), |at| rest.split_at(at));
+    let (clock, zone) = rest
+        .find(['Z', 'z', '+', '-', 'U', 'G'])
+        .map_or((rest, "Z"), |at| rest.split_at(at));
     let clock = clock.trim().replace(',', ".");
     let clock = match clock.matches(':').count() {
         0 if clock.is_empty() => "00:00:00".to_owned(),
@@ -46,16 +48,25 @@ fn from_unix(unix: i64, text: &str) -> Option<WallMs> {
     let ms = match unix {
         // Eight digits in this range are a date such as 20261120.
         19_700_101..=99_991_231 if text.len() == 8 => {
-            return WallMs::parse(&format!("{}-{}-{}T00:00:00Z", &text[..4], &text[4..6], &text[6..]));
+            return WallMs::parse(&format!(
+                "{}-{}-{}T00:00:00Z",
+                &text[..4],
+                &text[4..6],
+                &text[6..]
+            ));
         }
         ..SECONDS_BELOW => {
             let fraction = text.parse::<f64>().ok()?.fract();
-            unix.checked_mul(1000)?.checked_add((fraction * 1000.0).round() as i64)?
+            unix.checked_mul(1000)?
+                .checked_add((fraction * 1000.0).round() as i64)?
         }
         SECONDS_BELOW..MILLIS_BELOW => unix,
         MILLIS_BELOW.. => unix / 1000,
     };
-    u64::try_from(ms).ok().filter(|ms| (1..=WALL_MS_MAX).contains(ms)).map(WallMs)
+    u64::try_from(ms)
+        .ok()
+        .filter(|ms| (1..=WALL_MS_MAX).contains(ms))
+        .map(WallMs)
 }
 
 #[cfg(test)]
@@ -66,7 +77,10 @@ mod tests {
     fn common_timestamp_notations_are_parsed() {
         let cases = [
             ("2026-11-20T14:06:22Z", "2026-11-20T14:06:22.000Z"),
-            ("2026-11-20T14:06:22.000000+0000", "2026-11-20T14:06:22.000Z"),
+            (
+                "2026-11-20T14:06:22.000000+0000",
+                "2026-11-20T14:06:22.000Z",
+            ),
             ("2026-11-20T14:06:22+02", "2026-11-20T12:06:22.000Z"),
             ("2026-11-20T14:06:22-0130", "2026-11-20T15:36:22.000Z"),
             ("2026-11-20T14:06:22.5", "2026-11-20T14:06:22.500Z"),
@@ -82,10 +96,22 @@ mod tests {
             ("1.764576e9", "2025-12-01T08:00:00.000Z"),
         ];
         for (text, at) in cases {
-            assert_eq!(parse(text).map(|at| at.to_string()).as_deref(), Some(at), "{text}");
+            assert_eq!(
+                parse(text).map(|at| at.to_string()).as_deref(),
+                Some(at),
+                "{text}"
+            );
         }
-        for none in ["", "0", "-5", "yesterday", "2026-13-01", "їжак їжак їжак", "99999999999999999999", "nan"]
-        {
+        for none in [
+            "",
+            "0",
+            "-5",
+            "yesterday",
+            "2026-13-01",
+            "їжак їжак їжак",
+            "99999999999999999999",
+            "nan",
+        ] {
             assert_eq!(parse(none), None, "{none}");
         }
     }

@@ -61,7 +61,8 @@ pub struct Rejected {
 pub fn extract(text: &str) -> Extraction {
     let mut scanner = Scanner::default();
     for (line, content) in (1..).zip(text.lines()) {
-        for written in content.split(|c: char| c.is_whitespace() || c.is_control() || "<>\"`|«»“”„".contains(c))
+        for written in content
+            .split(|c: char| c.is_whitespace() || c.is_control() || "<>\"`|«»“”„".contains(c))
         {
             scanner.scan(&Word::new(written, line));
         }
@@ -82,14 +83,26 @@ impl<'a> Word<'a> {
     fn new(written: &'a str, line: usize) -> Word<'a> {
         let (mut plain, mut offsets, mut at) = (String::new(), Vec::new(), 0);
         while let Some(c) = written[at..].chars().next() {
-            let closing = written[at..].bytes().take(MARK_BYTES_MAX).position(|byte| b"])}".contains(&byte));
-            let mark = closing.filter(|_| "[({".contains(c)).map(|length| &written[at..=at + length]);
-            let piece = mark.filter(|mark| !refang(mark).starts_with(c)).unwrap_or(&written[at..at + c.len_utf8()]);
+            let closing = written[at..]
+                .bytes()
+                .take(MARK_BYTES_MAX)
+                .position(|byte| b"])}".contains(&byte));
+            let mark = closing
+                .filter(|_| "[({".contains(c))
+                .map(|length| &written[at..=at + length]);
+            let piece = mark
+                .filter(|mark| !refang(mark).starts_with(c))
+                .unwrap_or(&written[at..at + c.len_utf8()]);
             plain.push_str(&refang(piece));
             offsets.resize(plain.len(), at);
             at += piece.len();
         }
-        Word { written, line, plain, offsets }
+        Word {
+            written,
+            line,
+            plain,
+            offsets,
+        }
     }
 
     fn written(&self, span: &Range<usize>) -> &'a str {
@@ -149,7 +162,9 @@ impl Scanner {
         let is_part = |c: char| c.is_alphanumeric() || ".-_:@+".contains(c);
         let mut at = 0;
         while let Some(start) = word.plain[at..].find(is_part).map(|offset| at + offset) {
-            let end = word.plain[start..].find(|c| !is_part(c)).map_or(word.plain.len(), |length| start + length);
+            let end = word.plain[start..]
+                .find(|c| !is_part(c))
+                .map_or(word.plain.len(), |length| start + length);
             at = self.scan_run(word, start..end);
         }
     }
@@ -158,7 +173,10 @@ impl Scanner {
     fn scan_run(&mut self, word: &Word<'_>, run: Range<usize>) -> usize {
         let (text, rest) = (&word.plain[run.clone()], &word.plain[run.end..]);
         if let Some(before) = text.strip_suffix(':').filter(|_| rest.starts_with("//")) {
-            let scheme = run.start + before.trim_end_matches(|c: char| c.is_ascii_alphanumeric()).len();
+            let scheme = run.start
+                + before
+                    .trim_end_matches(|c: char| c.is_ascii_alphanumeric())
+                    .len();
             return self.add_whole(word, scheme..word.url_end(run.end + 2), "not a valid URL");
         }
         let mut span = word.trim(run.clone(), &['.', '-', '_', '+', '@']);
@@ -178,13 +196,21 @@ impl Scanner {
         if rest.starts_with('/') && span.end == run.end {
             let name = &word.plain[span.clone()];
             let digits = rest[1..].bytes().take_while(u8::is_ascii_digit).count();
-            let continues =
-                rest[1 + digits..].trim_start_matches('.').starts_with(|c: char| c.is_alphanumeric() || c == '/');
+            let continues = rest[1 + digits..]
+                .trim_start_matches('.')
+                .starts_with(|c: char| c.is_alphanumeric() || c == '/');
             if name.parse::<IpAddr>().is_ok() && digits > 0 && !continues {
-                return self.add_whole(word, span.start..run.end + 1 + digits, "not a valid network");
+                return self.add_whole(
+                    word,
+                    span.start..run.end + 1 + digits,
+                    "not a valid network",
+                );
             }
             let host = span.start..span.start + name.find(':').unwrap_or(name.len());
-            if matches!(word.value(&host), Some(Observable::Domain(_) | Observable::Address(_))) {
+            if matches!(
+                word.value(&host),
+                Some(Observable::Domain(_) | Observable::Address(_))
+            ) {
                 return self.add_whole(word, span.start..word.url_end(run.end), "not a valid URL");
             }
         }
@@ -208,26 +234,52 @@ impl Scanner {
         }
         let id = text.to_ascii_uppercase();
         if is_cve(&id) {
-            return self.result.vulnerabilities.extend(self.others.insert(id.clone()).then_some(id));
+            return self
+                .result
+                .vulnerabilities
+                .extend(self.others.insert(id.clone()).then_some(id));
         }
-        if let Some((before, after)) = text.split_once(':').filter(|(_, after)| !after.contains(':')) {
-            let (first, second) = (span.start..span.start + before.len(), span.end - after.len()..span.end);
+        if let Some((before, after)) = text
+            .split_once(':')
+            .filter(|(_, after)| !after.contains(':'))
+        {
+            let (first, second) = (
+                span.start..span.start + before.len(),
+                span.end - after.len()..span.end,
+            );
             return match (word.value(&first), after.parse::<u16>()) {
-                (Some(host), Ok(port)) => {
-                    self.accept(word, &span, host, Some(format!("reported only with port {port}")))
-                }
-                _ => [first, second].into_iter().for_each(|part| self.add_candidate(word, part)),
+                (Some(host), Ok(port)) => self.accept(
+                    word,
+                    &span,
+                    host,
+                    Some(format!("reported only with port {port}")),
+                ),
+                _ => [first, second]
+                    .into_iter()
+                    .for_each(|part| self.add_candidate(word, part)),
             };
         }
-        let is_number = |part: &str| (1..=4).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit());
-        let is_dotted_quad = |text: &str| text.split('.').count() == 4 && text.split('.').all(is_number);
-        let is_hex = |other: &[u8]| text.bytes().all(|byte| byte.is_ascii_hexdigit() || other.contains(&byte));
+        let is_number = |part: &str| {
+            (1..=4).contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
+        };
+        let is_dotted_quad =
+            |text: &str| text.split('.').count() == 4 && text.split('.').all(is_number);
+        let is_hex = |other: &[u8]| {
+            text.bytes()
+                .all(|byte| byte.is_ascii_hexdigit() || other.contains(&byte))
+        };
         let has_digit = text.contains(|c: char| c.is_ascii_digit());
         let reason = match text.split_once('-') {
-            Some((first, _)) if is_dotted_quad(first) => "address ranges are not supported; write a network",
+            Some((first, _)) if is_dotted_quad(first) => {
+                "address ranges are not supported; write a network"
+            }
             _ if is_dotted_quad(text) => "not a valid IPv4 address",
             _ if has_digit && is_hex(b":.") && text.contains("::") => "not a valid IPv6 address",
-            _ if has_digit && is_hex(b"") && (30..=130).contains(&text.len()) && text.contains(char::is_alphabetic) => {
+            _ if has_digit
+                && is_hex(b"")
+                && (30..=130).contains(&text.len())
+                && text.contains(char::is_alphabetic) =>
+            {
                 "no supported hash has this length"
             }
             _ if word.is_defanged(&span) => "not a valid address or name",
@@ -236,26 +288,52 @@ impl Scanner {
         self.reject(word, &span, reason);
     }
 
-    fn accept(&mut self, word: &Word<'_>, span: &Range<usize>, observable: Observable, note: Option<String>) {
+    fn accept(
+        &mut self,
+        word: &Word<'_>,
+        span: &Range<usize>,
+        observable: Observable,
+        note: Option<String>,
+    ) {
         if !self.values.insert(observable.clone()) {
             return;
         }
         let doubt = || {
-            let Observable::Domain(name) = &observable else { return None };
-            if psl::suffix(name.as_bytes()).and_then(|suffix| suffix.typ()) == Some(psl::Type::Private) {
+            let Observable::Domain(name) = &observable else {
+                return None;
+            };
+            if psl::suffix(name.as_bytes()).and_then(|suffix| suffix.typ())
+                == Some(psl::Type::Private)
+            {
                 return Some("site on a shared hosting domain");
             }
             (FILE_LIKE_DOMAINS.contains(&top_level(name)) && !word.is_defanged(span))
                 .then_some("looks like a file name")
         };
-        let warning = hazard(&observable).map(str::to_owned).or(note).or_else(|| doubt().map(str::to_owned));
-        self.result.found.push(Found { observable, text: word.written(span).to_owned(), line: word.line, warning });
+        let warning = hazard(&observable)
+            .map(str::to_owned)
+            .or(note)
+            .or_else(|| doubt().map(str::to_owned));
+        self.result.found.push(Found {
+            observable,
+            text: word.written(span).to_owned(),
+            line: word.line,
+            warning,
+        });
     }
 
     fn reject(&mut self, word: &Word<'_>, span: &Range<usize>, reason: &str) {
-        let text: String = word.written(span).chars().take(REJECTED_CHARS_MAX).collect();
+        let text: String = word
+            .written(span)
+            .chars()
+            .take(REJECTED_CHARS_MAX)
+            .collect();
         if self.others.insert(text.clone()) {
-            self.result.rejected.push(Rejected { text, line: word.line, reason: reason.to_owned() });
+            self.result.rejected.push(Rejected {
+                text,
+                line: word.line,
+                reason: reason.to_owned(),
+            });
         }
     }
 }
@@ -270,23 +348,68 @@ mod tests {
     fn whole_values_are_extracted() {
         for (text, expected) in [
             ("login-dot-shop.example.com", "login-dot-shop.example.com"),
-            ("https://login-dot-shop.example.com/a-dot-b", "https://login-dot-shop.example.com/a-dot-b"),
-            ("came from user@bad.com, see meet-at-home.com.", "user@bad.com meet-at-home.com"),
-            ("203.0.113.0/24, 2001:db8::/32.", "203.0.113.0/24 2001:db8::/32"),
+            (
+                "https://login-dot-shop.example.com/a-dot-b",
+                "https://login-dot-shop.example.com/a-dot-b",
+            ),
+            (
+                "came from user@bad.com, see meet-at-home.com.",
+                "user@bad.com meet-at-home.com",
+            ),
+            (
+                "203.0.113.0/24, 2001:db8::/32.",
+                "203.0.113.0/24 2001:db8::/32",
+            ),
             ("2a00:db8::ffff:45.51.100.7", "2a00:db8::ffff:2d33:6407"),
-            ("at 12:30:45 std::vec, e.g. report.pdf and/or 10.0.19041.1 00:1a:2b:3c:4d:5e", ""),
-            ("hxxps[://]a[.]example hxxps[:]//b[.]example", "https://a.example/ https://b.example/"),
-            ("2001[:]db8[:][:]1 IP:2001:db8::2 [2001:db8::3]", "2001:db8::1 2001:db8::2 2001:db8::3"),
-            ("fxp://a(.)example/x hXXps://b[.]example/c[.]php", "ftp://a.example/x https://b.example/c.php"),
-            ("«приклад.укр» xn--80aikifvh.xn--j1amh", "xn--80aikifvh.xn--j1amh"),
-            ("http://a.example/x,y, http://b.example,c.example", "http://a.example/x,y http://b.example/ c.example"),
-            ("[link](http://a.example/f(1)) (bad[.]example/login)", "http://a.example/f(1) http://bad.example/login"),
-            ("C2:bad.example: down; boss[at]bad[.]example;Google.com", "bad.example boss@bad.example google.com"),
-            ("MD5:0F343B0931126A20F133D67C2B018A3B", "0f343b0931126a20f133d67c2b018a3b"),
+            (
+                "at 12:30:45 std::vec, e.g. report.pdf and/or 10.0.19041.1 00:1a:2b:3c:4d:5e",
+                "",
+            ),
+            (
+                "hxxps[://]a[.]example hxxps[:]//b[.]example",
+                "https://a.example/ https://b.example/",
+            ),
+            (
+                "2001[:]db8[:][:]1 IP:2001:db8::2 [2001:db8::3]",
+                "2001:db8::1 2001:db8::2 2001:db8::3",
+            ),
+            (
+                "fxp://a(.)example/x hXXps://b[.]example/c[.]php",
+                "ftp://a.example/x https://b.example/c.php",
+            ),
+            (
+                "«приклад.укр» xn--80aikifvh.xn--j1amh",
+                "xn--80aikifvh.xn--j1amh",
+            ),
+            (
+                "http://a.example/x,y, http://b.example,c.example",
+                "http://a.example/x,y http://b.example/ c.example",
+            ),
+            (
+                "[link](http://a.example/f(1)) (bad[.]example/login)",
+                "http://a.example/f(1) http://bad.example/login",
+            ),
+            (
+                "C2:bad.example: down; boss[at]bad[.]example;Google.com",
+                "bad.example boss@bad.example google.com",
+            ),
+            (
+                "MD5:0F343B0931126A20F133D67C2B018A3B",
+                "0f343b0931126a20f133d67c2b018a3b",
+            ),
         ] {
             let result = extract(text);
-            let found = Vec::from_iter(result.found.iter().map(|found| found.observable.to_string()));
-            assert_eq!((found.join(" ").as_str(), result.rejected), (expected, Vec::new()), "{text}");
+            let found = Vec::from_iter(
+                result
+                    .found
+                    .iter()
+                    .map(|found| found.observable.to_string()),
+            );
+            assert_eq!(
+                (found.join(" ").as_str(), result.rejected),
+                (expected, Vec::new()),
+                "{text}"
+            );
         }
     }
 
@@ -316,9 +439,24 @@ mod tests {
             "cve-2024-21762, CVE-2024-21762:\n(Bad[.]example) 203.0.113.999\n203.0.113.0/33 0f343b0931126a20f133d67c2b018a3",
         );
         assert_eq!(result.vulnerabilities, ["CVE-2024-21762"]);
-        assert_eq!(Vec::from_iter(result.found.iter().map(|found| (&*found.text, found.line))), [("Bad[.]example", 2)]);
-        let rejected = Vec::from_iter(result.rejected.iter().map(|rejected| (&*rejected.text, rejected.line)));
-        assert_eq!(rejected, [("203.0.113.999", 2), ("203.0.113.0/33", 3), ("0f343b0931126a20f133d67c2b018a3", 3)]);
+        assert_eq!(
+            Vec::from_iter(result.found.iter().map(|found| (&*found.text, found.line))),
+            [("Bad[.]example", 2)]
+        );
+        let rejected = Vec::from_iter(
+            result
+                .rejected
+                .iter()
+                .map(|rejected| (&*rejected.text, rejected.line)),
+        );
+        assert_eq!(
+            rejected,
+            [
+                ("203.0.113.999", 2),
+                ("203.0.113.0/33", 3),
+                ("0f343b0931126a20f133d67c2b018a3", 3)
+            ]
+        );
     }
 
     proptest! {

@@ -15,7 +15,10 @@ const fn v4(a: u8, b: u8, c: u8, bits: u8) -> IpNet {
 }
 
 const fn v6(first: u16, bits: u8) -> IpNet {
-    IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::new(first, 0, 0, 0, 0, 0, 0, 0), bits))
+    IpNet::V6(Ipv6Net::new_assert(
+        Ipv6Addr::new(first, 0, 0, 0, 0, 0, 0, 0),
+        bits,
+    ))
 }
 
 /// The IANA special-purpose ranges (RFC 6890) except those for documentation, and all IPv6 outside global unicast.
@@ -26,7 +29,10 @@ const SPECIAL_RANGES: &[(IpNet, &str)] = &[
     (v4(192, 168, 0, 16), "private range"),
     (v6(0xfc00, 7), "private range"),
     (v4(127, 0, 0, 8), "loopback range"),
-    (IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128)), "loopback range"),
+    (
+        IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::LOCALHOST, 128)),
+        "loopback range",
+    ),
     (v4(169, 254, 0, 16), "link-local range"),
     (v6(0xfe80, 10), "link-local range"),
     (v4(224, 0, 0, 4), "multicast range"),
@@ -43,11 +49,26 @@ const SPECIAL_RANGES: &[(IpNet, &str)] = &[
 ];
 
 /// Top-level domains for local networks and for the DNS itself.
-const LOCAL_DOMAINS: &[&str] =
-    &["arpa", "corp", "home", "internal", "intranet", "lan", "local", "localdomain", "localhost", "private"];
+const LOCAL_DOMAINS: &[&str] = &[
+    "arpa",
+    "corp",
+    "home",
+    "internal",
+    "intranet",
+    "lan",
+    "local",
+    "localdomain",
+    "localhost",
+    "private",
+];
 /// Domains of large hosting providers that are not public suffixes themselves, but have some below them.
-const PROVIDER_DOMAINS: &[&str] =
-    &["amazonaws.com", "azure.com", "core.windows.net", "googleusercontent.com", "windows.net"];
+const PROVIDER_DOMAINS: &[&str] = &[
+    "amazonaws.com",
+    "azure.com",
+    "core.windows.net",
+    "googleusercontent.com",
+    "windows.net",
+];
 /// Reserved top-level domains (RFC 6761), which the Public Suffix List omits.
 const RESERVED_DOMAINS: &[&str] = &["example", "invalid", "test"];
 
@@ -56,29 +77,45 @@ pub(crate) fn hazard(value: &Observable) -> Option<&'static str> {
     match value {
         Observable::Address(_) | Observable::Network(_) => {
             let network = value.network()?;
-            if network.prefix_len() < if network.addr().is_ipv4() { IPV4_PREFIX_MIN } else { IPV6_PREFIX_MIN } {
+            if network.prefix_len()
+                < if network.addr().is_ipv4() {
+                    IPV4_PREFIX_MIN
+                } else {
+                    IPV6_PREFIX_MIN
+                }
+            {
                 return Some("very wide prefix");
             }
             let overlaps = |range: &IpNet| range.contains(&network) || network.contains(range);
-            SPECIAL_RANGES.iter().find(|(range, _)| overlaps(range)).map(|(_, reason)| *reason)
+            SPECIAL_RANGES
+                .iter()
+                .find(|(range, _)| overlaps(range))
+                .map(|(_, reason)| *reason)
         }
         Observable::Domain(name) if LOCAL_DOMAINS.contains(&top_level(name)) => Some("local name"),
         // A listed name also blocks its subdomains, which may all be public suffixes, as in `*.sch.uk`.
         Observable::Domain(name) => {
             let is_suffix = |name: &str| psl::domain(name.as_bytes()).is_none();
-            (is_suffix(name) || is_suffix(&format!("x.{name}")) || PROVIDER_DOMAINS.contains(&&**name))
-                .then_some("public suffix")
+            (is_suffix(name)
+                || is_suffix(&format!("x.{name}"))
+                || PROVIDER_DOMAINS.contains(&&**name))
+            .then_some("public suffix")
         }
         Observable::Url(url) => {
             // A page can be served directly from a public suffix, such as that of a storage service.
-            let is_page = url.splitn(4, '/').nth(3).is_some_and(|path| !path.is_empty());
+            let is_page = url
+                .splitn(4, '/')
+                .nth(3)
+                .is_some_and(|path| !path.is_empty());
             hazard(&value.host()?).filter(|reason| !is_page || *reason != "public suffix")
         }
         Observable::Hash(algorithm, hash) => {
             let of_empty_file = match algorithm {
                 HashAlgorithm::Md5 => "d41d8cd98f00b204e9800998ecf8427e",
                 HashAlgorithm::Sha1 => "da39a3ee5e6b4b0d3255bfef95601890afd80709",
-                HashAlgorithm::Sha256 => "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855",
+                HashAlgorithm::Sha256 => {
+                    "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
+                }
                 _ => return None,
             };
             (hash == of_empty_file).then_some("hash of the empty file")
@@ -94,7 +131,9 @@ pub(crate) fn top_level(name: &str) -> &str {
 
 /// Returns whether a name ends in a top-level domain that exists or is reserved.
 pub(crate) fn has_known_suffix(name: &str) -> bool {
-    [LOCAL_DOMAINS, RESERVED_DOMAINS].iter().any(|list| list.contains(&top_level(name)))
+    [LOCAL_DOMAINS, RESERVED_DOMAINS]
+        .iter()
+        .any(|list| list.contains(&top_level(name)))
         || psl::suffix(name.as_bytes()).is_some_and(|suffix| suffix.is_known())
 }
 
@@ -105,8 +144,17 @@ mod tests {
     #[test]
     fn parents_of_public_suffixes_and_internal_names_are_hazards() {
         let reason = |name: &str| hazard(&Observable::Domain(name.to_owned()));
-        assert_eq!(["sch.uk", "kawasaki.jp", "amazonaws.com"].map(reason), [Some("public suffix"); 3]);
-        assert_eq!(["dc.corp", "ad.lan", "router.home"].map(reason), [Some("local name"); 3]);
-        assert_eq!(["bad.example", "bad.github.io", "bad.com"].map(reason), [None; 3]);
+        assert_eq!(
+            ["sch.uk", "kawasaki.jp", "amazonaws.com"].map(reason),
+            [Some("public suffix"); 3]
+        );
+        assert_eq!(
+            ["dc.corp", "ad.lan", "router.home"].map(reason),
+            [Some("local name"); 3]
+        );
+        assert_eq!(
+            ["bad.example", "bad.github.io", "bad.com"].map(reason),
+            [None; 3]
+        );
     }
 }

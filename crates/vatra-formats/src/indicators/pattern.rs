@@ -36,7 +36,9 @@ impl Equality<'_> {
     pub(crate) fn observable(&self) -> Option<Observable> {
         match self.value_type() {
             Some(value_type) => value_type.parse(&self.value),
-            None if self.path.ends_with(".value") || self.path.contains("hashes.") => Observable::detect(&self.value),
+            None if self.path.ends_with(".value") || self.path.contains("hashes.") => {
+                Observable::detect(&self.value)
+            }
             None => None,
         }
     }
@@ -44,8 +46,12 @@ impl Equality<'_> {
 
 /// Reads a pattern in linear time. Syntax that is invalid or not understood clears `is_disjunction`.
 pub(crate) fn parse(text: &str) -> Pattern<'_> {
-    let tokens = Vec::from_iter(tokens(text).filter(|token| !matches!(*token, "[" | "]" | "(" | ")" | ",")));
-    let mut pattern = Pattern { equalities: Vec::new(), is_disjunction: true };
+    let tokens =
+        Vec::from_iter(tokens(text).filter(|token| !matches!(*token, "[" | "]" | "(" | ")" | ",")));
+    let mut pattern = Pattern {
+        equalities: Vec::new(),
+        is_disjunction: true,
+    };
     for alternative in tokens.split(|token| *token == "OR") {
         for comparison in alternative.split(|token| matches!(*token, "AND" | "FOLLOWEDBY")) {
             let [path, "=" | "IN", operands @ ..] = comparison else {
@@ -53,9 +59,14 @@ pub(crate) fn parse(text: &str) -> Pattern<'_> {
                 continue;
             };
             let before = pattern.equalities.len();
-            let values = operands.iter().map_while(|operand| crate::import::patterns::unquote(operand));
-            pattern.equalities.extend(values.map(|value| Equality { path, value }));
-            let is_whole = comparison.len() == alternative.len() && pattern.equalities.len() - before == operands.len();
+            let values = operands
+                .iter()
+                .map_while(|operand| crate::import::patterns::unquote(operand));
+            pattern
+                .equalities
+                .extend(values.map(|value| Equality { path, value }));
+            let is_whole = comparison.len() == alternative.len()
+                && pattern.equalities.len() - before == operands.len();
             pattern.is_disjunction &= is_whole;
         }
     }
@@ -67,24 +78,45 @@ pub(crate) fn parse(text: &str) -> Pattern<'_> {
 /// The result has the strongest hash, and the first name if there is one: `filename|sha256` or `sha256`. Returns `None`
 /// for a pattern with any other comparison, or with two different values of that hash.
 pub(crate) fn file_hash(text: &str) -> Option<(String, String)> {
-    let tokens = Vec::from_iter(tokens(text).filter(|token| !matches!(*token, "[" | "]" | "(" | ")")));
-    let is_property = |path: &str| matches!(path, "file:name" | "file:size") || path.starts_with("file:hashes.");
+    let tokens =
+        Vec::from_iter(tokens(text).filter(|token| !matches!(*token, "[" | "]" | "(" | ")")));
+    let is_property =
+        |path: &str| matches!(path, "file:name" | "file:size") || path.starts_with("file:hashes.");
     let mut comparisons = tokens.split(|token| matches!(*token, "AND" | "OR"));
-    if !tokens.contains(&"AND") || !comparisons.all(|tokens| matches!(tokens, [path, "=", _] if is_property(path))) {
+    if !tokens.contains(&"AND")
+        || !comparisons.all(|tokens| matches!(tokens, [path, "=", _] if is_property(path)))
+    {
         return None;
     }
-    let values = Vec::from_iter(parse(text).equalities.iter().filter_map(Equality::observable));
-    let hashes = || values.iter().filter(|value| matches!(value, Observable::Hash(..)));
+    let values = Vec::from_iter(
+        parse(text)
+            .equalities
+            .iter()
+            .filter_map(Equality::observable),
+    );
+    let hashes = || {
+        values
+            .iter()
+            .filter(|value| matches!(value, Observable::Hash(..)))
+    };
     let strongest = ["sha256", "sha512", "sha1", "md5"]
         .into_iter()
         .find_map(|algorithm| hashes().find(|hash| hash.type_name() == algorithm))?;
     if hashes().any(|hash| hash.type_name() == strongest.type_name() && hash != strongest) {
         return None;
     }
-    Some(match values.iter().find(|value| matches!(value, Observable::FileName(_))) {
-        Some(name) => (format!("filename|{}", strongest.type_name()), format!("{name}|{strongest}")),
-        None => (strongest.type_name().to_owned(), strongest.to_string()),
-    })
+    Some(
+        match values
+            .iter()
+            .find(|value| matches!(value, Observable::FileName(_)))
+        {
+            Some(name) => (
+                format!("filename|{}", strongest.type_name()),
+                format!("{name}|{strongest}"),
+            ),
+            None => (strongest.type_name().to_owned(), strongest.to_string()),
+        },
+    )
 }
 
 /// Splits a pattern into punctuation, operators and words. A word includes its quoted parts and list indexes.

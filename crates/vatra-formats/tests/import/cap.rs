@@ -19,7 +19,9 @@ const INDEX: &[u8] = include_bytes!("../../data/cap/ny_index.rss");
 
 /// Returns the message `m<number>`, which is sent at that hour.
 fn message(number: u8, kind: &str, references: &[u8]) -> String {
-    let references = references.iter().map(|number| format!("desk,m{number},2026-11-02T0{number}:00:00Z"));
+    let references = references
+        .iter()
+        .map(|number| format!("desk,m{number},2026-11-02T0{number}:00:00Z"));
     format!(
         "<alert xmlns=\"urn:oasis:names:tc:emergency:cap:1.2\"><identifier>m{number}</identifier><sender>desk</sender>\
          <sent>2026-11-02T0{number}:00:00+00:00</sent><status>Actual</status><msgType>{kind}</msgType>\
@@ -30,8 +32,13 @@ fn message(number: u8, kind: &str, references: &[u8]) -> String {
 }
 
 fn feed(messages: &[String]) -> String {
-    let entries = messages.iter().map(|message| format!("<entry><content>{message}</content></entry>"));
-    format!("<feed xmlns=\"http://www.w3.org/2005/Atom\">{}</feed>", String::from_iter(entries))
+    let entries = messages
+        .iter()
+        .map(|message| format!("<entry><content>{message}</content></entry>"));
+    format!(
+        "<feed xmlns=\"http://www.w3.org/2005/Atom\">{}</feed>",
+        String::from_iter(entries)
+    )
 }
 
 fn draft(bytes: &[u8]) -> AlertDraft {
@@ -42,46 +49,90 @@ fn draft(bytes: &[u8]) -> AlertDraft {
 }
 
 fn problem(bytes: &[u8]) -> String {
-    problems(bytes, Format::Cap, &ImportDefaults::default()).remove(0).1
+    problems(bytes, Format::Cap, &ImportDefaults::default())
+        .remove(0)
+        .1
 }
 
 #[test]
 fn real_messages_keep_their_areas_languages_and_encoding() {
     let fire = draft(AUSTRALIA);
     let area = json!({"description": "Yerong Creek Structure Fire", "codes": ["AU-NSW"], "circles": ["-35.3888,147.0598 25.0"]});
-    assert_eq!((json!(fire.areas), json!(fire.countries), fire.tlp), (json!([area]), json!(["AU"]), Tlp::Clear));
-    assert!(fire.instruction.is_some_and(|text| text.contains("Evacuate")));
+    assert_eq!(
+        (json!(fire.areas), json!(fire.countries), fire.tlp),
+        (json!([area]), json!(["AU"]), Tlp::Clear)
+    );
+    assert!(
+        fire.instruction
+            .is_some_and(|text| text.contains("Evacuate"))
+    );
 
     let storm = draft(CANADA);
-    assert_eq!(storm.external_id.as_deref(), Some("cap:cap@ec.gc.ca|2.49.0.1.124.a3f342a4.2012"));
+    assert_eq!(
+        storm.external_id.as_deref(),
+        Some("cap:cap@ec.gc.ca|2.49.0.1.124.a3f342a4.2012")
+    );
     assert_eq!(storm.title, "All clear: severe thunderstorm watch");
     assert_eq!(
-        (storm.lang.as_deref(), json!(Vec::from_iter(storm.translations.keys()))),
+        (
+            storm.lang.as_deref(),
+            json!(Vec::from_iter(storm.translations.keys()))
+        ),
         (Some("en-CA"), json!(["fr-CA"]))
     );
     assert!(storm.areas.len() == 2 && storm.areas.iter().all(|area| area.polygons.len() == 1));
 
     assert!(draft(EARTHQUAKE).title.contains("Usulután"));
     assert_eq!(draft(EMBEDDED).title, "Amber Alert in Washington D.C.");
-    let text = format!("\u{feff}{}", message(1, "Alert", &[]).replace("Outage", "Аварія"));
-    assert_eq!(draft(&Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).title, "Аварія 1");
+    let text = format!(
+        "\u{feff}{}",
+        message(1, "Alert", &[]).replace("Outage", "Аварія")
+    );
+    assert_eq!(
+        draft(&Vec::from_iter(
+            text.encode_utf16().flat_map(u16::to_le_bytes)
+        ))
+        .title,
+        "Аварія 1"
+    );
 }
 
 #[test]
 fn messages_of_one_chain_yield_only_the_latest() {
-    let mut messages = vec![message(3, "Update", &[2]), message(1, "Alert", &[]), message(2, "Update", &[1])];
+    let mut messages = vec![
+        message(3, "Update", &[2]),
+        message(1, "Alert", &[]),
+        message(2, "Update", &[1]),
+    ];
     let latest = draft(feed(&messages).as_bytes());
-    assert_eq!((latest.external_id.as_deref(), latest.title.as_str()), (Some("cap:desk|m1"), "Outage 3"));
+    assert_eq!(
+        (latest.external_id.as_deref(), latest.title.as_str()),
+        (Some("cap:desk|m1"), "Outage 3")
+    );
     assert_eq!(
         message_ids(latest.external_id.as_deref(), &latest.timeline),
         ["cap:desk|m1", "cap:desk|m2", "cap:desk|m3"]
     );
-    assert_eq!((latest.severity, latest.class), (Severity::Severe, Some(Class::Priority)));
+    assert_eq!(
+        (latest.severity, latest.class),
+        (Severity::Severe, Some(Class::Priority))
+    );
 
     messages.extend([message(4, "Alert", &[]), message(5, "Cancel", &[3, 4])]);
-    let items = all(feed(&messages).as_bytes(), Format::Cap, &ImportDefaults::default());
-    assert!(items.iter().all(|item| matches!(item.result, Ok(ImportedItem::Withdrawn { .. }))));
-    assert_eq!(Vec::from_iter(items.iter().map(|item| item.external_id.as_str())), ["cap:desk|m1", "cap:desk|m4"]);
+    let items = all(
+        feed(&messages).as_bytes(),
+        Format::Cap,
+        &ImportDefaults::default(),
+    );
+    assert!(
+        items
+            .iter()
+            .all(|item| matches!(item.result, Ok(ImportedItem::Withdrawn { .. })))
+    );
+    assert_eq!(
+        Vec::from_iter(items.iter().map(|item| item.external_id.as_str())),
+        ["cap:desk|m1", "cap:desk|m4"]
+    );
 }
 
 #[test]
@@ -90,7 +141,10 @@ fn only_actual_messages_within_their_scope_are_imported() {
     for status in ["Test", "System", "Draft"] {
         let file = alert.replace("Actual", status);
         assert!(all(file.as_bytes(), Format::Cap, &defaults).is_empty());
-        assert_eq!(skipped(file.as_bytes(), Format::Cap, &defaults), [(format!("{status} message"), 1)]);
+        assert_eq!(
+            skipped(file.as_bytes(), Format::Cap, &defaults),
+            [(format!("{status} message"), 1)]
+        );
     }
     let outcome = |old: &str, new: &str, defaults: &ImportDefaults| match all(
         alert.replace(old, new).as_bytes(),
@@ -105,14 +159,30 @@ fn only_actual_messages_within_their_scope_are_imported() {
         Err(problem) => Err(problem.cause),
     };
     let restricted = |terms: &str| format!("Restricted</scope><restriction>{terms}</restriction>");
-    assert_eq!(outcome("Actual", "Exercise", &defaults), Err(ProblemCause::Exercise));
-    assert_eq!(outcome("Public</scope>", &restricted("TLP:GREEN"), &defaults), Ok(Tlp::Green));
     assert_eq!(
-        outcome("Public</scope>", &restricted("TLP:GREEN, police only"), &defaults),
+        outcome("Actual", "Exercise", &defaults),
+        Err(ProblemCause::Exercise)
+    );
+    assert_eq!(
+        outcome("Public</scope>", &restricted("TLP:GREEN"), &defaults),
+        Ok(Tlp::Green)
+    );
+    assert_eq!(
+        outcome(
+            "Public</scope>",
+            &restricted("TLP:GREEN, police only"),
+            &defaults
+        ),
         Err(ProblemCause::TooStrict)
     );
-    assert_eq!(outcome("Public", "Private", &defaults), Err(ProblemCause::TooStrict));
-    let sealed = ImportDefaults { audience: Some(vec!["LT".to_owned()]), ..ImportDefaults::default() };
+    assert_eq!(
+        outcome("Public", "Private", &defaults),
+        Err(ProblemCause::TooStrict)
+    );
+    let sealed = ImportDefaults {
+        audience: Some(vec!["LT".to_owned()]),
+        ..ImportDefaults::default()
+    };
     assert_eq!(outcome("Public", "Private", &sealed), Ok(Tlp::AmberStrict));
 }
 
@@ -121,16 +191,37 @@ fn irregular_geometry_is_repaired_or_reported() {
     let geometry = "</area><polygon>1,1\n 2,2  3,1</polygon><circle>north 5</circle><mood/>";
     let file = message(1, "Alert", &[]).replace("</area>", geometry);
     let imported = draft(file.as_bytes());
-    assert_eq!(json!(imported.areas), json!([{"description": "North", "polygons": ["1,1 2,2 3,1 1,1"]}]));
-    assert!(imported.body.is_some_and(|body| body.contains("1 polygons, circles or codes were invalid")));
-    assert_eq!(skipped(file.as_bytes(), Format::Cap, &ImportDefaults::default()), [("unknown element".to_owned(), 1)]);
+    assert_eq!(
+        json!(imported.areas),
+        json!([{"description": "North", "polygons": ["1,1 2,2 3,1 1,1"]}])
+    );
+    assert!(
+        imported
+            .body
+            .is_some_and(|body| body.contains("1 polygons, circles or codes were invalid"))
+    );
+    assert_eq!(
+        skipped(file.as_bytes(), Format::Cap, &ImportDefaults::default()),
+        [("unknown element".to_owned(), 1)]
+    );
 
-    let area =
-        |number| format!("<area><areaDesc>{number:0200}</areaDesc><polygon>{}</polygon></area>", "1,1 ".repeat(99));
-    let file =
-        message(1, "Alert", &[]).replace("</info>", &format!("{}</info>", String::from_iter((0..300).map(area))));
+    let area = |number| {
+        format!(
+            "<area><areaDesc>{number:0200}</areaDesc><polygon>{}</polygon></area>",
+            "1,1 ".repeat(99)
+        )
+    };
+    let file = message(1, "Alert", &[]).replace(
+        "</info>",
+        &format!("{}</info>", String::from_iter((0..300).map(area))),
+    );
     let large = draft(file.as_bytes());
-    assert!(!large.areas.is_empty() && large.body.is_some_and(|body| body.contains("more areas are affected")));
+    assert!(
+        !large.areas.is_empty()
+            && large
+                .body
+                .is_some_and(|body| body.contains("more areas are affected"))
+    );
 }
 
 #[test]
@@ -138,30 +229,60 @@ fn invalid_documents_are_rejected_with_line_and_column() {
     let alert = message(1, "Alert", &[]);
     let attributes = String::from_iter((0..65).map(|number| format!(" a{number}='1'")));
     for (file, expected) in [
-        (format!("\n <!DOCTYPE alert [<!ENTITY a 'b'>]>{alert}"), "declarations are not allowed (line 2, column 2)"),
-        ("<a>\n&b;</a>".to_owned(), "unknown entity reference 'b' (line 2, column 1)"),
+        (
+            format!("\n <!DOCTYPE alert [<!ENTITY a 'b'>]>{alert}"),
+            "declarations are not allowed (line 2, column 2)",
+        ),
+        (
+            "<a>\n&b;</a>".to_owned(),
+            "unknown entity reference 'b' (line 2, column 1)",
+        ),
         ("<a>\n<b>".to_owned(), "ends too early (line 2, column 4)"),
         ("\n<html/>".to_owned(), "CAP namespace (line 2, column 1)"),
-        (format!("<a{attributes}/>"), "more than 64 attributes or XML namespaces (line 1, column 1)"),
-        (format!("\n\n  {}", alert.replace("<sender>desk</sender>", "")), "sender: is missing (line 3, column 3)"),
+        (
+            format!("<a{attributes}/>"),
+            "more than 64 attributes or XML namespaces (line 1, column 1)",
+        ),
+        (
+            format!("\n\n  {}", alert.replace("<sender>desk</sender>", "")),
+            "sender: is missing (line 3, column 3)",
+        ),
         (message(2, "Cancel", &[]), "references: names no message"),
-        ("<?xml version='1.0' encoding='other'?><a/>".to_owned(), "unknown encoding"),
+        (
+            "<?xml version='1.0' encoding='other'?><a/>".to_owned(),
+            "unknown encoding",
+        ),
         (" ".repeat(XML_BYTES_MAX + 1), "the limit for XML"),
     ] {
         let found = problem(file.as_bytes());
         assert!(found.contains(expected), "{found}");
     }
-    assert_eq!(problem(b"<a>\n\xff</a>"), "invalid UTF-8 (line 2, column 1)");
+    assert_eq!(
+        problem(b"<a>\n\xff</a>"),
+        "invalid UTF-8 (line 2, column 1)"
+    );
 }
 
 #[test]
 fn index_lists_the_messages_that_it_does_not_contain() {
     let links = feed_links(INDEX).unwrap();
-    assert_eq!((links.len(), links[0].updated.as_deref()), (2, Some("Fri, 04 Feb 2011 20:20:00 GMT")));
+    assert_eq!(
+        (links.len(), links[0].updated.as_deref()),
+        (2, Some("Fri, 04 Feb 2011 20:20:00 GMT"))
+    );
     assert!(links[0].url.ends_with("3167113") && feed_links(EMBEDDED).unwrap().is_empty());
     let atom = br#"<feed><entry><link href="/page"/><link type="application/cap+xml" href="/1.xml"/></entry></feed>"#;
-    assert_eq!(feed_links(atom), Ok(vec![FeedLink { url: "/1.xml".to_owned(), updated: None }]));
-    assert_eq!(skipped(atom, Format::Cap, &ImportDefaults::default()), [("link to a CAP message".to_owned(), 1)]);
+    assert_eq!(
+        feed_links(atom),
+        Ok(vec![FeedLink {
+            url: "/1.xml".to_owned(),
+            updated: None
+        }])
+    );
+    assert_eq!(
+        skipped(atom, Format::Cap, &ImportDefaults::default()),
+        [("link to a CAP message".to_owned(), 1)]
+    );
     assert!(feed_links(CANADA).is_err());
 }
 

@@ -22,11 +22,20 @@ fn advisory_becomes_alert() {
     let file = advisory(json!({})).to_string();
     assert_eq!(detect(file.as_bytes(), "psa.json"), Some(Format::Csaf));
     let imported = all(file.as_bytes(), Format::Csaf, &ImportDefaults::default()).remove(0);
-    assert_eq!(imported.external_id, "csaf:https://pumps.example:PSA-2026_01");
-    assert_eq!(imported.source_modified.map(|at| at.to_string()).as_deref(), Some("2026-11-20T08:00:00.000Z"));
+    assert_eq!(
+        imported.external_id,
+        "csaf:https://pumps.example:PSA-2026_01"
+    );
+    assert_eq!(
+        imported.source_modified.map(|at| at.to_string()).as_deref(),
+        Some("2026-11-20T08:00:00.000Z")
+    );
     let draft = drafts(file.as_bytes(), Format::Csaf, &ImportDefaults::default()).remove(0);
     assert_eq!(draft.title, "PSA-2026 01: Pump controller");
-    assert_eq!((draft.kind, draft.severity, draft.tlp), (AlertKind::Vulnerability, Severity::Severe, Tlp::Clear));
+    assert_eq!(
+        (draft.kind, draft.severity, draft.tlp),
+        (AlertKind::Vulnerability, Severity::Severe, Tlp::Clear)
+    );
     assert_eq!(draft.sectors, [Sector::Energy, Sector::Water]);
     assert_eq!(draft.vulnerabilities, ["CVE-2026-10001", "CVE-2026-10002"]);
     assert_eq!(
@@ -38,7 +47,11 @@ fn advisory_becomes_alert() {
         Some("Update to version 2 https://pumps.example/2\n\nTake it off the internet"),
         "remediations are deduplicated"
     );
-    let history: Vec<&str> = draft.timeline.iter().map(|entry| entry.text.as_str()).collect();
+    let history: Vec<&str> = draft
+        .timeline
+        .iter()
+        .map(|entry| entry.text.as_str())
+        .collect();
     assert_eq!(history, ["First version", "Fix for model B"]);
     let body = draft.body.expect("has a body");
     assert!(body.starts_with("Anyone can stop the pumps."));
@@ -49,7 +62,10 @@ fn advisory_becomes_alert() {
     ] {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
-    assert!(!body.contains("2026-12-01"), "the export date must not appear in the body");
+    assert!(
+        !body.contains("2026-12-01"),
+        "the export date must not appear in the body"
+    );
     let counts = skipped(file.as_bytes(), Format::Csaf, &ImportDefaults::default());
     assert_eq!(counts, [("legal_disclaimer".to_owned(), 1)]);
 }
@@ -62,22 +78,34 @@ fn distribution_determines_tlp_outcome() {
         imported.result.map(drop).map_err(|problem| problem.cause)
     };
     assert_eq!(outcome(json!({"tlp": {"label": "CLEAR"}})), Ok(()));
-    assert_eq!(outcome(json!({"tlp": {"label": "AMBER+STRICT"}})), Err(ProblemCause::TooStrict));
-    assert_eq!(outcome(json!({"tlp": {"label": "SECRET"}})), Err(ProblemCause::TooStrict));
+    assert_eq!(
+        outcome(json!({"tlp": {"label": "AMBER+STRICT"}})),
+        Err(ProblemCause::TooStrict)
+    );
+    assert_eq!(
+        outcome(json!({"tlp": {"label": "SECRET"}})),
+        Err(ProblemCause::TooStrict)
+    );
     assert_eq!(
         outcome(json!({"tlp": {"label": "WHITE"}, "text": "TLP:AMBER until Monday"})),
         Err(ProblemCause::TooStrict)
     );
     let group = json!({"tlp": {"label": "GREEN"}, "sharing_group": {"id": "5bad1dfe-05bc-4c68-a9f3-50e00a016219"}});
     assert_eq!(outcome(group), Err(ProblemCause::TooStrict));
-    assert_eq!(outcome(json!({"text": "For customers"})), Err(ProblemCause::Unlabelled));
+    assert_eq!(
+        outcome(json!({"text": "For customers"})),
+        Err(ProblemCause::Unlabelled)
+    );
 }
 
 #[test]
 fn withdrawn_advisory_withdraws_alert() {
     let reason = |changes: Value| {
         let file = advisory(changes).to_string();
-        match all(file.as_bytes(), Format::Csaf, &unlabelled_is_clear()).remove(0).result {
+        match all(file.as_bytes(), Format::Csaf, &unlabelled_is_clear())
+            .remove(0)
+            .result
+        {
             Ok(ImportedItem::Withdrawn { reason }) => reason,
             _ => None,
         }
@@ -87,8 +115,15 @@ fn withdrawn_advisory_withdraws_alert() {
             {"date": "2026-11-20T08:00:00Z", "summary": summary}]);
         json!({"tracking": {"id": "1", "revision_history": revisions}})
     };
-    assert_eq!(reason(history("Withdrawn: not our product")).as_deref(), Some("Withdrawn: not our product"));
-    assert_eq!(reason(history("CVE-2026-1 was withdrawn")), None, "the advisory itself is still active");
+    assert_eq!(
+        reason(history("Withdrawn: not our product")).as_deref(),
+        Some("Withdrawn: not our product")
+    );
+    assert_eq!(
+        reason(history("CVE-2026-1 was withdrawn")),
+        None,
+        "the advisory itself is still active"
+    );
     for not_withdrawal in [
         "Fixed a typo",
         "Withdrawn the workaround, which does not help; now rated critical",
@@ -97,9 +132,12 @@ fn withdrawn_advisory_withdraws_alert() {
     ] {
         assert_eq!(reason(history(not_withdrawal)), None, "{not_withdrawal}");
     }
-    for withdrawal in
-        ["Withdrawn", "This advisory has been withdrawn.", "Retracted by the vendor", "Withdrawn this advisory"]
-    {
+    for withdrawal in [
+        "Withdrawn",
+        "This advisory has been withdrawn.",
+        "Retracted by the vendor",
+        "Withdrawn this advisory",
+    ] {
         assert_eq!(reason(history(withdrawal)).as_deref(), Some(withdrawal));
     }
     assert!(reason(json!({"title": "[Withdrawn] Overflow in a parser"})).is_some());
@@ -108,12 +146,25 @@ fn withdrawn_advisory_withdraws_alert() {
 
 #[test]
 fn malformed_values_do_not_invalidate_advisory() {
-    let mut malformed =
-        advisory(json!({"title": null, "notes": "none", "references": [7, {"url": "no address"}], "lang": 5}));
+    let mut malformed = advisory(
+        json!({"title": null, "notes": "none", "references": [7, {"url": "no address"}], "lang": 5}),
+    );
     malformed["vulnerabilities"][0]["scores"] = json!([{"cvss_v3": {"baseScore": "high"}}, null]);
     malformed["vulnerabilities"][1]["cve"] = Value::Null;
     malformed["product_tree"] = json!([]);
-    let draft = drafts(malformed.to_string().as_bytes(), Format::Csaf, &ImportDefaults::default()).remove(0);
-    assert_eq!((draft.vulnerabilities.len(), draft.severity), (1, Severity::Moderate));
-    assert!(draft.body.is_some_and(|body| body.contains("A vulnerability has no ID.") && body.contains("- A1")));
+    let draft = drafts(
+        malformed.to_string().as_bytes(),
+        Format::Csaf,
+        &ImportDefaults::default(),
+    )
+    .remove(0);
+    assert_eq!(
+        (draft.vulnerabilities.len(), draft.severity),
+        (1, Severity::Moderate)
+    );
+    assert!(
+        draft.body.is_some_and(
+            |body| body.contains("A vulnerability has no ID.") && body.contains("- A1")
+        )
+    );
 }

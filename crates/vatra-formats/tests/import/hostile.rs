@@ -10,7 +10,11 @@ use vatra_model::schema::enums::Tlp;
 use crate::{EXTRACTS, KEV, all, problems, unlabelled_is_clear};
 
 fn permissive_defaults() -> ImportDefaults {
-    ImportDefaults { relabel_tlp: Some(Tlp::Green), class: Some(Class::Routine), ..unlabelled_is_clear() }
+    ImportDefaults {
+        relabel_tlp: Some(Tlp::Green),
+        class: Some(Class::Routine),
+        ..unlabelled_is_clear()
+    }
 }
 
 fn check(bytes: &[u8], format: Format, defaults: &ImportDefaults) {
@@ -22,11 +26,16 @@ fn check(bytes: &[u8], format: Format, defaults: &ImportDefaults) {
                 assert_eq!(draft.external_id, Some(imported.external_id));
                 // Indicators that do not fit into one change are split into separate parts.
                 draft.indicators.clear();
-                draft.into_create("UA".parse().expect("a code"), [0; 16]).expect("fits");
+                draft
+                    .into_create("UA".parse().expect("a code"), [0; 16])
+                    .expect("fits");
             }
             Err(problem) => {
                 let text = problem.to_string();
-                assert!(!text.chars().any(char::is_control) && text.len() < 2000, "{text:?}");
+                assert!(
+                    !text.chars().any(char::is_control) && text.len() < 2000,
+                    "{text:?}"
+                );
             }
         }
     }
@@ -37,7 +46,13 @@ fn oversized_file_is_rejected_without_parsing() {
     let bytes = vec![b' '; INPUT_BYTES_MAX + 1];
     for format in Format::ALL {
         let reported = problems(&bytes, format, &ImportDefaults::default());
-        assert_eq!(reported, [(ItemLocation::File, "has 268435457 bytes, the limit is 268435456".to_owned())]);
+        assert_eq!(
+            reported,
+            [(
+                ItemLocation::File,
+                "has 268435457 bytes, the limit is 268435456".to_owned()
+            )]
+        );
     }
 }
 
@@ -47,17 +62,27 @@ fn deep_nesting_is_rejected_in_every_format() {
     let files = [
         (
             Format::Kev,
-            format!(r#"{{"vulnerabilities":[{{"cveID":"CVE-2026-0001","vulnerabilityName":"a","x":{deep}}}]}}"#),
+            format!(
+                r#"{{"vulnerabilities":[{{"cveID":"CVE-2026-0001","vulnerabilityName":"a","x":{deep}}}]}}"#
+            ),
         ),
-        (Format::Misp, format!(r#"{{"Event":{{"uuid":"5bad1dfe-05bc-4c68-a9f3-50e00a016219","x":{deep}}}}}"#)),
-        (Format::Stix, format!(r#"{{"objects":[{{"type":"report","id":"a","x":{deep}}}]}}"#)),
+        (
+            Format::Misp,
+            format!(r#"{{"Event":{{"uuid":"5bad1dfe-05bc-4c68-a9f3-50e00a016219","x":{deep}}}}}"#),
+        ),
+        (
+            Format::Stix,
+            format!(r#"{{"objects":[{{"type":"report","id":"a","x":{deep}}}]}}"#),
+        ),
         (Format::Csaf, format!(r#"{{"document":{deep}}}"#)),
         (Format::Ndjson, format!(r#"{{"kind":{deep}}}"#)),
     ];
     for (format, file) in files {
         let reported = problems(file.as_bytes(), format, &permissive_defaults());
         assert!(
-            reported.iter().any(|(_, problem)| problem.contains("nested deeper than 64 levels")),
+            reported
+                .iter()
+                .any(|(_, problem)| problem.contains("nested deeper than 64 levels")),
             "{format}: {reported:?}"
         );
     }
@@ -66,12 +91,20 @@ fn deep_nesting_is_rejected_in_every_format() {
 #[test]
 fn invalid_utf8_keeps_preceding_items() {
     let mut bytes = KEV.to_vec();
-    let at = bytes.len() / 2 + bytes[KEV.len() / 2..].iter().position(|&byte| byte == b'V').expect("a letter");
+    let at = bytes.len() / 2
+        + bytes[KEV.len() / 2..]
+            .iter()
+            .position(|&byte| byte == b'V')
+            .expect("a letter");
     bytes[at] = 0xff;
     let imported = all(&bytes, Format::Kev, &ImportDefaults::default());
     assert!(imported.len() > 20);
     assert!(imported.last().is_some_and(|last| last.result.is_err()));
-    assert!(imported[..imported.len() - 1].iter().all(|item| item.result.is_ok()));
+    assert!(
+        imported[..imported.len() - 1]
+            .iter()
+            .all(|item| item.result.is_ok())
+    );
 }
 
 fn format() -> impl Strategy<Value = Format> {
@@ -156,8 +189,12 @@ fn replace(value: &mut serde_json::Value, state: &mut u64, words: &[String]) {
         return;
     }
     match value {
-        serde_json::Value::Array(items) => items.iter_mut().for_each(|item| replace(item, state, words)),
-        serde_json::Value::Object(fields) => fields.values_mut().for_each(|field| replace(field, state, words)),
+        serde_json::Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| replace(item, state, words)),
+        serde_json::Value::Object(fields) => fields
+            .values_mut()
+            .for_each(|field| replace(field, state, words)),
         _ => {}
     }
 }

@@ -9,12 +9,19 @@ use vatra_model::schema::enums::{Handling, Tlp};
 use crate::{all, drafts, problems, skipped, unlabelled_is_clear};
 
 fn named(name: &str) -> ImportDefaults {
-    ImportDefaults { file_name: Some(name.to_owned()), ..unlabelled_is_clear() }
+    ImportDefaults {
+        file_name: Some(name.to_owned()),
+        ..unlabelled_is_clear()
+    }
 }
 
 fn describe(draft: &AlertDraft) -> Vec<String> {
     let mut lines = Vec::from_iter(draft.indicators.iter().map(|item| {
-        let parts = [Some(item.kind.clone()), item.value.clone(), item.comment.clone()];
+        let parts = [
+            Some(item.kind.clone()),
+            item.value.clone(),
+            item.comment.clone(),
+        ];
         Vec::from_iter(parts.into_iter().flatten()).join(" ")
     }));
     lines.sort();
@@ -26,47 +33,89 @@ fn file_becomes_one_alert() {
     let files: [(&str, &[&str]); 6] = [
         (
             "# seen today\n203.0.113.9 ; scanner\n0.0.0.0 bad[.]example\nhxxps://bad[.]example/a,b#c\nbad.example\n",
-            &["domain bad.example", "ipv4-addr 203.0.113.9 scanner", "url https://bad.example/a,b#c"],
+            &[
+                "domain bad.example",
+                "ipv4-addr 203.0.113.9 scanner",
+                "url https://bad.example/a,b#c",
+            ],
         ),
         (
             "Type,Indicator,Context\r\nip,203.0.113.10,\"Server, first\"\r\nC2,worse[.]example,\r\nmutex,m1,\r\n",
-            &["domain worse.example", "ipv4-addr 203.0.113.10 Server, first", "mutex m1"],
+            &[
+                "domain worse.example",
+                "ipv4-addr 203.0.113.10 Server, first",
+                "mutex m1",
+            ],
         ),
-        ("IP;Domain;Owner\n203.0.113.1;a.example;b.example\n", &["domain a.example", "ipv4-addr 203.0.113.1"]),
-        ("domain\ta.example\tPhishing\n", &["domain a.example Phishing"]),
+        (
+            "IP;Domain;Owner\n203.0.113.1;a.example;b.example\n",
+            &["domain a.example", "ipv4-addr 203.0.113.1"],
+        ),
+        (
+            "domain\ta.example\tPhishing\n",
+            &["domain a.example Phishing"],
+        ),
         ("203.0.113.1,Scanner\n", &["ipv4-addr 203.0.113.1 Scanner"]),
         ("203.0.113.1:443\n", &["ip-dst|port 203.0.113.1|443"]),
     ];
     for (text, expected) in files {
         let format = detect(text.as_bytes(), "my list.txt").expect(text);
-        let [draft] = &drafts(text.as_bytes(), format, &named("my list.txt"))[..] else { panic!("{text}") };
-        assert_eq!((&*draft.title, draft.external_id.as_deref()), ("my list.txt", Some("list:my%20list.txt")));
+        let [draft] = &drafts(text.as_bytes(), format, &named("my list.txt"))[..] else {
+            panic!("{text}")
+        };
+        assert_eq!(
+            (&*draft.title, draft.external_id.as_deref()),
+            ("my list.txt", Some("list:my%20list.txt"))
+        );
         assert_eq!(describe(draft), expected);
     }
-    assert_eq!(detect(b"Dear colleagues,\nsee bad.example today\n", "mail.txt"), None);
+    assert_eq!(
+        detect(b"Dear colleagues,\nsee bad.example today\n", "mail.txt"),
+        None
+    );
 }
 
 #[test]
 fn invalid_values_are_counted_and_named() {
     let text = b"203.0.113.999\nbad.example\nloader.pdb\n";
-    let [item] = &all(text, Format::List, &named("a"))[..] else { panic!("expected one item") };
+    let [item] = &all(text, Format::List, &named("a"))[..] else {
+        panic!("expected one item")
+    };
     assert!(item.result.is_ok() && item.invalid_indicators[0].contains("203.0.113.999"));
-    assert_eq!(skipped(text, Format::List, &named("a")), [("invalid indicator".to_owned(), 2)]);
-    assert!(problems(b"# empty\n", Format::List, &named("a"))[0].1.contains("no valid indicator"));
+    assert_eq!(
+        skipped(text, Format::List, &named("a")),
+        [("invalid indicator".to_owned(), 2)]
+    );
+    assert!(
+        problems(b"# empty\n", Format::List, &named("a"))[0]
+            .1
+            .contains("no valid indicator")
+    );
     let long = "a.example\n".repeat(INDICATORS_TOTAL_MAX + 1);
     for format in [Format::List, Format::Csv] {
-        assert!(problems(long.as_bytes(), format, &named("a"))[0].1.contains("maximum of 20000"));
+        assert!(
+            problems(long.as_bytes(), format, &named("a"))[0]
+                .1
+                .contains("maximum of 20000")
+        );
     }
 }
 
 #[test]
 fn values_that_the_source_does_not_want_blocked_are_not_actionable() {
     let first = |text: &str, format| drafts(text.as_bytes(), format, &named("a")).remove(0);
-    assert_eq!(first("# TLP:GREEN PAP:RED\na.example\n", Format::List).handling, [Handling::PapRed]);
-    let table =
-        "value,valid_from,valid_until\na.example,,31.01.2026\nb.example,2026-02-01T00:00:00Z,2026-01-01T00:00:00Z\n";
-    let [ended] = &first(table, Format::Csv).indicators[..] else { panic!("expected one indicator") };
-    assert_eq!((ended.value.as_deref(), ended.valid_until.is_some()), (Some("b.example"), true));
+    assert_eq!(
+        first("# TLP:GREEN PAP:RED\na.example\n", Format::List).handling,
+        [Handling::PapRed]
+    );
+    let table = "value,valid_from,valid_until\na.example,,31.01.2026\nb.example,2026-02-01T00:00:00Z,2026-01-01T00:00:00Z\n";
+    let [ended] = &first(table, Format::Csv).indicators[..] else {
+        panic!("expected one indicator")
+    };
+    assert_eq!(
+        (ended.value.as_deref(), ended.valid_until.is_some()),
+        (Some("b.example"), true)
+    );
     let benign = json!({"type": "bundle", "id": "bundle--9d4b2e60-1a7c-4b35-8f02-000000000000", "objects": [{
         "type": "indicator", "id": "indicator--9d4b2e60-1a7c-4b35-8f02-000000000001", "indicator_types": ["benign"],
         "pattern": "[domain-name:value = 'a.example']", "pattern_type": "stix",
@@ -75,20 +124,41 @@ fn values_that_the_source_does_not_want_blocked_are_not_actionable() {
         {"type": "domain", "value": "a.example", "to_ids": true, "Tag": [{"name": "PAP:RED"}]},
     ]}});
     for (document, format) in [(benign, Format::Stix), (passive, Format::Misp)] {
-        assert_eq!(first(&document.to_string(), format).indicators[0].to_ids, Some(false));
+        assert_eq!(
+            first(&document.to_string(), format).indicators[0].to_ids,
+            Some(false)
+        );
     }
 }
 
 #[test]
 fn labels_in_the_file_are_never_lowered() {
-    let label = |text: &str, format| match all(text.as_bytes(), format, &ImportDefaults::default()).remove(0).result {
+    let label = |text: &str, format| match all(text.as_bytes(), format, &ImportDefaults::default())
+        .remove(0)
+        .result
+    {
         Ok(ImportedItem::Alert(draft)) => Ok(draft.tlp),
         other => Err(other.expect_err("not a withdrawal").cause),
     };
-    assert_eq!(label("TLP:GREEN\na.example\n", Format::List), Ok(Tlp::Green));
-    assert_eq!(label("# TLP:GREEN\na.example # TLP:RED\n", Format::List), Err(ProblemCause::TooStrict));
-    assert_eq!(label("value,tlp\na.example,clear\nb.example,TLP:GREEN\n", Format::Csv), Ok(Tlp::Green));
-    assert_eq!(label("value,tlp\na.example,clear\nb.example,\n", Format::Csv), Err(ProblemCause::Unlabelled));
+    assert_eq!(
+        label("TLP:GREEN\na.example\n", Format::List),
+        Ok(Tlp::Green)
+    );
+    assert_eq!(
+        label("# TLP:GREEN\na.example # TLP:RED\n", Format::List),
+        Err(ProblemCause::TooStrict)
+    );
+    assert_eq!(
+        label(
+            "value,tlp\na.example,clear\nb.example,TLP:GREEN\n",
+            Format::Csv
+        ),
+        Ok(Tlp::Green)
+    );
+    assert_eq!(
+        label("value,tlp\na.example,clear\nb.example,\n", Format::Csv),
+        Err(ProblemCause::Unlabelled)
+    );
 }
 
 #[test]
@@ -101,12 +171,33 @@ fn loose_stix_indicators_are_grouped_by_marking() {
         };
         json!({"type": "bundle", "id": "bundle--1", "objects": (0..200).map(indicator).collect::<Value>()}).to_string()
     };
-    let first = drafts(bundle(&[]).as_bytes(), Format::Stix, &named("campaign.json"));
-    let sizes = Vec::from_iter(first.iter().map(|draft| (&*draft.title, draft.tlp, draft.indicators.len())));
-    assert_eq!(sizes, [("campaign.json", Tlp::Clear, 198), ("campaign.json", Tlp::Green, 2)]);
-    assert_eq!(first[1].indicators[0].pattern.as_deref(), Some("[ipv4-addr:value = '203.0.113.198']"));
+    let first = drafts(
+        bundle(&[]).as_bytes(),
+        Format::Stix,
+        &named("campaign.json"),
+    );
+    let sizes = Vec::from_iter(
+        first
+            .iter()
+            .map(|draft| (&*draft.title, draft.tlp, draft.indicators.len())),
+    );
+    assert_eq!(
+        sizes,
+        [
+            ("campaign.json", Tlp::Clear, 198),
+            ("campaign.json", Tlp::Green, 2)
+        ]
+    );
+    assert_eq!(
+        first[1].indicators[0].pattern.as_deref(),
+        Some("[ipv4-addr:value = '203.0.113.198']")
+    );
 
-    let second = all(bundle(&[0, 198, 199]).as_bytes(), Format::Stix, &named("campaign.json"));
+    let second = all(
+        bundle(&[0, 198, 199]).as_bytes(),
+        Format::Stix,
+        &named("campaign.json"),
+    );
     let result = |draft: &AlertDraft| {
         second
             .iter()
@@ -115,6 +206,11 @@ fn loose_stix_indicators_are_grouped_by_marking() {
             .result
             .clone()
     };
-    assert!(matches!(result(&first[0]), Ok(ImportedItem::Alert(draft)) if draft.indicators.len() == 197));
-    assert_eq!(result(&first[1]), Ok(ImportedItem::Withdrawn { reason: None }));
+    assert!(
+        matches!(result(&first[0]), Ok(ImportedItem::Alert(draft)) if draft.indicators.len() == 197)
+    );
+    assert_eq!(
+        result(&first[1]),
+        Ok(ImportedItem::Withdrawn { reason: None })
+    );
 }

@@ -37,7 +37,11 @@ const EXTRACTS: [(&[u8], Format); 7] = [
 
 /// Returns the options that the extracts need. Most of ESET's events are unlabelled and unpublished.
 fn unlabelled_is_clear() -> ImportDefaults {
-    ImportDefaults { unlabelled_tlp: Some(Tlp::Clear), include_unpublished: true, ..ImportDefaults::default() }
+    ImportDefaults {
+        unlabelled_tlp: Some(Tlp::Clear),
+        include_unpublished: true,
+        ..ImportDefaults::default()
+    }
 }
 
 fn all(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<Imported> {
@@ -71,15 +75,25 @@ fn skipped(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<(Stri
 }
 
 /// Imports a file and returns the location and message of each problem.
-fn problems(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<(ItemLocation, String)> {
-    let problem = |imported: Imported| Some((imported.location, imported.result.err()?.to_string()));
-    import(bytes, format, defaults).filter_map(problem).collect()
+fn problems(
+    bytes: &[u8],
+    format: Format,
+    defaults: &ImportDefaults,
+) -> Vec<(ItemLocation, String)> {
+    let problem =
+        |imported: Imported| Some((imported.location, imported.result.err()?.to_string()));
+    import(bytes, format, defaults)
+        .filter_map(problem)
+        .collect()
 }
 
 #[test]
 fn extract_formats_are_detected() {
     for (bytes, format) in EXTRACTS {
-        assert_eq!(detect(&bytes[..bytes.len().min(4096)], "x.json"), Some(format));
+        assert_eq!(
+            detect(&bytes[..bytes.len().min(4096)], "x.json"),
+            Some(format)
+        );
     }
 }
 
@@ -87,7 +101,11 @@ fn extract_formats_are_detected() {
 fn repeated_import_is_deterministic() {
     for (bytes, format) in EXTRACTS {
         let first = all(bytes, format, &unlabelled_is_clear());
-        assert!(first.iter().all(|imported| imported.result.is_ok() && !imported.external_id.is_empty()));
+        assert!(
+            first
+                .iter()
+                .all(|imported| imported.result.is_ok() && !imported.external_id.is_empty())
+        );
         assert_eq!(first, all(bytes, format, &unlabelled_is_clear()));
     }
 }
@@ -99,7 +117,9 @@ fn drafts_without_indicators_fit_in_one_create() {
         for mut draft in drafts(bytes, format, &unlabelled_is_clear()) {
             assert_eq!(draft.check(), Ok(()));
             draft.indicators.clear();
-            draft.into_create(owner, [0; 16]).expect("an imported draft fits");
+            draft
+                .into_create(owner, [0; 16])
+                .expect("an imported draft fits");
         }
     }
 }

@@ -6,7 +6,9 @@ use vatra_model::Class;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertKind, Handling, Sector, Severity, Tlp};
 
-use crate::{ALDERAAN, CRUTCH, TELEBOTS, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts};
+use crate::{
+    ALDERAAN, CRUTCH, TELEBOTS, all, drafts, problems, skipped, unlabelled_is_clear, valid_drafts,
+};
 
 const UUID: &str = "5bad1dfe-05bc-4c68-a9f3-50e00a016219";
 
@@ -34,38 +36,80 @@ pub(crate) fn draft(event: &Value, defaults: &ImportDefaults) -> AlertDraft {
 
 pub(crate) fn problem(event: &Value, defaults: &ImportDefaults) -> String {
     let file = json!({"Event": event}).to_string();
-    problems(file.as_bytes(), Format::Misp, defaults).remove(0).1
+    problems(file.as_bytes(), Format::Misp, defaults)
+        .remove(0)
+        .1
 }
 
 #[test]
 fn real_event_becomes_alert() {
     let draft = drafts(TELEBOTS, Format::Misp, &ImportDefaults::default()).remove(0);
-    assert_eq!(draft.external_id.as_deref(), Some("misp:58503e2f-4c78-442d-833f-8ad202de0b81"));
-    assert_eq!((draft.kind, draft.severity, draft.tlp), (AlertKind::Threat, Severity::Moderate, Tlp::Clear));
+    assert_eq!(
+        draft.external_id.as_deref(),
+        Some("misp:58503e2f-4c78-442d-833f-8ad202de0b81")
+    );
+    assert_eq!(
+        (draft.kind, draft.severity, draft.tlp),
+        (AlertKind::Threat, Severity::Moderate, Tlp::Clear)
+    );
     assert_eq!(draft.class(), Class::Bulk);
-    assert_eq!(draft.classification, ["Type:OSINT", "misp-galaxy:threat-actor=\"TeleBots\""]);
+    assert_eq!(
+        draft.classification,
+        ["Type:OSINT", "misp-galaxy:threat-actor=\"TeleBots\""]
+    );
     assert_eq!((draft.indicators.len(), draft.references.len()), (78, 17));
-    assert_eq!(draft.onset.map(|at| at.to_string()).as_deref(), Some("2016-12-13T00:00:00.000Z"));
-    assert_eq!(draft.effective.map(|at| at.to_string()).as_deref(), Some("2016-12-13T18:41:32.000Z"));
+    assert_eq!(
+        draft.onset.map(|at| at.to_string()).as_deref(),
+        Some("2016-12-13T00:00:00.000Z")
+    );
+    assert_eq!(
+        draft.effective.map(|at| at.to_string()).as_deref(),
+        Some("2016-12-13T18:41:32.000Z")
+    );
     let server = draft
         .indicators
         .iter()
         .find(|i| i.value.as_deref() == Some("93.190.137.212"))
         .expect("the indicator is present");
-    assert_eq!(server.pattern.as_deref(), Some("[ipv4-addr:value = '93.190.137.212']"));
-    assert_eq!((server.kind.as_str(), server.to_ids), ("ipv4-addr", Some(true)));
+    assert_eq!(
+        server.pattern.as_deref(),
+        Some("[ipv4-addr:value = '93.190.137.212']")
+    );
+    assert_eq!(
+        (server.kind.as_str(), server.to_ids),
+        ("ipv4-addr", Some(true))
+    );
     let body = draft.body.expect("has a body");
     assert!(body.starts_with("In the second half of 2016"));
-    assert!(body.contains("- hostname `api.telegram.org`: Legitimate servers abused by malware authors"));
+    assert!(
+        body.contains(
+            "- hostname `api.telegram.org`: Legitimate servers abused by malware authors"
+        )
+    );
 }
 
 #[test]
 fn unlabelled_event_requires_default_tlp() {
     for bytes in [ALDERAAN, CRUTCH] {
-        let reported = problems(bytes, Format::Misp, &ImportDefaults { unlabelled_tlp: None, ..unlabelled_is_clear() });
-        assert!(reported[0].1.starts_with("Tag: the item has no TLP label"), "{}", reported[0].1);
+        let reported = problems(
+            bytes,
+            Format::Misp,
+            &ImportDefaults {
+                unlabelled_tlp: None,
+                ..unlabelled_is_clear()
+            },
+        );
+        assert!(
+            reported[0].1.starts_with("Tag: the item has no TLP label"),
+            "{}",
+            reported[0].1
+        );
         let draft = drafts(bytes, Format::Misp, &unlabelled_is_clear()).remove(0);
-        assert!(draft.body.is_some_and(|body| body.contains("its importer chose TLP:CLEAR")));
+        assert!(
+            draft
+                .body
+                .is_some_and(|body| body.contains("its importer chose TLP:CLEAR"))
+        );
     }
 }
 
@@ -73,15 +117,26 @@ fn unlabelled_event_requires_default_tlp() {
 fn restricted_events_are_rejected_unless_relabelled() {
     let amber = event(json!({"Tag": tags(&["tlp:clear", "tlp:amber"])}));
     let sharing_group = event(json!({"distribution": "4"}));
-    let relabel = ImportDefaults { relabel_tlp: Some(Tlp::Green), ..unlabelled_is_clear() };
+    let relabel = ImportDefaults {
+        relabel_tlp: Some(Tlp::Green),
+        ..unlabelled_is_clear()
+    };
     assert!(
-        problem(&amber, &unlabelled_is_clear()).contains("is labelled TLP:AMBER, so it requires an explicit audience")
+        problem(&amber, &unlabelled_is_clear())
+            .contains("is labelled TLP:AMBER, so it requires an explicit audience")
     );
-    assert!(problem(&sharing_group, &unlabelled_is_clear()).contains("restricted to named organisations"));
+    assert!(
+        problem(&sharing_group, &unlabelled_is_clear())
+            .contains("restricted to named organisations")
+    );
     for event in [amber, sharing_group] {
         let draft = draft(&event, &relabel);
         assert_eq!(draft.tlp, Tlp::Green);
-        assert!(draft.body.is_some_and(|body| body.contains("its importer chose TLP:GREEN")));
+        assert!(
+            draft
+                .body
+                .is_some_and(|body| body.contains("its importer chose TLP:GREEN"))
+        );
     }
 }
 
@@ -89,7 +144,10 @@ fn restricted_events_are_rejected_unless_relabelled() {
 fn restricted_parts_are_omitted_and_counted() {
     let attribute = |value: &str, more: Value| {
         let mut attribute = json!({"type": "domain", "value": value});
-        attribute.as_object_mut().expect("an object").extend(more.as_object().cloned().expect("an object"));
+        attribute
+            .as_object_mut()
+            .expect("an object")
+            .extend(more.as_object().cloned().expect("an object"));
         attribute
     };
     let event = event(json!({
@@ -104,9 +162,17 @@ fn restricted_parts_are_omitted_and_counted() {
         "EventReport": [{"name": "r", "content": "secret", "distribution": "0"}, {"name": "s", "content": "shown"}],
     }));
     let draft = draft(&event, &ImportDefaults::default());
-    let values: Vec<_> = draft.indicators.iter().filter_map(|indicator| indicator.value.as_deref()).collect();
+    let values: Vec<_> = draft
+        .indicators
+        .iter()
+        .filter_map(|indicator| indicator.value.as_deref())
+        .collect();
     assert_eq!(values, ["green.example", "open.example"]);
-    assert_eq!(draft.tlp, Tlp::Green, "a TLP:GREEN part raises the alert's label");
+    assert_eq!(
+        draft.tlp,
+        Tlp::Green,
+        "a TLP:GREEN part raises the alert's label"
+    );
     let body = draft.body.expect("has a body");
     assert!(body.contains("# s\n\nshown") && !body.contains("secret"));
     assert!(body.contains("3 attributes with a stricter label or distribution were left out."));
@@ -132,23 +198,48 @@ fn tags_map_to_draft_fields() {
     );
     assert_eq!(draft.sectors, [Sector::Energy, Sector::Banking]);
     assert_eq!(draft.handling, [Handling::ChathamHouse, Handling::PapRed]);
-    assert_eq!((draft.kind, draft.confidence, draft.tlp), (AlertKind::Outage, Some(75), Tlp::Green));
-    assert!(!draft.classification.iter().any(|code| code.to_lowercase().starts_with("tlp")));
+    assert_eq!(
+        (draft.kind, draft.confidence, draft.tlp),
+        (AlertKind::Outage, Some(75), Tlp::Green)
+    );
+    assert!(
+        !draft
+            .classification
+            .iter()
+            .any(|code| code.to_lowercase().starts_with("tlp"))
+    );
     assert_eq!(draft.severity, Severity::Severe);
 }
 
 #[test]
 fn large_event_keeps_indicators_up_to_limit() {
     let attributes = |count: usize| -> Vec<Value> {
-        (0..count).map(|n| json!({"type": "domain", "value": format!("{n}.example"), "to_ids": n >= 4000})).collect()
+        (0..count)
+            .map(
+                |n| json!({"type": "domain", "value": format!("{n}.example"), "to_ids": n >= 4000}),
+            )
+            .collect()
     };
-    let whole = draft(&event(json!({"Attribute": attributes(5000)})), &ImportDefaults::default());
+    let whole = draft(
+        &event(json!({"Attribute": attributes(5000)})),
+        &ImportDefaults::default(),
+    );
     assert_eq!(whole.indicators.len(), 5000);
-    assert!(whole.indicators[..1000].iter().all(|indicator| indicator.to_ids == Some(true)));
+    assert!(
+        whole.indicators[..1000]
+            .iter()
+            .all(|indicator| indicator.to_ids == Some(true))
+    );
     assert!(whole.body.is_some_and(|body| !body.contains("indicators")));
-    let cut = draft(&event(json!({"Attribute": attributes(20_100)})), &ImportDefaults::default());
+    let cut = draft(
+        &event(json!({"Attribute": attributes(20_100)})),
+        &ImportDefaults::default(),
+    );
     assert_eq!(cut.indicators.len(), 20_000);
-    assert!(cut.body.is_some_and(|body| body.contains("20000 of 20100 indicators are here")));
+    assert!(
+        cut.body
+            .is_some_and(|body| body.contains("20000 of 20100 indicators are here"))
+    );
 }
 
 #[test]
@@ -157,14 +248,25 @@ fn large_texts_are_truncated_to_fit_one_create() {
         .map(|n| json!({"type": "yara", "value": format!("rule r{n} {}", "x".repeat(4000))}))
         .chain([json!({"type": "comment", "value": "ї".repeat(60_000)})])
         .collect();
-    let draft = draft(&event(json!({"Attribute": attributes, "info": "ї".repeat(300)})), &ImportDefaults::default());
+    let draft = draft(
+        &event(json!({"Attribute": attributes, "info": "ї".repeat(300)})),
+        &ImportDefaults::default(),
+    );
     assert_eq!(draft.title.chars().count(), 256);
     assert!(draft.title.ends_with('…'));
     let body = draft.body.clone().expect("has a body");
-    assert!(body.starts_with(&"ї".repeat(300)), "the body begins with the whole title");
+    assert!(
+        body.starts_with(&"ї".repeat(300)),
+        "the body begins with the whole title"
+    );
     assert!(body.contains("\n[cut]"));
     assert_eq!(draft.indicators.len(), 200);
-    AlertDraft { indicators: Vec::new(), ..draft }.into_create("UA".parse().expect("a code"), [0; 16]).expect("fits");
+    AlertDraft {
+        indicators: Vec::new(),
+        ..draft
+    }
+    .into_create("UA".parse().expect("a code"), [0; 16])
+    .expect("fits");
 }
 
 #[test]
@@ -189,7 +291,10 @@ fn invalid_attributes_are_counted() {
     }
     assert_eq!(draft.vulnerabilities, ["CVE-2026-1"]);
     assert_eq!(draft.severity, Severity::Minor);
-    assert_eq!(draft.effective.map(|at| at.to_string()).as_deref(), Some("2025-11-20T00:53:20.000Z"));
+    assert_eq!(
+        draft.effective.map(|at| at.to_string()).as_deref(),
+        Some("2025-11-20T00:53:20.000Z")
+    );
 }
 
 #[test]
@@ -215,12 +320,28 @@ fn events_are_unwrapped_from_all_wrappers() {
         json!({"response": {"Event": [event]}}),
         json!({"response": [{"response": [{"Event": event}]}]}),
     ] {
-        let outcomes = all(file.to_string().as_bytes(), Format::Misp, &ImportDefaults::default());
+        let outcomes = all(
+            file.to_string().as_bytes(),
+            Format::Misp,
+            &ImportDefaults::default(),
+        );
         assert_eq!(outcomes.len(), 1, "{file}");
         assert!(outcomes[0].result.is_ok(), "{file}");
     }
-    for nothing in [json!({"response": []}), json!({"response": {"Attribute": []}}), json!([])] {
-        assert_eq!(all(nothing.to_string().as_bytes(), Format::Misp, &ImportDefaults::default()), [], "{nothing}");
+    for nothing in [
+        json!({"response": []}),
+        json!({"response": {"Attribute": []}}),
+        json!([]),
+    ] {
+        assert_eq!(
+            all(
+                nothing.to_string().as_bytes(),
+                Format::Misp,
+                &ImportDefaults::default()
+            ),
+            [],
+            "{nothing}"
+        );
     }
 }
 
@@ -230,21 +351,48 @@ fn restrictions_are_detected_in_all_encodings() {
         let detail = problem(&event(changes.clone()), &unlabelled_is_clear());
         assert!(detail.contains(part), "{changes}: {detail}");
     };
-    assert_rejected(json!({"Tag": null, "EventTag": [{"Tag": {"name": "tlp:red"}}]}), "TLP:RED");
+    assert_rejected(
+        json!({"Tag": null, "EventTag": [{"Tag": {"name": "tlp:red"}}]}),
+        "TLP:RED",
+    );
     assert_rejected(json!({"Tag": ["TLP : Amber "]}), "TLP:AMBER");
-    assert_rejected(json!({"Tag": {"name": "tlp:amber+strict"}}), "TLP:AMBER+STRICT");
-    assert_rejected(json!({"Tag": tags(&["tlp:clear", "iep2-policy:tlp=\"red\""])}), "TLP:RED");
+    assert_rejected(
+        json!({"Tag": {"name": "tlp:amber+strict"}}),
+        "TLP:AMBER+STRICT",
+    );
+    assert_rejected(
+        json!({"Tag": tags(&["tlp:clear", "iep2-policy:tlp=\"red\""])}),
+        "TLP:RED",
+    );
     assert_rejected(
         json!({"Tag": tags(&["tlp:clear", "de-vs:Einstufung=\"GEHEIM\""])}),
         "unknown marking (de-vs:Einstufung",
     );
-    for restricted in [json!("0"), json!(4.0), json!(" 4 "), json!("my organisation"), json!([1]), json!(9)] {
-        assert_rejected(json!({"distribution": restricted}), "restricted to named organisations");
+    for restricted in [
+        json!("0"),
+        json!(4.0),
+        json!(" 4 "),
+        json!("my organisation"),
+        json!([1]),
+        json!(9),
+    ] {
+        assert_rejected(
+            json!({"distribution": restricted}),
+            "restricted to named organisations",
+        );
     }
-    assert_rejected(json!({"SharingGroup": {"name": "x"}}), "restricted to named organisations");
-    let open =
-        draft(&event(json!({"distribution": 3.0, "Tag": tags(&["tlp:white", "PAP : AMBER"])})), &unlabelled_is_clear());
-    assert_eq!((open.tlp, &open.handling[..]), (Tlp::Clear, &[Handling::PapAmber][..]));
+    assert_rejected(
+        json!({"SharingGroup": {"name": "x"}}),
+        "restricted to named organisations",
+    );
+    let open = draft(
+        &event(json!({"distribution": 3.0, "Tag": tags(&["tlp:white", "PAP : AMBER"])})),
+        &unlabelled_is_clear(),
+    );
+    assert_eq!(
+        (open.tlp, &open.handling[..]),
+        (Tlp::Clear, &[Handling::PapAmber][..])
+    );
 }
 
 #[test]
@@ -252,35 +400,76 @@ fn search_attributes_are_grouped_by_event() {
     let attribute = |value: &str, event: &str, more: Value| {
         let mut attribute = json!({"type": "domain", "value": value, "timestamp": "1763600000", "event_id": "1",
             "Event": {"id": "1", "info": event, "uuid": UUID.replace('5', if event == "A" { "6" } else { "7" })}});
-        attribute.as_object_mut().expect("an object").extend(more.as_object().cloned().expect("an object"));
+        attribute
+            .as_object_mut()
+            .expect("an object")
+            .extend(more.as_object().cloned().expect("an object"));
         attribute
     };
     let green = json!({"Tag": [{"name": "tlp:green", "inherited": 1}]});
     let own = json!({"Tag": [{"name": "tlp:clear"}]});
-    let results =
-        [attribute("1.example", "A", green), attribute("2.example", "B", own), attribute("3.example", "A", json!({}))];
+    let results = [
+        attribute("1.example", "A", green),
+        attribute("2.example", "B", own),
+        attribute("3.example", "A", json!({})),
+    ];
     let file = json!({"response": {"Attribute": results}}).to_string();
     let imported = all(file.as_bytes(), Format::Misp, &ImportDefaults::default());
     assert_eq!(imported.len(), 2);
-    assert!(imported[0].external_id.ends_with("/selection"), "a selection must not share the complete event's ID");
-    assert_eq!(imported[0].source_modified.map(|at| at.to_string()).as_deref(), Some("2025-11-20T00:53:20.000Z"));
-    let problem = imported[1].result.as_ref().expect_err("an attribute's own label does not apply to its event");
+    assert!(
+        imported[0].external_id.ends_with("/selection"),
+        "a selection must not share the complete event's ID"
+    );
+    assert_eq!(
+        imported[0]
+            .source_modified
+            .map(|at| at.to_string())
+            .as_deref(),
+        Some("2025-11-20T00:53:20.000Z")
+    );
+    let problem = imported[1]
+        .result
+        .as_ref()
+        .expect_err("an attribute's own label does not apply to its event");
     assert_eq!(problem.cause, ProblemCause::Unlabelled);
     let drafts = valid_drafts(file.as_bytes(), Format::Misp, &ImportDefaults::default());
-    assert_eq!((drafts[0].title.as_str(), drafts[0].indicators.len(), drafts[0].tlp), ("A", 2, Tlp::Green));
+    assert_eq!(
+        (
+            drafts[0].title.as_str(),
+            drafts[0].indicators.len(),
+            drafts[0].tlp
+        ),
+        ("A", 2, Tlp::Green)
+    );
     let orphan = json!([{"type": "domain", "value": "a.example"}]).to_string();
-    let problem = all(orphan.as_bytes(), Format::Misp, &unlabelled_is_clear()).remove(0).result.expect_err("no event");
-    assert!(problem.remedy.is_some_and(|remedy| remedy.contains("search for events")));
+    let problem = all(orphan.as_bytes(), Format::Misp, &unlabelled_is_clear())
+        .remove(0)
+        .result
+        .expect_err("no event");
+    assert!(
+        problem
+            .remedy
+            .is_some_and(|remedy| remedy.contains("search for events"))
+    );
 }
 
 #[test]
 fn vulnerability_kind_requires_only_vulnerability_attributes() {
-    let kind = |attributes: Value| draft(&event(json!({"Attribute": attributes})), &ImportDefaults::default()).kind;
+    let kind = |attributes: Value| {
+        draft(
+            &event(json!({"Attribute": attributes})),
+            &ImportDefaults::default(),
+        )
+        .kind
+    };
     let cve = json!({"type": "vulnerability", "value": "CVE-2026-1"});
     let link = json!({"type": "link", "value": "https://news.example/1"});
     assert_eq!(kind(json!([cve, link])), AlertKind::Vulnerability);
     assert_eq!(kind(json!([link])), AlertKind::Threat);
-    assert_eq!(kind(json!([cve, {"type": "domain", "value": "a.example"}])), AlertKind::Threat);
+    assert_eq!(
+        kind(json!([cve, {"type": "domain", "value": "a.example"}])),
+        AlertKind::Threat
+    );
     assert_eq!(kind(json!([])), AlertKind::Threat);
 }
 
@@ -296,10 +485,20 @@ fn analyst_data_is_imported_or_counted() {
     let draft = draft(&event, &ImportDefaults::default());
     assert_eq!(draft.timeline[0].text, "Seen in Kaunas too");
     let body = draft.body.expect("has a body");
-    for part in ["incident, cause: phishing", "incident: Night shift", "`a.example`: reported as a false positive"] {
+    for part in [
+        "incident, cause: phishing",
+        "incident: Night shift",
+        "`a.example`: reported as a false positive",
+    ] {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
     let file = json!({"Event": event}).to_string();
     let counts = skipped(file.as_bytes(), Format::Misp, &ImportDefaults::default());
-    assert_eq!(counts, [("ShadowAttribute".to_owned(), 1), ("Sighting".to_owned(), 2)]);
+    assert_eq!(
+        counts,
+        [
+            ("ShadowAttribute".to_owned(), 1),
+            ("Sighting".to_owned(), 2)
+        ]
+    );
 }

@@ -47,36 +47,65 @@ fn local_tags_are_skipped_and_counted_at_every_level() {
             "EventReport": [{"content": "Text", "Tag": [tag("private:report")]}],
         }));
         let (defaults, file) = (ImportDefaults::default(), event.to_string());
-        assert_eq!(draft(&event, &defaults).classification, ["misp-galaxy:tool=\"public\"", "shared"]);
+        assert_eq!(
+            draft(&event, &defaults).classification,
+            ["misp-galaxy:tool=\"public\"", "shared"]
+        );
         let text = published_text(&event, &defaults);
-        assert!(!["private", "energy", "local"].iter().any(|word| text.contains(word)), "{text}");
-        assert_eq!(skipped(file.as_bytes(), Format::Misp, &defaults), [("local tag".to_owned(), 14)]);
+        assert!(
+            !["private", "energy", "local"]
+                .iter()
+                .any(|word| text.contains(word)),
+            "{text}"
+        );
+        assert_eq!(
+            skipped(file.as_bytes(), Format::Misp, &defaults),
+            [("local tag".to_owned(), 14)]
+        );
     }
 }
 
 #[test]
 fn local_tags_restrict_but_never_permit_sharing() {
-    let tagged = |shared: &str, local: &str| event(json!({"Tag": [{"name": shared}, {"name": local, "local": 1}]}));
+    let tagged = |shared: &str, local: &str| {
+        event(json!({"Tag": [{"name": shared}, {"name": local, "local": 1}]}))
+    };
     let strict = ImportDefaults::default();
     assert!(problem(&tagged("tlp:green", "tlp:red"), &strict).contains("TLP:RED"));
     assert!(problem(&tagged("other", "tlp:clear"), &strict).contains("has no TLP label"));
-    assert!(problem(&tagged("tlp:green", "exercise:ours"), &strict).contains("belongs to an exercise"));
-    assert_eq!(draft(&tagged("tlp:clear", "tlp:green"), &strict).tlp, Tlp::Green);
+    assert!(
+        problem(&tagged("tlp:green", "exercise:ours"), &strict).contains("belongs to an exercise")
+    );
+    assert_eq!(
+        draft(&tagged("tlp:clear", "tlp:green"), &strict).tlp,
+        Tlp::Green
+    );
 
     let classified = tagged("tlp:green", "nato:private");
     assert!(problem(&classified, &strict).contains("unknown marking"));
-    let relabel = ImportDefaults { relabel_tlp: Some(Tlp::Green), ..strict.clone() };
+    let relabel = ImportDefaults {
+        relabel_tlp: Some(Tlp::Green),
+        ..strict.clone()
+    };
     assert!(!published_text(&classified, &relabel).contains("private"));
 
-    let attribute = json!({"type": "ip-src", "value": VICTIM, "Tag": [{"name": "tlp:amber", "local": true}]});
+    let attribute =
+        json!({"type": "ip-src", "value": VICTIM, "Tag": [{"name": "tlp:amber", "local": true}]});
     assert!(!published_text(&event(json!({"Attribute": [attribute]})), &strict).contains(VICTIM));
 }
 
 #[test]
 fn unpublished_events_require_option() {
     let cause = |bytes: &[u8], include_unpublished| {
-        let defaults = ImportDefaults { include_unpublished, ..unlabelled_is_clear() };
-        all(bytes, Format::Misp, &defaults).remove(0).result.err().map(|problem| problem.cause)
+        let defaults = ImportDefaults {
+            include_unpublished,
+            ..unlabelled_is_clear()
+        };
+        all(bytes, Format::Misp, &defaults)
+            .remove(0)
+            .result
+            .err()
+            .map(|problem| problem.cause)
     };
     let unpublished = [
         json!({"published": false}),
@@ -85,24 +114,59 @@ fn unpublished_events_require_option() {
         json!({"publish_timestamp": "0"}),
         json!({"published": false, "Tag": ["vatra:status=\"cancelled\""]}),
     ];
-    for file in unpublished.map(|changes| event(changes).to_string().into_bytes()).into_iter().chain([CRUTCH.to_vec()])
+    for file in unpublished
+        .map(|changes| event(changes).to_string().into_bytes())
+        .into_iter()
+        .chain([CRUTCH.to_vec()])
     {
-        assert_eq!((cause(&file, false), cause(&file, true)), (Some(ProblemCause::Unpublished), None));
+        assert_eq!(
+            (cause(&file, false), cause(&file, true)),
+            (Some(ProblemCause::Unpublished), None)
+        );
     }
-    for changes in [json!({}), json!({"published": true}), json!({"published": "1"})] {
+    for changes in [
+        json!({}),
+        json!({"published": true}),
+        json!({"published": "1"}),
+    ] {
         assert_eq!(cause(event(changes).to_string().as_bytes(), false), None);
     }
 }
 
 #[test]
 fn record_labels_are_honoured_in_any_spelling() {
-    let relations = ["tlp", "TLP", "extra.tlp", "tlp_level", "traffic-light-protocol"];
-    let labels = ["AMBER", "amber", "TLP:AMBER", "tlp:amber+strict", " Red ", "ORANGE", "GREEN?RED", "3", ""];
-    for (relation, label) in relations.iter().flat_map(|relation| labels.map(|label| (relation, label))) {
-        let objects = [record(VICTIM, relation, json!(label)), record("203.0.113.1", relation, json!("tlp:green"))];
+    let relations = [
+        "tlp",
+        "TLP",
+        "extra.tlp",
+        "tlp_level",
+        "traffic-light-protocol",
+    ];
+    let labels = [
+        "AMBER",
+        "amber",
+        "TLP:AMBER",
+        "tlp:amber+strict",
+        " Red ",
+        "ORANGE",
+        "GREEN?RED",
+        "3",
+        "",
+    ];
+    for (relation, label) in relations
+        .iter()
+        .flat_map(|relation| labels.map(|label| (relation, label)))
+    {
+        let objects = [
+            record(VICTIM, relation, json!(label)),
+            record("203.0.113.1", relation, json!("tlp:green")),
+        ];
         let event = event(json!({"Tag": null, "Object": objects}));
         let text = published_text(&event, &unlabelled_is_clear());
-        assert!(!text.contains(VICTIM) && text.contains("203.0.113.1"), "{relation} = {label}: {text}");
+        assert!(
+            !text.contains(VICTIM) && text.contains("203.0.113.1"),
+            "{relation} = {label}: {text}"
+        );
         assert_eq!(draft(&event, &unlabelled_is_clear()).tlp, Tlp::Green);
     }
 }
@@ -122,20 +186,46 @@ fn strictest_record_label_wins() {
         assert!(!text.contains(VICTIM), "{object}: {text}");
     }
     assert!(
-        problem(&event(json!({"Attribute": [address, label("AMBER")]})), &unlabelled_is_clear()).contains("TLP:AMBER")
+        problem(
+            &event(json!({"Attribute": [address, label("AMBER")]})),
+            &unlabelled_is_clear()
+        )
+        .contains("TLP:AMBER")
     );
     // Values that merely start with "tlp" are not labels.
     let harmless = json!([{"type": "domain", "value": "tlp.red"}, {"type": "text", "value": "TLP is a protocol"}]);
-    assert_eq!(draft(&event(json!({"Attribute": harmless})), &unlabelled_is_clear()).tlp, Tlp::Clear);
+    assert_eq!(
+        draft(
+            &event(json!({"Attribute": harmless})),
+            &unlabelled_is_clear()
+        )
+        .tlp,
+        Tlp::Clear
+    );
 }
 
 #[test]
 fn sealed_import_includes_only_records_that_its_label_covers() {
-    let objects = [("AMBER", "203.0.113.1"), ("RED", "203.0.113.2"), ("PURPLE", "203.0.113.3")]
-        .map(|(label, address)| record(address, "tlp", json!(label)));
-    let sealed = ImportDefaults { audience: Some(vec!["LT".to_owned()]), ..ImportDefaults::default() };
-    let draft = draft(&event(json!({"Tag": null, "Attribute": null, "Object": objects})), &sealed);
-    let values = Vec::from_iter(draft.indicators.iter().filter_map(|indicator| indicator.value.as_deref()));
+    let objects = [
+        ("AMBER", "203.0.113.1"),
+        ("RED", "203.0.113.2"),
+        ("PURPLE", "203.0.113.3"),
+    ]
+    .map(|(label, address)| record(address, "tlp", json!(label)));
+    let sealed = ImportDefaults {
+        audience: Some(vec!["LT".to_owned()]),
+        ..ImportDefaults::default()
+    };
+    let draft = draft(
+        &event(json!({"Tag": null, "Attribute": null, "Object": objects})),
+        &sealed,
+    );
+    let values = Vec::from_iter(
+        draft
+            .indicators
+            .iter()
+            .filter_map(|indicator| indicator.value.as_deref()),
+    );
     assert_eq!((draft.tlp, values), (Tlp::AmberStrict, vec!["203.0.113.1"]));
 }
 
@@ -147,7 +237,11 @@ fn green_part_raises_clear_alert() {
         json!({"Note": [{"note": "Text", "created": "2026-11-21 10:00:00", "Tag": green}]}),
         json!({"Object": [{"name": "file", "comment": "Text", "Tag": green}]}),
     ] {
-        assert_eq!(draft(&event(changes.clone()), &ImportDefaults::default()).tlp, Tlp::Green, "{changes}");
+        assert_eq!(
+            draft(&event(changes.clone()), &ImportDefaults::default()).tlp,
+            Tlp::Green,
+            "{changes}"
+        );
     }
 }
 
@@ -159,8 +253,16 @@ fn search_results_keep_restrictions_of_their_object_and_event() {
         {"type": "ip-src", "value": "203.0.113.1", "Event": context, "Object": {"distribution": "5"},
             "Tag": [{"name": "private:inherited", "inherited": 1, "local": 1}]},
     ]}});
-    let text = json!(drafts(file.to_string().as_bytes(), Format::Misp, &ImportDefaults::default())).to_string();
-    assert!(text.contains("203.0.113.1") && !text.contains(VICTIM) && !text.contains("private"), "{text}");
+    let text = json!(drafts(
+        file.to_string().as_bytes(),
+        Format::Misp,
+        &ImportDefaults::default()
+    ))
+    .to_string();
+    assert!(
+        text.contains("203.0.113.1") && !text.contains(VICTIM) && !text.contains("private"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -169,6 +271,10 @@ fn stix_tlp_property_is_honoured() {
         "type": "indicator", "id": "indicator--00000000-0000-4000-8000-000000000001", "x_tlp": "AMBER",
         "pattern_type": "stix", "pattern": format!("[ipv4-addr:value = '{VICTIM}']"),
     }]});
-    let reported = problems(file.to_string().as_bytes(), Format::Stix, &unlabelled_is_clear());
+    let reported = problems(
+        file.to_string().as_bytes(),
+        Format::Stix,
+        &unlabelled_is_clear(),
+    );
     assert!(reported[0].1.contains("TLP:AMBER"), "{reported:?}");
 }

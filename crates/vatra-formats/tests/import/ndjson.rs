@@ -6,7 +6,8 @@ use vatra_model::Class;
 
 use crate::{all, drafts, problems};
 
-const SMALLEST: &str = r#"{"kind":"outage","title":"Power","severity":"severe","sectors":["energy"],"tlp":"clear"}"#;
+const SMALLEST: &str =
+    r#"{"kind":"outage","title":"Power","severity":"severe","sectors":["energy"],"tlp":"clear"}"#;
 
 fn no_defaults() -> ImportDefaults {
     ImportDefaults::default()
@@ -40,7 +41,10 @@ fn valid_lines_are_imported_and_invalid_lines_reported() {
         "is a duplicate of line 1",
         "invalid UTF-8 at byte 2 of the line",
     ]) {
-        assert!(problem.contains(part), "{problem:?} does not contain {part:?}");
+        assert!(
+            problem.contains(part),
+            "{problem:?} does not contain {part:?}"
+        );
     }
     let good: Vec<ItemLocation> = all(&file, Format::Ndjson, &no_defaults())
         .into_iter()
@@ -53,10 +57,17 @@ fn valid_lines_are_imported_and_invalid_lines_reported() {
 #[test]
 fn external_id_is_kept_or_derived_from_line() {
     let given = SMALLEST.replace("{\"kind\"", "{\"external_id\":\"ours:1\",\"kind\"");
-    let drafts = drafts(format!("{given}\n  {SMALLEST} \n").as_bytes(), Format::Ndjson, &no_defaults());
+    let drafts = drafts(
+        format!("{given}\n  {SMALLEST} \n").as_bytes(),
+        Format::Ndjson,
+        &no_defaults(),
+    );
     assert_eq!(drafts[0].external_id.as_deref(), Some("ours:1"));
     // SHA-256 of the trimmed line. This golden value keeps imports idempotent across versions.
-    assert_eq!(drafts[1].external_id.as_deref(), Some("line:bff9a603bc5165510d5fc5568b9c0921"));
+    assert_eq!(
+        drafts[1].external_id.as_deref(),
+        Some("line:bff9a603bc5165510d5fc5568b9c0921")
+    );
 }
 
 #[test]
@@ -64,21 +75,39 @@ fn defaults_apply_to_unset_fields() {
     let own = SMALLEST.replace("\"tlp\"", "\"class\":\"routine\",\"tlp\"");
     let file = format!("{SMALLEST}\n{own}");
     let classes = |defaults: &ImportDefaults| -> Vec<Class> {
-        drafts(file.as_bytes(), Format::Ndjson, defaults).iter().map(|draft| draft.class()).collect()
+        drafts(file.as_bytes(), Format::Ndjson, defaults)
+            .iter()
+            .map(|draft| draft.class())
+            .collect()
     };
     assert_eq!(classes(&no_defaults()), [Class::Flash, Class::Routine]);
     let writers = vec!["UA".parse().expect("a code"), "LT".parse().expect("a code")];
-    let defaults = ImportDefaults { class: Some(Class::Bulk), writers: writers.clone(), ..no_defaults() };
+    let defaults = ImportDefaults {
+        class: Some(Class::Bulk),
+        writers: writers.clone(),
+        ..no_defaults()
+    };
     assert_eq!(classes(&defaults), [Class::Bulk, Class::Routine]);
-    assert_eq!(drafts(file.as_bytes(), Format::Ndjson, &defaults)[0].writers, writers);
+    assert_eq!(
+        drafts(file.as_bytes(), Format::Ndjson, &defaults)[0].writers,
+        writers
+    );
 }
 
 #[test]
 fn oversized_and_deeply_nested_lines_are_rejected() {
     let long = format!("{{\"title\":\"{}\"}}", "x".repeat(LINE_BYTES_MAX));
     let deep = format!("{{\"a\":{}{}}}", "[".repeat(5000), "]".repeat(5000));
-    let reported = problems(format!("{long}\n{deep}\n").as_bytes(), Format::Ndjson, &no_defaults());
-    assert!(reported[0].1.ends_with("the limit is 8388608"), "{}", reported[0].1);
+    let reported = problems(
+        format!("{long}\n{deep}\n").as_bytes(),
+        Format::Ndjson,
+        &no_defaults(),
+    );
+    assert!(
+        reported[0].1.ends_with("the limit is 8388608"),
+        "{}",
+        reported[0].1
+    );
     assert_eq!(reported[1].1, "JSON is nested deeper than 64 levels");
 }
 
@@ -86,7 +115,10 @@ fn oversized_and_deeply_nested_lines_are_rejected() {
 fn problem_messages_are_bounded_and_escaped() {
     let key = format!("{{\"{}\u{9b}\":1}}", "k".repeat(100_000));
     for (_, problem) in problems(key.as_bytes(), Format::Ndjson, &no_defaults()) {
-        assert!(problem.len() < 2000 && !problem.chars().any(char::is_control), "{problem:?}");
+        assert!(
+            problem.len() < 2000 && !problem.chars().any(char::is_control),
+            "{problem:?}"
+        );
     }
 }
 

@@ -39,7 +39,9 @@ fn indicator(number: u32, changes: Value) -> Value {
 }
 
 fn bundle(objects: Value) -> Vec<u8> {
-    json!({"type": "bundle", "id": id("bundle", 1), "objects": objects}).to_string().into_bytes()
+    json!({"type": "bundle", "id": id("bundle", 1), "objects": objects})
+        .to_string()
+        .into_bytes()
 }
 
 fn alert_of(item: ImportedItem) -> AlertDraft {
@@ -58,26 +60,55 @@ fn real_report_becomes_one_alert() {
     let drafts = drafts(POISON_IVY, Format::Stix, &unlabelled_is_clear());
     assert_eq!(drafts.len(), 1, "every object belongs to the report");
     let draft = &drafts[0];
-    assert_eq!(draft.external_id.as_deref(), Some("report--f2b63e80-b523-4747-a069-35c002c690db"));
-    assert_eq!(draft.title, "Poison Ivy: Assessing Damage and Extracting Intelligence");
-    assert_eq!((draft.indicators.len(), draft.vulnerabilities.len()), (25, 6));
+    assert_eq!(
+        draft.external_id.as_deref(),
+        Some("report--f2b63e80-b523-4747-a069-35c002c690db")
+    );
+    assert_eq!(
+        draft.title,
+        "Poison Ivy: Assessing Damage and Extracting Intelligence"
+    );
+    assert_eq!(
+        (draft.indicators.len(), draft.vulnerabilities.len()),
+        (25, 6)
+    );
     let address = draft
         .indicators
         .iter()
         .find(|i| i.value.as_deref() == Some("219.76.208.163"))
         .expect("the indicator is present");
     assert_eq!(address.kind, "ipv4-addr");
-    assert_eq!(draft.effective.map(|at| at.to_string()).as_deref(), Some("2013-08-21T00:00:00.000Z"));
-    assert!(draft.instruction.as_deref().is_some_and(|text| text.starts_with("Calamine is a set of free tools")));
-    assert!(draft.body.as_deref().is_some_and(|body| body.contains("- campaign: admin@338, menuPass, th3bug")));
+    assert_eq!(
+        draft.effective.map(|at| at.to_string()).as_deref(),
+        Some("2013-08-21T00:00:00.000Z")
+    );
+    assert!(
+        draft
+            .instruction
+            .as_deref()
+            .is_some_and(|text| text.starts_with("Calamine is a set of free tools"))
+    );
+    assert!(
+        draft
+            .body
+            .as_deref()
+            .is_some_and(|body| body.contains("- campaign: admin@338, menuPass, th3bug"))
+    );
 }
 
 #[test]
 fn malware_with_indicators_and_course_of_action_becomes_one_alert() {
     let drafts = drafts(C2, Format::Stix, &unlabelled_is_clear());
-    let ids: Vec<_> = drafts.iter().filter_map(|draft| draft.external_id.as_deref()).collect();
+    let ids: Vec<_> = drafts
+        .iter()
+        .filter_map(|draft| draft.external_id.as_deref())
+        .collect();
     assert_eq!(ids, ["malware--fdd60b30-b67c-41e3-b0b9-f01faf20d111"]);
-    let kinds: Vec<&str> = drafts[0].indicators.iter().map(|indicator| indicator.kind.as_str()).collect();
+    let kinds: Vec<&str> = drafts[0]
+        .indicators
+        .iter()
+        .map(|indicator| indicator.kind.as_str())
+        .collect();
     assert_eq!(kinds, ["ipv4-addr", "sha256"]);
     assert!(drafts[0].instruction.is_some());
 }
@@ -92,18 +123,36 @@ fn objects_outside_reports_become_separate_alerts() {
             json!({"external_references": [{"source_name": "cve", "external_id": "CVE-2026-2"}]})
         ),
         object("incident", 3, json!({})),
-        object("report", 4, json!({"report_types": ["incident"], "object_refs": [id("indicator", 9)]})),
+        object(
+            "report",
+            4,
+            json!({"report_types": ["incident"], "object_refs": [id("indicator", 9)]})
+        ),
         object("malware", 5, json!({})),
     ]))
     .iter()
     .map(|draft| draft.kind)
     .collect();
-    assert_eq!(kinds, [AlertKind::Incident, AlertKind::Campaign, AlertKind::Vulnerability, AlertKind::Incident]);
+    assert_eq!(
+        kinds,
+        [
+            AlertKind::Incident,
+            AlertKind::Campaign,
+            AlertKind::Vulnerability,
+            AlertKind::Incident
+        ]
+    );
 }
 
 #[test]
 fn report_includes_referenced_objects() {
-    let refs = [id("indicator", 2), id("vulnerability", 3), id("identity", 4), id("location", 5), id("tool", 6)];
+    let refs = [
+        id("indicator", 2),
+        id("vulnerability", 3),
+        id("identity", 4),
+        id("location", 5),
+        id("tool", 6),
+    ];
     let drafts = read(json!([
         object(
             "report",
@@ -115,10 +164,18 @@ fn report_includes_referenced_objects() {
         ),
         indicator(2, json!({})),
         object("vulnerability", 3, json!({"name": "CVE-2026-3"})),
-        object("identity", 4, json!({"identity_class": "class", "sectors": ["energy", "defense"]})),
+        object(
+            "identity",
+            4,
+            json!({"identity_class": "class", "sectors": ["energy", "defense"]})
+        ),
         object("location", 5, json!({"country": "ua"})),
         object("tool", 6, json!({"name": "Hammer"})),
-        object("note", 7, json!({"object_refs": [id("report", 1)], "content": "Seen again", "authors": ["Desk"]})),
+        object(
+            "note",
+            7,
+            json!({"object_refs": [id("report", 1)], "content": "Seen again", "authors": ["Desk"]})
+        ),
         object(
             "note",
             8,
@@ -127,15 +184,42 @@ fn report_includes_referenced_objects() {
     ]));
     assert_eq!(drafts.len(), 1);
     let draft = &drafts[0];
-    assert_eq!((draft.severity, draft.confidence, draft.lang.as_deref()), (Severity::Severe, Some(85), Some("uk")));
-    assert_eq!(draft.sectors, [Sector::Energy, Sector::Water, Sector::DefenceCivil]);
-    assert_eq!((&draft.countries[..], &draft.classification[..]), (&["UA".to_owned()][..], &["apt".to_owned()][..]));
+    assert_eq!(
+        (draft.severity, draft.confidence, draft.lang.as_deref()),
+        (Severity::Severe, Some(85), Some("uk"))
+    );
+    assert_eq!(
+        draft.sectors,
+        [Sector::Energy, Sector::Water, Sector::DefenceCivil]
+    );
+    assert_eq!(
+        (&draft.countries[..], &draft.classification[..]),
+        (&["UA".to_owned()][..], &["apt".to_owned()][..])
+    );
     assert_eq!(draft.vulnerabilities, ["CVE-2026-3"]);
     assert_eq!(draft.indicators[0].value.as_deref(), Some("2.example"));
-    assert_eq!(draft.references[0].url.as_deref(), Some("https://a.example/x"));
-    let timeline: Vec<_> = draft.timeline.iter().map(|e| (e.author.as_deref(), e.text.as_str())).collect();
-    assert_eq!(timeline, [(Some("Desk"), "Seen again"), (Some("identity 4"), "Foreign")]);
-    assert!(draft.body.as_deref().is_some_and(|body| body.contains("- tool: Hammer")));
+    assert_eq!(
+        draft.references[0].url.as_deref(),
+        Some("https://a.example/x")
+    );
+    let timeline: Vec<_> = draft
+        .timeline
+        .iter()
+        .map(|e| (e.author.as_deref(), e.text.as_str()))
+        .collect();
+    assert_eq!(
+        timeline,
+        [
+            (Some("Desk"), "Seen again"),
+            (Some("identity 4"), "Foreign")
+        ]
+    );
+    assert!(
+        draft
+            .body
+            .as_deref()
+            .is_some_and(|body| body.contains("- tool: Hammer"))
+    );
 }
 
 #[test]
@@ -143,27 +227,71 @@ fn all_marking_encodings_determine_tlp() {
     let own = "marking-definition--00000000-0000-4000-8000-000000000077";
     let definition = |value: Value| {
         let mut marking = json!({"type": "marking-definition", "spec_version": "2.1", "id": own});
-        marking.as_object_mut().expect("an object").extend(value.as_object().cloned().expect("an object"));
+        marking
+            .as_object_mut()
+            .expect("an object")
+            .extend(value.as_object().cloned().expect("an object"));
         marking
     };
     let label = |markings: Value, definition: Option<Value>| -> Result<Tlp, String> {
         let mut objects = vec![indicator(1, markings)];
         objects.extend(definition);
-        let imported = all(&bundle(json!(objects)), Format::Stix, &ImportDefaults::default()).remove(0);
-        imported.result.map(|item| alert_of(item).tlp).map_err(|problem| problem.to_string())
+        let imported = all(
+            &bundle(json!(objects)),
+            Format::Stix,
+            &ImportDefaults::default(),
+        )
+        .remove(0);
+        imported
+            .result
+            .map(|item| alert_of(item).tlp)
+            .map_err(|problem| problem.to_string())
     };
-    assert_eq!(label(json!({"object_marking_refs": [CLEAR, GREEN_TLP1]}), None), Ok(Tlp::Green));
-    let statement = definition(json!({"definition_type": "statement", "definition": {"statement": "(c)"}}));
-    assert_eq!(label(json!({"object_marking_refs": [CLEAR, own]}), Some(statement)), Ok(Tlp::Clear));
+    assert_eq!(
+        label(json!({"object_marking_refs": [CLEAR, GREEN_TLP1]}), None),
+        Ok(Tlp::Green)
+    );
+    let statement =
+        definition(json!({"definition_type": "statement", "definition": {"statement": "(c)"}}));
+    assert_eq!(
+        label(
+            json!({"object_marking_refs": [CLEAR, own]}),
+            Some(statement)
+        ),
+        Ok(Tlp::Clear)
+    );
     let custom = definition(json!({"definition_type": "tlp", "definition": {"tlp": "green"}}));
-    assert_eq!(label(json!({"object_marking_refs": [own]}), Some(custom)), Ok(Tlp::Green));
+    assert_eq!(
+        label(json!({"object_marking_refs": [own]}), Some(custom)),
+        Ok(Tlp::Green)
+    );
     let extended = json!({"extensions": {"extension-definition--1": {"tlp_2_0": "red"}}});
     let rejected = [
-        (json!({"object_marking_refs": [CLEAR, AMBER_STRICT]}), None, "TLP:AMBER+STRICT"),
-        (json!({"object_marking_refs": [CLEAR, own]}), None, "unknown marking (marking-definition--"),
-        (json!({"object_marking_refs": [CLEAR, 7]}), None, "unknown marking (7)"),
-        (json!({"object_marking_refs": CLEAR, "granular_markings": [{"marking_ref": own}]}), None, "unknown marking"),
-        (json!({"object_marking_refs": [CLEAR, own]}), Some(definition(extended)), "TLP:RED"),
+        (
+            json!({"object_marking_refs": [CLEAR, AMBER_STRICT]}),
+            None,
+            "TLP:AMBER+STRICT",
+        ),
+        (
+            json!({"object_marking_refs": [CLEAR, own]}),
+            None,
+            "unknown marking (marking-definition--",
+        ),
+        (
+            json!({"object_marking_refs": [CLEAR, 7]}),
+            None,
+            "unknown marking (7)",
+        ),
+        (
+            json!({"object_marking_refs": CLEAR, "granular_markings": [{"marking_ref": own}]}),
+            None,
+            "unknown marking",
+        ),
+        (
+            json!({"object_marking_refs": [CLEAR, own]}),
+            Some(definition(extended)),
+            "TLP:RED",
+        ),
         (
             json!({"granular_markings": [{"marking_ref": AMBER_STRICT, "selectors": ["name"]}]}),
             None,
@@ -180,7 +308,13 @@ fn all_marking_encodings_determine_tlp() {
 
 #[test]
 fn restricted_and_revoked_parts_are_omitted_and_counted() {
-    let refs = [id("indicator", 2), id("indicator", 3), id("indicator", 4), id("indicator", 5), id("indicator", 6)];
+    let refs = [
+        id("indicator", 2),
+        id("indicator", 3),
+        id("indicator", 4),
+        id("indicator", 5),
+        id("indicator", 6),
+    ];
     let drafts = read(json!([
         object("report", 1, json!({"object_refs": refs})),
         indicator(2, json!({})),
@@ -191,24 +325,39 @@ fn restricted_and_revoked_parts_are_omitted_and_counted() {
     assert_eq!(drafts.len(), 1);
     assert_eq!((drafts[0].tlp, drafts[0].indicators.len()), (Tlp::Green, 3));
     let revoked = &drafts[0].indicators[2];
-    assert_eq!((&revoked.iid, revoked.to_ids), (&refs[2], Some(false)), "omitting it would keep it in the alert");
+    assert_eq!(
+        (&revoked.iid, revoked.to_ids),
+        (&refs[2], Some(false)),
+        "omitting it would keep it in the alert"
+    );
     let body = drafts[0].body.as_deref().expect("has a body");
-    for part in ["1 objects with a stricter label were left out.", "1 objects that it refers to are not in the bundle."]
-    {
+    for part in [
+        "1 objects with a stricter label were left out.",
+        "1 objects that it refers to are not in the bundle.",
+    ] {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
-    let complete =
-        read(json!([object("report", 1, json!({"object_refs": [refs[2]]})), indicator(4, json!({"revoked": true}))]));
+    let complete = read(json!([
+        object("report", 1, json!({"object_refs": [refs[2]]})),
+        indicator(4, json!({"revoked": true}))
+    ]));
     assert!(complete[0].indicators.is_empty());
     assert!(
-        complete[0].body.iter().any(|body| body.contains("1 objects were withdrawn by their source and left out."))
+        complete[0]
+            .body
+            .iter()
+            .any(|body| body.contains("1 objects were withdrawn by their source and left out."))
     );
 }
 
 #[test]
 fn newest_object_version_wins() {
     let drafts = read(json!([
-        object("report", 1, json!({"name": "new", "modified": "2026-11-20T09:00:00.5Z", "object_refs": []})),
+        object(
+            "report",
+            1,
+            json!({"name": "new", "modified": "2026-11-20T09:00:00.5Z", "object_refs": []})
+        ),
         object(
             "report",
             1,
@@ -217,7 +366,11 @@ fn newest_object_version_wins() {
         indicator(2, json!({})),
     ]));
     let titles: Vec<_> = drafts.iter().map(|draft| draft.title.as_str()).collect();
-    assert_eq!(titles, ["new", "indicator 2"], "only the old version referred to the indicator");
+    assert_eq!(
+        titles,
+        ["new", "indicator 2"],
+        "only the old version referred to the indicator"
+    );
 }
 
 #[test]
@@ -235,20 +388,43 @@ fn invalid_and_revoked_objects_are_reported() {
         (2, "labels: the object belongs to an exercise"),
         (4, "id: is not a valid STIX ID: \"kev:CVE-2026-1\""),
     ];
-    let expected: Vec<_> =
-        expected.into_iter().map(|(item, text)| (ItemLocation::Item(item), text.to_owned())).collect();
+    let expected: Vec<_> = expected
+        .into_iter()
+        .map(|(item, text)| (ItemLocation::Item(item), text.to_owned()))
+        .collect();
     assert_eq!(reported, expected);
     let mut all = all(&file, Format::Stix, &ImportDefaults::default());
-    let draft = alert_of(all.pop().expect("has items").result.expect("an indicator has its pattern as title"));
-    assert_eq!((draft.title.as_str(), draft.confidence), ("Indicator [domain-name:value = '5.example']", None));
-    let withdrawn = all.iter().find(|item| item.external_id == id("report", 1)).expect("the withdrawal is reported");
-    assert_eq!(withdrawn.result, Ok(ImportedItem::Withdrawn { reason: None }));
-    assert_eq!(withdrawn.source_modified.map(|at| at.to_string()).as_deref(), Some("2026-11-21T09:00:00.000Z"));
+    let draft = alert_of(
+        all.pop()
+            .expect("has items")
+            .result
+            .expect("an indicator has its pattern as title"),
+    );
+    assert_eq!(
+        (draft.title.as_str(), draft.confidence),
+        ("Indicator [domain-name:value = '5.example']", None)
+    );
+    let withdrawn = all
+        .iter()
+        .find(|item| item.external_id == id("report", 1))
+        .expect("the withdrawal is reported");
+    assert_eq!(
+        withdrawn.result,
+        Ok(ImportedItem::Withdrawn { reason: None })
+    );
+    assert_eq!(
+        withdrawn
+            .source_modified
+            .map(|at| at.to_string())
+            .as_deref(),
+        Some("2026-11-21T09:00:00.000Z")
+    );
 }
 
 #[test]
 fn truncated_or_unsupported_bundle_is_rejected_entirely() {
-    let first_problem = |bytes: &[u8]| problems(bytes, Format::Stix, &unlabelled_is_clear()).remove(0);
+    let first_problem =
+        |bytes: &[u8]| problems(bytes, Format::Stix, &unlabelled_is_clear()).remove(0);
     let (location, problem) = first_problem(&POISON_IVY[..POISON_IVY.len() / 2]);
     assert_eq!(location, ItemLocation::File);
     assert!(problem.starts_with("invalid JSON: EOF"), "{problem}");
@@ -261,8 +437,12 @@ fn truncated_or_unsupported_bundle_is_rejected_entirely() {
 
 #[test]
 fn objects_are_unwrapped_from_all_wrappers() {
-    let objects =
-        || json!([object("report", 1, json!({"object_refs": [id("indicator", 2)]})), indicator(2, json!({}))]);
+    let objects = || {
+        json!([
+            object("report", 1, json!({"object_refs": [id("indicator", 2)]})),
+            indicator(2, json!({}))
+        ])
+    };
     let nested = json!({"type": "bundle", "id": id("bundle", 2), "objects": objects()});
     let files = [
         json!({"objects": objects(), "type": "bundle"}),
@@ -273,14 +453,29 @@ fn objects_are_unwrapped_from_all_wrappers() {
     ];
     for file in files {
         let text = file.to_string();
-        assert_eq!(detect(text.as_bytes(), "x.json"), Some(Format::Stix), "{text}");
+        assert_eq!(
+            detect(text.as_bytes(), "x.json"),
+            Some(Format::Stix),
+            "{text}"
+        );
         let drafts = drafts(text.as_bytes(), Format::Stix, &ImportDefaults::default());
         assert_eq!((drafts.len(), drafts[0].indicators.len()), (1, 1), "{text}");
     }
     let one = indicator(2, json!({})).to_string();
-    assert_eq!(drafts(one.as_bytes(), Format::Stix, &ImportDefaults::default()).len(), 1);
-    for nothing in ["{}", r#"{"objects": []}"#, r#"{"type": "bundle", "id": "bundle--1"}"#] {
-        assert_eq!(all(nothing.as_bytes(), Format::Stix, &ImportDefaults::default()), [], "{nothing}");
+    assert_eq!(
+        drafts(one.as_bytes(), Format::Stix, &ImportDefaults::default()).len(),
+        1
+    );
+    for nothing in [
+        "{}",
+        r#"{"objects": []}"#,
+        r#"{"type": "bundle", "id": "bundle--1"}"#,
+    ] {
+        assert_eq!(
+            all(nothing.as_bytes(), Format::Stix, &ImportDefaults::default()),
+            [],
+            "{nothing}"
+        );
     }
     let page = json!({"more": true, "next": "2", "objects": objects()}).to_string();
     assert_eq!(
@@ -294,7 +489,11 @@ fn objects_are_unwrapped_from_all_wrappers() {
 fn related_objects_are_grouped_into_one_alert() {
     let relationship = |number: u32, kind: &str, source: &str, target: &str, changes: Value| {
         let mut relationship = object("relationship", number, changes);
-        for (key, value) in [("relationship_type", kind), ("source_ref", source), ("target_ref", target)] {
+        for (key, value) in [
+            ("relationship_type", kind),
+            ("source_ref", source),
+            ("target_ref", target),
+        ] {
             relationship[key] = json!(value);
         }
         relationship
@@ -315,11 +514,27 @@ fn related_objects_are_grouped_into_one_alert() {
         relationship(15, "originates-from", &malware, &id("location", 8), json!({})),
     ]));
     let titles: Vec<&str> = drafts.iter().map(|draft| draft.title.as_str()).collect();
-    assert_eq!(titles, ["malware 1", "STIX indicators"], "restricted and revoked relationships are ignored");
-    let values: Vec<_> = drafts[0].indicators.iter().filter_map(|indicator| indicator.value.as_deref()).collect();
+    assert_eq!(
+        titles,
+        ["malware 1", "STIX indicators"],
+        "restricted and revoked relationships are ignored"
+    );
+    let values: Vec<_> = drafts[0]
+        .indicators
+        .iter()
+        .filter_map(|indicator| indicator.value.as_deref())
+        .collect();
     assert_eq!(values, ["2.example", &"00ff".repeat(8)]);
-    assert_eq!(drafts[0].indicators[1].to_ids, Some(false), "an observable is context");
-    assert_eq!(drafts[0].countries, ["UA"], "the country of origin is not an affected country");
+    assert_eq!(
+        drafts[0].indicators[1].to_ids,
+        Some(false),
+        "an observable is context"
+    );
+    assert_eq!(
+        drafts[0].countries,
+        ["UA"],
+        "the country of origin is not an affected country"
+    );
 }
 
 #[test]
@@ -339,7 +554,12 @@ fn open_indicator_of_restricted_malware_becomes_separate_alert() {
     );
     assert_eq!(drafts.len(), 1);
     assert_eq!(drafts[0].title, "indicator 2");
-    assert!(drafts[0].body.as_deref().is_some_and(|body| !body.contains("malware 1")));
+    assert!(
+        drafts[0]
+            .body
+            .as_deref()
+            .is_some_and(|body| !body.contains("malware 1"))
+    );
 }
 
 #[test]
@@ -363,19 +583,41 @@ fn sightings_opinions_and_translations_are_imported() {
         object("observed-data", 4, observed),
         object("language-content", 5, words),
         object("identity", 9, json!({"name": "CERT A"})),
-        object("opinion", 6, json!({"object_refs": [id("report", 77)], "opinion": "agree"})),
+        object(
+            "opinion",
+            6,
+            json!({"object_refs": [id("report", 77)], "opinion": "agree"})
+        ),
     ]));
     let draft = drafts(&file, Format::Stix, &ImportDefaults::default()).remove(0);
-    let timeline_entries: Vec<_> = draft.timeline.iter().map(|e| (e.author.as_deref(), e.text.as_str())).collect();
+    let timeline_entries: Vec<_> = draft
+        .timeline
+        .iter()
+        .map(|e| (e.author.as_deref(), e.text.as_str()))
+        .collect();
     assert_eq!(
         timeline_entries,
-        [(Some("CERT A"), "Opinion: agree. Same here"), (Some("CERT A"), "Sighted, 3.0 times.")]
+        [
+            (Some("CERT A"), "Opinion: agree. Same here"),
+            (Some("CERT A"), "Sighted, 3.0 times.")
+        ]
     );
-    let values: Vec<_> = draft.indicators.iter().filter_map(|indicator| indicator.value.as_deref()).collect();
+    let values: Vec<_> = draft
+        .indicators
+        .iter()
+        .filter_map(|indicator| indicator.value.as_deref())
+        .collect();
     assert_eq!(values, ["1.example", "198.51.100.9", "198.51.100.9|443"]);
     assert_eq!(draft.translations["uk"].title, "Адреса");
-    assert!(draft.body.is_some_and(|body| body.contains("- process: x.exe -q")));
-    assert_eq!(skipped(&file, Format::Stix, &ImportDefaults::default()), [("opinion".to_owned(), 1)]);
+    assert!(
+        draft
+            .body
+            .is_some_and(|body| body.contains("- process: x.exe -q"))
+    );
+    assert_eq!(
+        skipped(&file, Format::Stix, &ImportDefaults::default()),
+        [("opinion".to_owned(), 1)]
+    );
 }
 
 #[test]
@@ -384,37 +626,79 @@ fn opencti_markings_are_recognised() {
     let outcome = |definition: Value| {
         let mut marking = json!({"type": "marking-definition", "spec_version": "2.1", "id": own, "extensions":
             {"extension-definition--ea279b3e-5c71-4632-ac08-831c66a786ba": {"extension_type": "property-extension"}}});
-        marking.as_object_mut().expect("an object").extend(definition.as_object().cloned().expect("an object"));
-        let file = bundle(json!([indicator(1, json!({"object_marking_refs": [CLEAR, own]})), marking]));
+        marking
+            .as_object_mut()
+            .expect("an object")
+            .extend(definition.as_object().cloned().expect("an object"));
+        let file = bundle(json!([
+            indicator(1, json!({"object_marking_refs": [CLEAR, own]})),
+            marking
+        ]));
         let imported = all(&file, Format::Stix, &ImportDefaults::default()).remove(0);
-        imported.result.map(|item| (alert_of(item).tlp, ())).map_err(|problem| problem.cause)
+        imported
+            .result
+            .map(|item| (alert_of(item).tlp, ()))
+            .map_err(|problem| problem.cause)
     };
     let custom = |kind: &str, text: &str| {
         json!({"definition_type": "statement", "definition": {"statement": "custom"},
             "x_opencti_definition_type": kind, "x_opencti_definition": text})
     };
-    assert_eq!(outcome(custom("TLP", "TLP:AMBER+STRICT")), Err(ProblemCause::TooStrict));
+    assert_eq!(
+        outcome(custom("TLP", "TLP:AMBER+STRICT")),
+        Err(ProblemCause::TooStrict)
+    );
     assert_eq!(outcome(custom("TLP", "TLP:GREEN")), Ok((Tlp::Green, ())));
     assert_eq!(outcome(custom("PAP", "PAP:RED")), Ok((Tlp::Clear, ())));
-    assert_eq!(outcome(custom("DISTRIBUTION", "Staff only")), Err(ProblemCause::UnknownMarking));
-    assert_eq!(outcome(json!({"definition_type": "TLP", "name": "TLP:RED"})), Err(ProblemCause::TooStrict));
-    assert_eq!(outcome(json!({"definition_type": "iep", "definition": {}})), Err(ProblemCause::UnknownMarking));
+    assert_eq!(
+        outcome(custom("DISTRIBUTION", "Staff only")),
+        Err(ProblemCause::UnknownMarking)
+    );
+    assert_eq!(
+        outcome(json!({"definition_type": "TLP", "name": "TLP:RED"})),
+        Err(ProblemCause::TooStrict)
+    );
+    assert_eq!(
+        outcome(json!({"definition_type": "iep", "definition": {}})),
+        Err(ProblemCause::UnknownMarking)
+    );
     let granted = json!({"extensions": {"x": {"granted_refs": [OWNER]}}});
-    let problem = all(&bundle(json!([indicator(1, granted)])), Format::Stix, &unlabelled_is_clear()).remove(0).result;
-    assert!(problem.is_err_and(|problem| problem.detail.contains("restricted to named organisations")));
+    let problem = all(
+        &bundle(json!([indicator(1, granted)])),
+        Format::Stix,
+        &unlabelled_is_clear(),
+    )
+    .remove(0)
+    .result;
+    assert!(
+        problem.is_err_and(|problem| problem.detail.contains("restricted to named organisations"))
+    );
 }
 
 #[test]
 fn draft_is_independent_of_object_order_and_other_reports() {
     let report = |number: u32, refs: [u32; 2]| {
-        object("report", number, json!({"object_refs": refs.map(|number| id("indicator", number))}))
+        object(
+            "report",
+            number,
+            json!({"object_refs": refs.map(|number| id("indicator", number))}),
+        )
     };
-    let mut objects = vec![report(1, [11, 12]), indicator(11, json!({})), indicator(12, json!({"description": "b"}))];
+    let mut objects = vec![
+        report(1, [11, 12]),
+        indicator(11, json!({})),
+        indicator(12, json!({"description": "b"})),
+    ];
     let first = read(json!(objects)).remove(0);
     objects.reverse();
     objects.extend([report(2, [12, 13]), indicator(13, json!({}))]);
     let again = read(json!(objects));
-    assert_eq!(again.iter().find(|draft| draft.external_id == first.external_id), Some(&first));
+    assert_eq!(
+        again
+            .iter()
+            .find(|draft| draft.external_id == first.external_id),
+        Some(&first)
+    );
 }
 
 #[test]
@@ -428,18 +712,38 @@ fn malformed_values_do_not_invalidate_report() {
         id("indicator", 2),
     );
     let draft = valid_drafts(file.as_bytes(), Format::Stix, &ImportDefaults::default()).remove(0);
-    assert_eq!((draft.title.as_str(), draft.confidence, draft.references.len()), ("b", Some(85), 1));
-    assert_eq!(draft.effective.map(|at| at.to_string()).as_deref(), Some("2026-11-20T08:00:00.000Z"));
-    assert_eq!(problems(file.as_bytes(), Format::Stix, &ImportDefaults::default()).len(), 3);
+    assert_eq!(
+        (
+            draft.title.as_str(),
+            draft.confidence,
+            draft.references.len()
+        ),
+        ("b", Some(85), 1)
+    );
+    assert_eq!(
+        draft.effective.map(|at| at.to_string()).as_deref(),
+        Some("2026-11-20T08:00:00.000Z")
+    );
+    assert_eq!(
+        problems(file.as_bytes(), Format::Stix, &ImportDefaults::default()).len(),
+        3
+    );
 }
 
 #[test]
 fn excessive_references_exhaust_parsing_budget() {
     // 200 reports reference the same large objects, so parsing every part for every report would be very slow.
-    let large: Vec<Value> = (0..100).map(|n| indicator(n, json!({"x": "x".repeat(20_000)}))).collect();
+    let large: Vec<Value> = (0..100)
+        .map(|n| indicator(n, json!({"x": "x".repeat(20_000)})))
+        .collect();
     let refs: Vec<String> = (0..100).map(|n| id("indicator", n)).collect();
     let reports = (0..200).map(|n| object("report", n, json!({"object_refs": refs})));
     let file = bundle(large.into_iter().chain(reports).collect());
     let reported = problems(&file, Format::Stix, &ImportDefaults::default());
-    assert!(!reported.is_empty() && reported.iter().all(|(_, problem)| problem.contains("would take too long")));
+    assert!(
+        !reported.is_empty()
+            && reported
+                .iter()
+                .all(|(_, problem)| problem.contains("would take too long"))
+    );
 }

@@ -8,14 +8,14 @@ use minicbor::data::Type;
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{
-    ActorId, Change, ChangeError, Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, RecordKind, SectionId, Seen,
-    Source, Tombstone, Value,
+    ActorId, Change, ChangeError, Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, RecordKind,
+    SectionId, Seen, Source, Tombstone, Value,
 };
 use crate::cbor;
 use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, ParseIdError, RecordId};
 use crate::limits::{
-    CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX, EXTERNAL_ID_BYTES_MAX, FIELD_NAME_BYTES_MAX,
-    RECORD_WRITERS_MAX, SET_KEY_BYTES_MAX,
+    CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX, EXTERNAL_ID_BYTES_MAX,
+    FIELD_NAME_BYTES_MAX, RECORD_WRITERS_MAX, SET_KEY_BYTES_MAX,
 };
 use crate::schema::enums::AlertStatus;
 
@@ -53,7 +53,9 @@ impl RawChange {
             let key = cbor::unsigned(d, "a key")?;
             if key < 64 {
                 if seen & (1 << key) != 0 {
-                    return Err(ChangeError::Malformed { what: "a repeated key" });
+                    return Err(ChangeError::Malformed {
+                        what: "a repeated key",
+                    });
                 }
                 seen |= 1 << key;
             }
@@ -80,7 +82,8 @@ impl RawChange {
             KEY_RECORD => self.record = Some(RecordId(cbor::fixed(d, "record")?)),
             KEY_SECTION => {
                 let member = cbor::text(d, "section", 8)?.parse();
-                let member = member.map_err(|_: ParseIdError| ChangeError::Malformed { what: "section" })?;
+                let member =
+                    member.map_err(|_: ParseIdError| ChangeError::Malformed { what: "section" })?;
                 self.section = Some(SectionId::Response(member));
             }
             KEY_DEPS => self.deps = Some(read_deps(d)?),
@@ -90,9 +93,13 @@ impl RawChange {
             KEY_CERTIFICATE => self.certificate = Some(read_bytes(d, "certificate")?),
             KEY_WRAPS => self.wraps = Some(read_bytes(d, "wraps")?),
             KEY_HEAD => self.head = Some(read_bytes(d, "head")?),
-            KEY_INCARNATION => self.incarnation = Some(Incarnation(cbor::unsigned(d, "incarnation")?)),
+            KEY_INCARNATION => {
+                self.incarnation = Some(Incarnation(cbor::unsigned(d, "incarnation")?))
+            }
             KEY_PREDECESSORS => self.predecessors = read_predecessors(d)?,
-            KEY_STATUS => self.status = AlertStatus::find(cbor::text(d, "status", FIELD_NAME_BYTES_MAX)?),
+            KEY_STATUS => {
+                self.status = AlertStatus::find(cbor::text(d, "status", FIELD_NAME_BYTES_MAX)?)
+            }
             KEY_ERASED => self.erased = Some(ChangeId(cbor::fixed(d, "erased create")?)),
             _ => cbor::skip(d, "an unknown value")?,
         }
@@ -100,7 +107,10 @@ impl RawChange {
     }
 
     pub(super) fn into_announcement(self) -> Option<KeyAnnouncement> {
-        (self.kind? == TYPE_ANNOUNCEMENT).then_some(KeyAnnouncement { wraps: self.wraps?, head: self.head? })
+        (self.kind? == TYPE_ANNOUNCEMENT).then_some(KeyAnnouncement {
+            wraps: self.wraps?,
+            head: self.head?,
+        })
     }
 
     pub(super) fn into_change(self) -> Result<Change, ChangeError> {
@@ -131,7 +141,10 @@ impl RawChange {
             })),
             TYPE_TOMBSTONE => Ok(Change::Tombstone(Tombstone {
                 record: self.record.ok_or(missing("record"))?,
-                status: self.status.filter(|status| status.is_terminal()).ok_or(missing("final status"))?,
+                status: self
+                    .status
+                    .filter(|status| status.is_terminal())
+                    .ok_or(missing("final status"))?,
                 erased: self.erased,
                 audience: None,
             })),
@@ -152,7 +165,9 @@ pub(super) fn find_token_name<'b>(d: &mut Decoder<'b>) -> Option<&'b str> {
 }
 
 fn read_bytes(d: &mut Decoder<'_>, what: &'static str) -> Result<Vec<u8>, ChangeError> {
-    d.bytes().map(<[u8]>::to_vec).map_err(|_| ChangeError::Malformed { what })
+    d.bytes()
+        .map(<[u8]>::to_vec)
+        .map_err(|_| ChangeError::Malformed { what })
 }
 
 fn read_writers(d: &mut Decoder<'_>) -> Result<Vec<MemberCode>, ChangeError> {
@@ -182,22 +197,39 @@ fn read_seen(d: &mut Decoder<'_>) -> Result<Vec<(ActorId, u32)>, ChangeError> {
     let mut actors = Vec::with_capacity(count);
     for _ in 0..count {
         let actor = ActorId(cbor::unsigned(d, "an actor")?);
-        actors.push((actor, d.u32().map_err(|_| ChangeError::Malformed { what: "a depth" })?));
+        actors.push((
+            actor,
+            d.u32()
+                .map_err(|_| ChangeError::Malformed { what: "a depth" })?,
+        ));
     }
-    if actors.is_sorted_by(|a, b| a.0 < b.0) { Ok(actors) } else { Err(ChangeError::Unsorted { what: "seen" }) }
+    if actors.is_sorted_by(|a, b| a.0 < b.0) {
+        Ok(actors)
+    } else {
+        Err(ChangeError::Unsorted { what: "seen" })
+    }
 }
 
 fn sorted<T: Ord>(items: Vec<T>, what: &'static str) -> Result<Vec<T>, ChangeError> {
-    if items.is_sorted_by(|a, b| a < b) { Ok(items) } else { Err(ChangeError::Unsorted { what }) }
+    if items.is_sorted_by(|a, b| a < b) {
+        Ok(items)
+    } else {
+        Err(ChangeError::Unsorted { what })
+    }
 }
 
 fn read_predecessors(d: &mut Decoder<'_>) -> Result<Vec<(LogId, u64)>, ChangeError> {
     let mut predecessors = Vec::new();
     for _ in 0..cbor::array(d, "predecessors", crate::limits::PREDECESSORS_MAX)? {
         if cbor::array(d, "predecessor", 2)? != 2 {
-            return Err(ChangeError::Malformed { what: "predecessor" });
+            return Err(ChangeError::Malformed {
+                what: "predecessor",
+            });
         }
-        predecessors.push((LogId(cbor::fixed(d, "predecessor log")?), cbor::unsigned(d, "predecessor height")?));
+        predecessors.push((
+            LogId(cbor::fixed(d, "predecessor log")?),
+            cbor::unsigned(d, "predecessor height")?,
+        ));
     }
     sorted(predecessors, "predecessors")
 }
@@ -217,12 +249,25 @@ fn read_op(d: &mut Decoder<'_>) -> Result<Op, ChangeError> {
         return Err(ChangeError::Malformed { what: "an op" });
     }
     let code = cbor::unsigned(d, "an op code")?;
-    let field = |d: &mut Decoder<'_>| cbor::text(d, "a field name", FIELD_NAME_BYTES_MAX).map(str::to_owned);
-    let key = |d: &mut Decoder<'_>| cbor::text(d, "a set key", SET_KEY_BYTES_MAX).map(str::to_owned);
+    let field = |d: &mut Decoder<'_>| {
+        cbor::text(d, "a field name", FIELD_NAME_BYTES_MAX).map(str::to_owned)
+    };
+    let key =
+        |d: &mut Decoder<'_>| cbor::text(d, "a set key", SET_KEY_BYTES_MAX).map(str::to_owned);
     Ok(match (code, parts) {
-        (OP_SET, 3) => Op::Set { field: field(d)?, value: read_value(d)? },
-        (OP_ADD, 4) => Op::Add { set: field(d)?, key: key(d)?, value: read_value(d)? },
-        (OP_REMOVE, 3) => Op::Remove { set: field(d)?, key: key(d)? },
+        (OP_SET, 3) => Op::Set {
+            field: field(d)?,
+            value: read_value(d)?,
+        },
+        (OP_ADD, 4) => Op::Add {
+            set: field(d)?,
+            key: key(d)?,
+            value: read_value(d)?,
+        },
+        (OP_REMOVE, 3) => Op::Remove {
+            set: field(d)?,
+            key: key(d)?,
+        },
         _ => {
             for _ in 1..parts {
                 cbor::skip(d, "an unknown op")?;
@@ -241,9 +286,15 @@ fn read_value(d: &mut Decoder<'_>) -> Result<Value, ChangeError> {
         }
         Type::Bool => Value::Bool(d.bool().map_err(malformed)?),
         Type::String => Value::Text(cbor::text(d, "a text value", CHANGE_BYTES_MAX)?.to_owned()),
-        Type::U8 | Type::U16 | Type::U32 | Type::U64 | Type::I8 | Type::I16 | Type::I32 | Type::I64 | Type::Int => {
-            Value::Int(d.i64().map_err(malformed)?)
-        }
+        Type::U8
+        | Type::U16
+        | Type::U32
+        | Type::U64
+        | Type::I8
+        | Type::I16
+        | Type::I32
+        | Type::I64
+        | Type::Int => Value::Int(d.i64().map_err(malformed)?),
         _ => return Err(ChangeError::Malformed { what: "a value" }),
     })
 }

@@ -9,8 +9,14 @@ use super::{Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, SectionId, Sou
 pub(super) type EncodeResult = Result<(), minicbor::encode::Error<std::convert::Infallible>>;
 pub(super) type Writer<'a> = Encoder<&'a mut Vec<u8>>;
 
-pub(super) fn encode_create(e: &mut Writer<'_>, create: &Create, token_name: Option<&str>) -> EncodeResult {
-    e.map(5 + count(&[token_name.is_some(), create.source.is_automatic()]))?.u64(KEY_TYPE)?.u64(TYPE_CREATE)?;
+pub(super) fn encode_create(
+    e: &mut Writer<'_>,
+    create: &Create,
+    token_name: Option<&str>,
+) -> EncodeResult {
+    e.map(5 + count(&[token_name.is_some(), create.source.is_automatic()]))?
+        .u64(KEY_TYPE)?
+        .u64(TYPE_CREATE)?;
     e.u64(KEY_KIND)?.u8(create.kind as u8)?;
     e.u64(KEY_WRITERS)?.array(create.writers.len() as u64)?;
     for writer in &create.writers {
@@ -25,13 +31,23 @@ pub(super) fn encode_create(e: &mut Writer<'_>, create: &Create, token_name: Opt
     encode_source(e, create.source)
 }
 
-pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit, token_name: Option<&str>) -> EncodeResult {
+pub(super) fn encode_edit(
+    e: &mut Writer<'_>,
+    edit: &Edit,
+    token_name: Option<&str>,
+) -> EncodeResult {
     let section = match edit.section {
         SectionId::Core => None,
         SectionId::Response(member) => Some(member),
     };
     let (has_series, has_seen) = (edit.seen.series != 0, !edit.seen.actors.is_empty());
-    let optional = count(&[section.is_some(), token_name.is_some(), edit.source.is_automatic(), has_series, has_seen]);
+    let optional = count(&[
+        section.is_some(),
+        token_name.is_some(),
+        edit.source.is_automatic(),
+        has_series,
+        has_seen,
+    ]);
     e.map(4 + optional)?.u64(KEY_TYPE)?.u64(TYPE_EDIT)?;
     e.u64(KEY_RECORD)?.bytes(&edit.record.0)?;
     if let Some(member) = section {
@@ -76,11 +92,14 @@ fn encode_token_name(e: &mut Writer<'_>, token_name: Option<&str>) -> EncodeResu
 }
 
 pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> EncodeResult {
-    e.map(3 + u64::from(!open.predecessors.is_empty()))?.u64(KEY_TYPE)?.u64(TYPE_OPEN)?;
+    e.map(3 + u64::from(!open.predecessors.is_empty()))?
+        .u64(KEY_TYPE)?
+        .u64(TYPE_OPEN)?;
     e.u64(KEY_CERTIFICATE)?.bytes(&open.certificate)?;
     e.u64(KEY_INCARNATION)?.u64(open.incarnation.0)?;
     if !open.predecessors.is_empty() {
-        e.u64(KEY_PREDECESSORS)?.array(open.predecessors.len() as u64)?;
+        e.u64(KEY_PREDECESSORS)?
+            .array(open.predecessors.len() as u64)?;
         for (log, height) in &open.predecessors {
             e.array(2)?.bytes(&log.0)?.u64(*height)?;
         }
@@ -88,9 +107,15 @@ pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> EncodeResult {
     Ok(())
 }
 
-pub(super) fn encode_announcement(e: &mut Writer<'_>, announcement: &KeyAnnouncement) -> EncodeResult {
+pub(super) fn encode_announcement(
+    e: &mut Writer<'_>,
+    announcement: &KeyAnnouncement,
+) -> EncodeResult {
     e.map(3)?.u64(KEY_TYPE)?.u64(TYPE_ANNOUNCEMENT)?;
-    e.u64(KEY_WRAPS)?.bytes(&announcement.wraps)?.u64(KEY_HEAD)?.bytes(&announcement.head)?;
+    e.u64(KEY_WRAPS)?
+        .bytes(&announcement.wraps)?
+        .u64(KEY_HEAD)?
+        .bytes(&announcement.head)?;
     Ok(())
 }
 

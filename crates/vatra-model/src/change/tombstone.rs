@@ -24,8 +24,13 @@ pub struct Tombstone {
 
 impl Tombstone {
     pub(super) fn encode(&self, e: &mut Writer<'_>) -> EncodeResult {
-        e.map(3 + u64::from(self.erased.is_some()))?.u64(KEY_TYPE)?.u64(TYPE_TOMBSTONE)?;
-        e.u64(KEY_RECORD)?.bytes(&self.record.0)?.u64(KEY_STATUS)?.str(self.status.as_str())?;
+        e.map(3 + u64::from(self.erased.is_some()))?
+            .u64(KEY_TYPE)?
+            .u64(TYPE_TOMBSTONE)?;
+        e.u64(KEY_RECORD)?
+            .bytes(&self.record.0)?
+            .u64(KEY_STATUS)?
+            .str(self.status.as_str())?;
         if let Some(create) = &self.erased {
             e.u64(KEY_ERASED)?.bytes(&create.0)?;
         }
@@ -41,15 +46,26 @@ mod tests {
     #[test]
     fn tombstone_golden() {
         let encode = |status, erased| {
-            let change = Change::Tombstone(Tombstone { record: RecordId([1; 16]), status, erased, audience: None });
+            let change = Change::Tombstone(Tombstone {
+                record: RecordId([1; 16]),
+                status,
+                erased,
+                audience: None,
+            });
             let bytes = change.encode();
             (hex::encode(&bytes), Change::decode(&bytes) == Ok(change))
         };
         let (record, create) = ("01".repeat(16), "02".repeat(16));
-        assert_eq!(encode(AlertStatus::Resolved, None), (format!("a300060650{record}181b687265736f6c766564"), true));
+        assert_eq!(
+            encode(AlertStatus::Resolved, None),
+            (format!("a300060650{record}181b687265736f6c766564"), true)
+        );
         assert_eq!(
             encode(AlertStatus::Cancelled, Some(ChangeId([2; 16]))),
-            (format!("a400060650{record}181b6963616e63656c6c6564181c50{create}"), true)
+            (
+                format!("a400060650{record}181b6963616e63656c6c6564181c50{create}"),
+                true
+            )
         );
         assert!(!encode(AlertStatus::Active, None).1);
     }

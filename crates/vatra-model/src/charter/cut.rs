@@ -51,7 +51,8 @@ impl LogEnd {
     /// Returns whether an entry precedes the last valid entry or is that entry.
     #[must_use]
     pub fn covers(&self, seq: Seq, hash: EntryHash) -> bool {
-        self.last.is_some_and(|(last, last_hash)| seq < last || (seq == last && hash == last_hash))
+        self.last
+            .is_some_and(|(last, last_hash)| seq < last || (seq == last && hash == last_hash))
     }
 
     /// Returns whether `next`, the end under a later charter, makes entries valid that are past this end.
@@ -66,14 +67,26 @@ impl LogEnd {
 impl FromIterator<(LogId, Seq, EntryHash)> for Cut {
     /// Builds a cut that keeps each log up to the given entry, and keeps no statements.
     fn from_iter<I: IntoIterator<Item = (LogId, Seq, EntryHash)>>(logs: I) -> Cut {
-        Cut { logs: logs.into_iter().map(|(log, seq, hash)| (log, (seq, hash))).collect(), ..Cut::default() }
+        Cut {
+            logs: logs
+                .into_iter()
+                .map(|(log, seq, hash)| (log, (seq, hash)))
+                .collect(),
+            ..Cut::default()
+        }
     }
 }
 
 impl Cut {
     /// Removes everything that `other` does not keep. Ends are compared by sequence number, and then by hash.
     pub fn intersect(&mut self, other: &Cut) {
-        self.logs.retain(|log, end| other.logs.get(log).map(|other| *end = (*end).min(*other)).is_some());
+        self.logs.retain(|log, end| {
+            other
+                .logs
+                .get(log)
+                .map(|other| *end = (*end).min(*other))
+                .is_some()
+        });
         self.statements.retain(|id| other.statements.contains(id));
     }
 
@@ -85,33 +98,47 @@ impl Cut {
 
     /// Returns whether `other` keeps everything that this cut keeps.
     pub(super) fn is_within(&self, other: &Cut) -> bool {
-        self.logs.iter().all(|(log, end)| other.logs.get(log).is_some_and(|other| end <= other))
+        self.logs
+            .iter()
+            .all(|(log, end)| other.logs.get(log).is_some_and(|other| end <= other))
             && self.statements.is_subset(&other.statements)
     }
 
     /// Encodes `[[[log, seq, hash], ..], [statement, ..]]`.
-    pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
+    pub(super) fn encode<W: Write>(
+        &self,
+        e: &mut Encoder<W>,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.array(2)?.array(self.logs.len() as u64)?;
         for (log, (seq, hash)) in &self.logs {
             e.array(3)?.bytes(&log.0)?.u64(seq.0)?.bytes(&hash.0)?;
         }
         e.array(self.statements.len() as u64)?;
-        self.statements.iter().try_for_each(|id| e.bytes(&id.0).map(drop))
+        self.statements
+            .iter()
+            .try_for_each(|id| e.bytes(&id.0).map(drop))
     }
 
     /// Decodes a cut. Its length is bounded only by the size of the input.
     pub(super) fn decode(d: &mut Decoder<'_>) -> Result<Cut, CharterError> {
-        let unsorted = CharterError::Malformed { what: "a cut must be sorted and free of duplicates" };
+        let unsorted = CharterError::Malformed {
+            what: "a cut must be sorted and free of duplicates",
+        };
         expect_array(d, "cut", 2)?;
         let mut cut = Cut::default();
         for _ in 0..cbor::array(d, "logs of a cut", CHARTER_BYTES_MAX)? {
             expect_array(d, "log of a cut", 3)?;
             let log = LogId(cbor::fixed(d, "log of a cut")?);
-            if cut.logs.last_key_value().is_some_and(|(last, _)| *last >= log) {
+            if cut
+                .logs
+                .last_key_value()
+                .is_some_and(|(last, _)| *last >= log)
+            {
                 return Err(unsorted);
             }
             let seq = Seq(cbor::unsigned(d, "last valid seq")?);
-            cut.logs.insert(log, (seq, EntryHash(cbor::fixed(d, "last valid hash")?)));
+            cut.logs
+                .insert(log, (seq, EntryHash(cbor::fixed(d, "last valid hash")?)));
         }
         for _ in 0..cbor::array(d, "statements of a cut", CHARTER_BYTES_MAX)? {
             let id = ChangeId(cbor::fixed(d, "statement of a cut")?);
@@ -126,8 +153,13 @@ impl Cut {
 
 impl MemberCut {
     /// Encodes `[member, [certificate, ..], cut]`.
-    pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
-        e.array(3)?.str(self.member.as_str())?.array(self.trusted.len() as u64)?;
+    pub(super) fn encode<W: Write>(
+        &self,
+        e: &mut Encoder<W>,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
+        e.array(3)?
+            .str(self.member.as_str())?
+            .array(self.trusted.len() as u64)?;
         for certificate in &self.trusted {
             e.bytes(&certificate.encode())?;
         }
@@ -145,9 +177,18 @@ impl MemberCut {
         let member = decode_code(d)?;
         let mut trusted = Vec::new();
         for _ in 0..cbor::array(d, "trusted nodes", TRUSTED_NODES_MAX)? {
-            let certificate = d.bytes().ok().and_then(|bytes| SignedCertificate::decode(bytes).ok());
-            trusted.push(certificate.ok_or(CharterError::Malformed { what: "certificate of a trusted node" })?);
+            let certificate = d
+                .bytes()
+                .ok()
+                .and_then(|bytes| SignedCertificate::decode(bytes).ok());
+            trusted.push(certificate.ok_or(CharterError::Malformed {
+                what: "certificate of a trusted node",
+            })?);
         }
-        Ok(MemberCut { member, trusted, cut: Cut::decode(d)? })
+        Ok(MemberCut {
+            member,
+            trusted,
+            cut: Cut::decode(d)?,
+        })
     }
 }

@@ -122,15 +122,27 @@ impl CharterEpoch {
     /// # Errors
     /// Returns [`CharterError::Rule`] for the first rule that is violated.
     pub fn check(&self) -> Result<(), CharterError> {
-        let rule = |problem: String| Err(CharterError::Rule { epoch: self.epoch, problem });
+        let rule = |problem: String| {
+            Err(CharterError::Rule {
+                epoch: self.epoch,
+                problem,
+            })
+        };
         let is_valid_name = |name: &str| {
-            !name.is_empty() && name.len() <= CHARTER_NAME_BYTES_MAX && !name.chars().any(char::is_control)
+            !name.is_empty()
+                && name.len() <= CHARTER_NAME_BYTES_MAX
+                && !name.chars().any(char::is_control)
         };
         if !is_valid_name(&self.federation) {
-            return rule(format!("the federation name must be 1 to {CHARTER_NAME_BYTES_MAX} bytes of printable text"));
+            return rule(format!(
+                "the federation name must be 1 to {CHARTER_NAME_BYTES_MAX} bytes of printable text"
+            ));
         }
         if self.members.is_empty() || self.members.len() > MEMBERS_MAX {
-            return rule(format!("the epoch has {} members, but must have 1 to {MEMBERS_MAX}", self.members.len()));
+            return rule(format!(
+                "the epoch has {} members, but must have 1 to {MEMBERS_MAX}",
+                self.members.len()
+            ));
         }
         if !self.members.is_sorted_by(|a, b| a.code < b.code) {
             return rule("members must be sorted by code and free of duplicates".into());
@@ -143,10 +155,19 @@ impl CharterEpoch {
                 ));
             }
             if Public::new(&member.root.0).is_err() {
-                return rule(format!("the root key of {} is not a valid Ed25519 key", member.code));
+                return rule(format!(
+                    "the root key of {} is not a valid Ed25519 key",
+                    member.code
+                ));
             }
-            if self.members[..index].iter().any(|other| other.root == member.root) {
-                return rule(format!("the root key of {} is also used by another member", member.code));
+            if self.members[..index]
+                .iter()
+                .any(|other| other.root == member.root)
+            {
+                return rule(format!(
+                    "the root key of {} is also used by another member",
+                    member.code
+                ));
             }
             let long = member.addresses.iter().any(|address| address.len() > 256);
             if member.addresses.len() > MEMBER_ADDRESSES_MAX || long {
@@ -160,10 +181,19 @@ impl CharterEpoch {
             return rule("the epoch must have at least one full member".into());
         }
         if !self.revocations.is_sorted_by(|a, b| a.scope() < b.scope()) {
-            return rule("revocations must be sorted by key and member, and free of duplicates".into());
+            return rule(
+                "revocations must be sorted by key and member, and free of duplicates".into(),
+            );
         }
-        if let Some(cut) = self.cuts.iter().find(|cut| cut.trusted.len() > TRUSTED_NODES_MAX) {
-            return rule(format!("at most {TRUSTED_NODES_MAX} nodes of {} can remain trusted", cut.member));
+        if let Some(cut) = self
+            .cuts
+            .iter()
+            .find(|cut| cut.trusted.len() > TRUSTED_NODES_MAX)
+        {
+            return rule(format!(
+                "at most {TRUSTED_NODES_MAX} nodes of {} can remain trusted",
+                cut.member
+            ));
         }
         self.check_groups().or_else(rule)?;
         self.quota.check().or_else(rule)?;
@@ -178,24 +208,39 @@ impl CharterEpoch {
                     .into(),
             );
         }
-        self.revocations.iter().try_for_each(|revocation| revocation.check().or_else(rule))
+        self.revocations
+            .iter()
+            .try_for_each(|revocation| revocation.check().or_else(rule))
     }
 
     fn check_groups(&self) -> Result<(), String> {
         if self.groups.len() > GROUPS_MAX {
-            return Err(format!("the epoch has {} groups, but the maximum is {GROUPS_MAX}", self.groups.len()));
+            return Err(format!(
+                "the epoch has {} groups, but the maximum is {GROUPS_MAX}",
+                self.groups.len()
+            ));
         }
         for (name, group) in &self.groups {
-            let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-            let is_reserved = ["all", "federation"].iter().any(|word| word.eq_ignore_ascii_case(name));
+            let is_plain = name
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+            let is_reserved = ["all", "federation"]
+                .iter()
+                .any(|word| word.eq_ignore_ascii_case(name));
             if !(1..=GROUP_NAME_BYTES_MAX).contains(&name.len()) || !is_plain || is_reserved {
                 return Err(format!(
                     "a group name must be 1 to {GROUP_NAME_BYTES_MAX} letters, digits or '-', and must not be \
                          'all' or 'federation'"
                 ));
             }
-            if let Some(unknown) = group.members().iter().find(|code| self.member(**code).is_none()) {
-                return Err(format!("group {name} contains {unknown}, which is not a member"));
+            if let Some(unknown) = group
+                .members()
+                .iter()
+                .find(|code| self.member(**code).is_none())
+            {
+                return Err(format!(
+                    "group {name} contains {unknown}, which is not a member"
+                ));
             }
         }
         Ok(())
@@ -203,7 +248,9 @@ impl CharterEpoch {
 
     /// Returns the full members, which originate alerts and sign charter epochs.
     pub fn full_members(&self) -> impl Iterator<Item = &CharterMember> {
-        self.members.iter().filter(|member| member.role == MemberRole::Member)
+        self.members
+            .iter()
+            .filter(|member| member.role == MemberRole::Member)
     }
 
     /// Returns the grace period between hiding and deleting a record, in milliseconds.
@@ -226,20 +273,32 @@ impl CharterEpoch {
             let has_grace = self.grace_seconds.is_some() || has_quota;
             let has_retention = self.retention.is_some() || has_grace;
             let has_groups = !self.groups.is_empty() || has_retention;
-            e.array(5 + [has_groups, has_retention, has_grace, has_quota].map(u64::from).iter().sum::<u64>())?
-                .u64(self.epoch)?
-                .bytes(&self.previous)?
-                .str(&self.federation)?;
+            e.array(
+                5 + [has_groups, has_retention, has_grace, has_quota]
+                    .map(u64::from)
+                    .iter()
+                    .sum::<u64>(),
+            )?
+            .u64(self.epoch)?
+            .bytes(&self.previous)?
+            .str(&self.federation)?;
             e.array(self.members.len() as u64)?;
             for member in &self.members {
-                e.array(6)?.str(member.code.as_str())?.str(&member.name)?.u8(member.role as u8)?;
-                e.bytes(&member.root.0)?.bytes(member.sealing.as_bytes())?.array(member.addresses.len() as u64)?;
+                e.array(6)?
+                    .str(member.code.as_str())?
+                    .str(&member.name)?
+                    .u8(member.role as u8)?;
+                e.bytes(&member.root.0)?
+                    .bytes(member.sealing.as_bytes())?
+                    .array(member.addresses.len() as u64)?;
                 for address in &member.addresses {
                     e.str(address)?;
                 }
             }
             e.array((self.revocations.len() + self.cuts.len()) as u64)?;
-            self.revocations.iter().try_for_each(|revocation| revocation.encode(&mut e))?;
+            self.revocations
+                .iter()
+                .try_for_each(|revocation| revocation.encode(&mut e))?;
             self.cuts.iter().try_for_each(|cut| cut.encode(&mut e))?;
             if has_groups {
                 e.array(self.groups.len() as u64)?;
@@ -264,7 +323,9 @@ impl CharterEpoch {
                 e.null()?;
             }
             if has_quota {
-                e.array(2)?.u64(self.quota.member_bytes)?.u64(self.quota.node_bytes)?;
+                e.array(2)?
+                    .u64(self.quota.member_bytes)?
+                    .u64(self.quota.node_bytes)?;
             }
             Ok(())
         })();
@@ -299,14 +360,23 @@ impl CharterEpoch {
         let is_present = |d: &mut Decoder<'_>, item| {
             items >= item && !(items > item && d.probe().null().is_ok() && d.null().is_ok())
         };
-        let retention = is_present(&mut d, 7).then(|| decode_retention(&mut d)).transpose()?;
+        let retention = is_present(&mut d, 7)
+            .then(|| decode_retention(&mut d))
+            .transpose()?;
         let grace_seconds = is_present(&mut d, 8)
             .then(|| d.u32())
             .transpose()
-            .map_err(|_| CharterError::Malformed { what: "grace period" })?;
-        let quota = (items == 9).then(|| decode_quota(&mut d)).transpose()?.unwrap_or_default();
+            .map_err(|_| CharterError::Malformed {
+                what: "grace period",
+            })?;
+        let quota = (items == 9)
+            .then(|| decode_quota(&mut d))
+            .transpose()?
+            .unwrap_or_default();
         if d.position() != bytes.len() {
-            return Err(CharterError::Malformed { what: "trailing bytes" });
+            return Err(CharterError::Malformed {
+                what: "trailing bytes",
+            });
         }
         let epoch = CharterEpoch {
             epoch,
@@ -325,12 +395,24 @@ impl CharterEpoch {
     }
 }
 
-pub(super) fn expect_array(d: &mut Decoder<'_>, what: &'static str, count: usize) -> Result<(), CharterError> {
-    if cbor::array(d, what, count)? == count { Ok(()) } else { Err(CharterError::Malformed { what }) }
+pub(super) fn expect_array(
+    d: &mut Decoder<'_>,
+    what: &'static str,
+    count: usize,
+) -> Result<(), CharterError> {
+    if cbor::array(d, what, count)? == count {
+        Ok(())
+    } else {
+        Err(CharterError::Malformed { what })
+    }
 }
 
 pub(super) fn decode_code(d: &mut Decoder<'_>) -> Result<MemberCode, CharterError> {
-    cbor::text(d, "member code", 8)?.parse().map_err(|_| CharterError::Malformed { what: "member code" })
+    cbor::text(d, "member code", 8)?
+        .parse()
+        .map_err(|_| CharterError::Malformed {
+            what: "member code",
+        })
 }
 
 fn decode_groups(d: &mut Decoder<'_>) -> Result<BTreeMap<String, Audience>, CharterError> {
@@ -339,8 +421,13 @@ fn decode_groups(d: &mut Decoder<'_>) -> Result<BTreeMap<String, Audience>, Char
     for _ in 0..cbor::array(d, "groups", GROUPS_MAX)? {
         expect_array(d, "group", 2)?;
         let name = cbor::text(d, "group name", GROUP_NAME_BYTES_MAX)?.to_owned();
-        let codes: Result<Vec<_>, _> = (0..cbor::array(d, "group", MEMBERS_MAX)?).map(|_| decode_code(d)).collect();
-        if groups.insert(name, Audience::try_from(codes?).map_err(|_| malformed())?).is_some() {
+        let codes: Result<Vec<_>, _> = (0..cbor::array(d, "group", MEMBERS_MAX)?)
+            .map(|_| decode_code(d))
+            .collect();
+        if groups
+            .insert(name, Audience::try_from(codes?).map_err(|_| malformed())?)
+            .is_some()
+        {
             return Err(malformed());
         }
     }
@@ -349,15 +436,21 @@ fn decode_groups(d: &mut Decoder<'_>) -> Result<BTreeMap<String, Audience>, Char
 
 fn decode_retention(d: &mut Decoder<'_>) -> Result<Retention, CharterError> {
     expect_array(d, "retention", 2)?;
-    let seconds = d.u32().map_err(|_| CharterError::Malformed { what: "retention" })?;
-    let waived =
-        (0..cbor::array(d, "waived members", MEMBERS_MAX)?).map(|_| decode_code(d)).collect::<Result<_, _>>()?;
+    let seconds = d
+        .u32()
+        .map_err(|_| CharterError::Malformed { what: "retention" })?;
+    let waived = (0..cbor::array(d, "waived members", MEMBERS_MAX)?)
+        .map(|_| decode_code(d))
+        .collect::<Result<_, _>>()?;
     Ok(Retention { seconds, waived })
 }
 
 fn decode_quota(d: &mut Decoder<'_>) -> Result<Quota, CharterError> {
     expect_array(d, "quota", 2)?;
-    Ok(Quota { member_bytes: cbor::unsigned(d, "member quota")?, node_bytes: cbor::unsigned(d, "node share")? })
+    Ok(Quota {
+        member_bytes: cbor::unsigned(d, "member quota")?,
+        node_bytes: cbor::unsigned(d, "node share")?,
+    })
 }
 
 fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {
@@ -367,7 +460,11 @@ fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {
     let role = match cbor::unsigned(d, "member role")? {
         1 => MemberRole::Member,
         2 => MemberRole::Observer,
-        _ => return Err(CharterError::Malformed { what: "member role" }),
+        _ => {
+            return Err(CharterError::Malformed {
+                what: "member role",
+            });
+        }
     };
     let root = RootKey(cbor::fixed(d, "root key")?);
     let sealing = SealingPublicKey::new(cbor::fixed(d, "sealing key")?);
@@ -375,7 +472,14 @@ fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {
     for _ in 0..cbor::array(d, "addresses", MEMBER_ADDRESSES_MAX)? {
         addresses.push(cbor::text(d, "address", 256)?.to_owned());
     }
-    Ok(CharterMember { code, name, role, root, sealing, addresses })
+    Ok(CharterMember {
+        code,
+        name,
+        role,
+        root,
+        sealing,
+        addresses,
+    })
 }
 
 impl Revocation {
@@ -396,9 +500,13 @@ impl Revocation {
     }
 
     /// Encodes `[key, cut, name, member]`, omitting the last two items from the end if they are absent.
-    pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
+    pub(super) fn encode<W: Write>(
+        &self,
+        e: &mut Encoder<W>,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
         let has_name = !self.name.is_empty() || self.only_of.is_some();
-        e.array(2 + u64::from(has_name) + u64::from(self.only_of.is_some()))?.bytes(&self.key.0)?;
+        e.array(2 + u64::from(has_name) + u64::from(self.only_of.is_some()))?
+            .bytes(&self.key.0)?;
         self.cut.encode(e)?;
         if has_name {
             e.str(&self.name)?;
@@ -421,10 +529,21 @@ impl Revocation {
             cbor::text(d, "revoked node's name", CHARTER_NAME_BYTES_MAX)?.clone_into(&mut name);
         }
         if fields == 3 && name.is_empty() {
-            return Err(CharterError::Malformed { what: "revoked node's name" });
+            return Err(CharterError::Malformed {
+                what: "revoked node's name",
+            });
         }
-        let only_of = if fields == 4 { Some(decode_code(d)?) } else { None };
-        Ok(Revocation { key, name, only_of, cut })
+        let only_of = if fields == 4 {
+            Some(decode_code(d)?)
+        } else {
+            None
+        };
+        Ok(Revocation {
+            key,
+            name,
+            only_of,
+            cut,
+        })
     }
 }
 
@@ -436,7 +555,12 @@ impl SignedEpoch {
     pub fn draft(epoch: CharterEpoch) -> Result<SignedEpoch, CharterError> {
         epoch.check()?;
         let body = epoch.encode();
-        Ok(SignedEpoch { epoch, hash: Sha256::digest(&body).into(), body, signatures: BTreeMap::new() })
+        Ok(SignedEpoch {
+            epoch,
+            hash: Sha256::digest(&body).into(),
+            body,
+            signatures: BTreeMap::new(),
+        })
     }
 
     /// Returns the content of the epoch.
@@ -460,13 +584,16 @@ impl SignedEpoch {
     pub(super) fn hash_of(bytes: &[u8]) -> Result<[u8; 32], CharterError> {
         let mut d = Decoder::new(bytes);
         expect_array(&mut d, "signed epoch", 2)?;
-        let body = d.bytes().map_err(|_| CharterError::Malformed { what: "body" })?;
+        let body = d
+            .bytes()
+            .map_err(|_| CharterError::Malformed { what: "body" })?;
         Ok(Sha256::digest(body).into())
     }
 
     /// Signs the epoch with a root key.
     pub fn sign(&mut self, root: &Secret) {
-        self.signatures.insert(root.root_key(), root.sign(LABEL_CHARTER, &self.body));
+        self.signatures
+            .insert(root.root_key(), root.sign(LABEL_CHARTER, &self.body));
     }
 
     /// Adds the signatures from another copy of the same epoch.
@@ -475,9 +602,17 @@ impl SignedEpoch {
     /// Returns [`CharterError::Chain`] if `other` has a different body.
     pub fn merge(&mut self, other: &SignedEpoch) -> Result<(), CharterError> {
         if self.body != other.body {
-            return Err(CharterError::Chain { expected_after: self.epoch.epoch, found: other.epoch.epoch });
+            return Err(CharterError::Chain {
+                expected_after: self.epoch.epoch,
+                found: other.epoch.epoch,
+            });
         }
-        self.signatures.extend(other.signatures.iter().map(|(root, signature)| (*root, *signature)));
+        self.signatures.extend(
+            other
+                .signatures
+                .iter()
+                .map(|(root, signature)| (*root, *signature)),
+        );
         Ok(())
     }
 
@@ -487,10 +622,17 @@ impl SignedEpoch {
     /// Returns [`CharterError::Signature`] if any signature is invalid.
     pub fn votes(&self, voters: &CharterEpoch) -> Result<(usize, usize), CharterError> {
         for (root, signature) in &self.signatures {
-            let verified = Public::new(&root.0).and_then(|key| key.verify(LABEL_CHARTER, &self.body, signature));
-            verified.map_err(|_| CharterError::Signature { epoch: self.epoch.epoch, root: root.short() })?;
+            let verified = Public::new(&root.0)
+                .and_then(|key| key.verify(LABEL_CHARTER, &self.body, signature));
+            verified.map_err(|_| CharterError::Signature {
+                epoch: self.epoch.epoch,
+                root: root.short(),
+            })?;
         }
-        let have = voters.full_members().filter(|member| self.signatures.contains_key(&member.root)).count();
+        let have = voters
+            .full_members()
+            .filter(|member| self.signatures.contains_key(&member.root))
+            .count();
         Ok((have, voters.full_members().count() / 2 + 1))
     }
 
@@ -500,7 +642,9 @@ impl SignedEpoch {
         let mut bytes = Vec::with_capacity(self.body.len() + 128);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            e.array(2)?.bytes(&self.body)?.array(self.signatures.len() as u64)?;
+            e.array(2)?
+                .bytes(&self.body)?
+                .array(self.signatures.len() as u64)?;
             for (root, signature) in &self.signatures {
                 e.array(2)?.bytes(&root.0)?.bytes(signature)?;
             }
@@ -517,15 +661,28 @@ impl SignedEpoch {
     pub fn decode(bytes: &[u8]) -> Result<SignedEpoch, CharterError> {
         let mut d = Decoder::new(bytes);
         expect_array(&mut d, "signed epoch", 2)?;
-        let body = d.bytes().map_err(|_| CharterError::Malformed { what: "body" })?.to_vec();
+        let body = d
+            .bytes()
+            .map_err(|_| CharterError::Malformed { what: "body" })?
+            .to_vec();
         let mut signatures = BTreeMap::new();
         for _ in 0..cbor::array(&mut d, "signatures", MEMBERS_MAX)? {
             expect_array(&mut d, "signature", 2)?;
-            signatures.insert(RootKey(cbor::fixed(&mut d, "root key")?), cbor::fixed(&mut d, "signature")?);
+            signatures.insert(
+                RootKey(cbor::fixed(&mut d, "root key")?),
+                cbor::fixed(&mut d, "signature")?,
+            );
         }
         if d.position() != bytes.len() {
-            return Err(CharterError::Malformed { what: "trailing bytes" });
+            return Err(CharterError::Malformed {
+                what: "trailing bytes",
+            });
         }
-        Ok(SignedEpoch { epoch: CharterEpoch::decode(&body)?, hash: Sha256::digest(&body).into(), body, signatures })
+        Ok(SignedEpoch {
+            epoch: CharterEpoch::decode(&body)?,
+            hash: Sha256::digest(&body).into(),
+            body,
+            signatures,
+        })
     }
 }

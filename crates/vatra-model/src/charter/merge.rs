@@ -8,8 +8,8 @@ use minicbor::data::Type;
 use super::own_revocation::Insertion;
 use super::rekey::Rekey;
 use super::{
-    CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, CharterEpoch, CharterError, OWN_REVOCATIONS_MAX, OwnRevocation,
-    REKEYS_MAX, SignedEpoch,
+    CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, CharterEpoch, CharterError,
+    OWN_REVOCATIONS_MAX, OwnRevocation, REKEYS_MAX, SignedEpoch,
 };
 use crate::cbor;
 use crate::ids::MemberCode;
@@ -48,11 +48,19 @@ impl Charter {
     pub fn decode(bytes: &[u8]) -> Result<Charter, CharterError> {
         let parts = split(bytes)?;
         let mut epochs = parts.epochs.into_iter();
-        let first = epochs.next().ok_or(CharterError::Malformed { what: "no epoch" })?;
+        let first = epochs
+            .next()
+            .ok_or(CharterError::Malformed { what: "no epoch" })?;
         let mut charter = Charter::from_first_epoch(SignedEpoch::decode(first)?)?;
         epochs.try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
-        parts.rekeys.into_iter().try_for_each(|rekey| charter.add_rekey(rekey))?;
-        parts.own.into_iter().try_for_each(|own| charter.revoke(own).map(drop))?;
+        parts
+            .rekeys
+            .into_iter()
+            .try_for_each(|rekey| charter.add_rekey(rekey))?;
+        parts
+            .own
+            .into_iter()
+            .try_for_each(|own| charter.revoke(own).map(drop))?;
         Ok(charter)
     }
 
@@ -74,7 +82,8 @@ impl Charter {
         let mut failures: BTreeMap<MemberCode, usize> = BTreeMap::new();
         for own in &theirs.own {
             let failed = failures.entry(own.member).or_default();
-            let is_wanted = *failed < FAILURES_MAX && charter.insertion_for(own) == Insertion::Allowed;
+            let is_wanted =
+                *failed < FAILURES_MAX && charter.insertion_for(own) == Insertion::Allowed;
             if is_wanted && charter.revoke(own.clone()).is_err() {
                 *failed += 1;
             }
@@ -89,11 +98,18 @@ impl Charter {
             }
         }
         let their_own: BTreeSet<[u8; 32]> = theirs.own.iter().map(|own| own.hash).collect();
-        let peer_is_behind = charter.rekeys.iter().any(|rekey| !theirs.rekeys.contains(rekey))
+        let peer_is_behind = charter
+            .rekeys
+            .iter()
+            .any(|rekey| !theirs.rekeys.contains(rekey))
             || theirs.epochs.len() < charter.epochs.len()
             || charter.own.iter().any(|own| !their_own.contains(&own.hash));
         let charter = Some(charter).filter(|charter| charter.state_hash() != self.state_hash());
-        Ok(MergeOutcome { charter, peer_is_behind, diverged })
+        Ok(MergeOutcome {
+            charter,
+            peer_is_behind,
+            diverged,
+        })
     }
 
     /// Returns this charter extended with the new epochs in `theirs`, and the number of the first conflicting epoch if
@@ -115,7 +131,10 @@ impl Charter {
             Some(epoch) => return Ok((self.clone(), Some(epoch))),
         };
         let known = charter.epochs.len();
-        theirs.iter().skip(known).try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
+        theirs
+            .iter()
+            .skip(known)
+            .try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
         if differing.is_some() {
             // The voters of our newest epoch must have signed the successor of the rival epoch. A founder may be the
             // only voter in epoch 1, so a thief of its key could otherwise take over every node that is still at
@@ -136,18 +155,31 @@ impl Charter {
     /// Returns the charter's epochs without the newest one.
     fn without_newest(&self) -> Result<Charter, CharterError> {
         let mut epochs = self.epochs[..self.epochs.len() - 1].iter().cloned();
-        let mut charter =
-            Charter::from_first_epoch(epochs.next().ok_or(CharterError::Malformed { what: "no epoch" })?)?;
+        let mut charter = Charter::from_first_epoch(
+            epochs
+                .next()
+                .ok_or(CharterError::Malformed { what: "no epoch" })?,
+        )?;
         epochs.try_for_each(|epoch| charter.extend(epoch))?;
         Ok(charter)
     }
 
     /// Returns whether this charter preserves the write permissions and the revocations of `epoch`.
     fn preserves(&self, epoch: &CharterEpoch) -> bool {
-        let lists_root =
-            |root| self.epochs.iter().flat_map(|epoch| &epoch.epoch.members).any(|member| member.root == root);
-        epoch.members.iter().all(|member| lists_root(member.root) && self.log_role(member.code) <= member.role)
-            && epoch.revocations.iter().all(|revocation| self.revoked.covers(revocation, revocation.only_of))
+        let lists_root = |root| {
+            self.epochs
+                .iter()
+                .flat_map(|epoch| &epoch.epoch.members)
+                .any(|member| member.root == root)
+        };
+        epoch
+            .members
+            .iter()
+            .all(|member| lists_root(member.root) && self.log_role(member.code) <= member.role)
+            && epoch
+                .revocations
+                .iter()
+                .all(|revocation| self.revoked.covers(revocation, revocation.only_of))
     }
 }
 
@@ -157,13 +189,28 @@ fn split(bytes: &[u8]) -> Result<RawCharter<'_>, CharterError> {
         return Err(CharterError::Malformed { what: "too long" });
     }
     let mut d = Decoder::new(bytes);
-    let mut parts = RawCharter { epochs: Vec::new(), own: Vec::new(), rekeys: Vec::new() };
-    for _ in 0..cbor::array(&mut d, "epochs", CHARTER_EPOCHS_MAX + MEMBERS_MAX * (OWN_REVOCATIONS_MAX + REKEYS_MAX))? {
+    let mut parts = RawCharter {
+        epochs: Vec::new(),
+        own: Vec::new(),
+        rekeys: Vec::new(),
+    };
+    for _ in 0..cbor::array(
+        &mut d,
+        "epochs",
+        CHARTER_EPOCHS_MAX + MEMBERS_MAX * (OWN_REVOCATIONS_MAX + REKEYS_MAX),
+    )? {
         match d.datatype() {
             Ok(Type::Bytes) if parts.own.is_empty() && parts.rekeys.is_empty() => {
-                parts.epochs.push(d.bytes().map_err(|_| CharterError::Malformed { what: "epoch" })?);
+                parts.epochs.push(
+                    d.bytes()
+                        .map_err(|_| CharterError::Malformed { what: "epoch" })?,
+                );
             }
-            Ok(Type::Array) if d.probe().array().is_ok_and(|items| items == Some(Rekey::ITEMS)) => {
+            Ok(Type::Array)
+                if d.probe()
+                    .array()
+                    .is_ok_and(|items| items == Some(Rekey::ITEMS)) =>
+            {
                 parts.rekeys.push(Rekey::decode(&mut d)?)
             }
             Ok(Type::Array) => parts.own.push(OwnRevocation::decode(&mut d)?),
@@ -171,7 +218,9 @@ fn split(bytes: &[u8]) -> Result<RawCharter<'_>, CharterError> {
         }
     }
     if d.position() != bytes.len() {
-        return Err(CharterError::Malformed { what: "trailing bytes" });
+        return Err(CharterError::Malformed {
+            what: "trailing bytes",
+        });
     }
     if parts.epochs.is_empty() {
         return Err(CharterError::Malformed { what: "no epoch" });

@@ -31,9 +31,19 @@ pub struct OwnRevocation {
 
 impl OwnRevocation {
     fn new(member: MemberCode, revocation: Revocation, signature: SignatureBytes) -> OwnRevocation {
-        let own = OwnRevocation { member, revocation, signature, hash: [0; 32], encoded_bytes: 0 };
+        let own = OwnRevocation {
+            member,
+            revocation,
+            signature,
+            hash: [0; 32],
+            encoded_bytes: 0,
+        };
         let bytes = encoded(|e| own.encode(e));
-        OwnRevocation { hash: Sha256::digest(&bytes).into(), encoded_bytes: bytes.len(), ..own }
+        OwnRevocation {
+            hash: Sha256::digest(&bytes).into(),
+            encoded_bytes: bytes.len(),
+            ..own
+        }
     }
 
     /// Signs a revocation for the federation with the founding hash `founding`.
@@ -46,19 +56,34 @@ impl OwnRevocation {
         revocation: Revocation,
         root: &Secret,
     ) -> Result<OwnRevocation, CharterError> {
-        let revocation = Revocation { only_of: None, ..revocation };
-        revocation.check().map_err(|problem| CharterError::Own { member, problem })?;
-        let signature = root.sign(LABEL_REVOCATION, &signed_bytes(founding, member, &revocation));
+        let revocation = Revocation {
+            only_of: None,
+            ..revocation
+        };
+        revocation
+            .check()
+            .map_err(|problem| CharterError::Own { member, problem })?;
+        let signature = root.sign(
+            LABEL_REVOCATION,
+            &signed_bytes(founding, member, &revocation),
+        );
         Ok(OwnRevocation::new(member, revocation, signature))
     }
 
     /// Verifies the signature against the member's root key.
-    pub(super) fn verify(&self, founding: [u8; 32], member: &CharterMember) -> Result<(), CharterError> {
+    pub(super) fn verify(
+        &self,
+        founding: [u8; 32],
+        member: &CharterMember,
+    ) -> Result<(), CharterError> {
         let bytes = signed_bytes(founding, self.member, &self.revocation);
-        let verified =
-            Public::new(&member.root.0).and_then(|key| key.verify(LABEL_REVOCATION, &bytes, &self.signature));
+        let verified = Public::new(&member.root.0)
+            .and_then(|key| key.verify(LABEL_REVOCATION, &bytes, &self.signature));
         let problem = "it is not signed by the member's root key in the charter".to_owned();
-        verified.map_err(|_| CharterError::Own { member: self.member, problem })
+        verified.map_err(|_| CharterError::Own {
+            member: self.member,
+            problem,
+        })
     }
 
     /// Compares revocations in the order in which a charter lists them.
@@ -70,13 +95,19 @@ impl OwnRevocation {
     /// Returns whether `other` makes this revocation redundant. Of two equivalent revocations, the one that sorts first
     /// is kept.
     fn is_covered_by(&self, other: &OwnRevocation) -> bool {
-        let is_same_key = (self.member, self.revocation.key) == (other.member, other.revocation.key);
+        let is_same_key =
+            (self.member, self.revocation.key) == (other.member, other.revocation.key);
         let (ours, theirs) = (&self.revocation.cut, &other.revocation.cut);
-        is_same_key && theirs.is_within(ours) && (!ours.is_within(theirs) || other.order(self).is_lt())
+        is_same_key
+            && theirs.is_within(ours)
+            && (!ours.is_within(theirs) || other.order(self).is_lt())
     }
 
     /// Encodes `[member, revocation, signature]`.
-    pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
+    pub(super) fn encode<W: Write>(
+        &self,
+        e: &mut Encoder<W>,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.array(3)?.str(self.member.as_str())?;
         self.revocation.encode(e)?;
         e.bytes(&self.signature)?;
@@ -87,8 +118,14 @@ impl OwnRevocation {
         expect_array(d, "own revocation", 3)?;
         let member = decode_code(d)?;
         let revocation = Revocation::decode(d)?;
-        revocation.check().map_err(|problem| CharterError::Own { member, problem })?;
-        Ok(OwnRevocation::new(member, revocation, cbor::fixed(d, "signature")?))
+        revocation
+            .check()
+            .map_err(|problem| CharterError::Own { member, problem })?;
+        Ok(OwnRevocation::new(
+            member,
+            revocation,
+            cbor::fixed(d, "signature")?,
+        ))
     }
 }
 
@@ -116,13 +153,27 @@ pub(super) enum Insertion {
 }
 
 pub(super) fn check_insertion(list: &[OwnRevocation], own: &OwnRevocation) -> Insertion {
-    if list.iter().any(|existing| own.hash == existing.hash || own.is_covered_by(existing)) {
+    if list
+        .iter()
+        .any(|existing| own.hash == existing.hash || own.is_covered_by(existing))
+    {
         return Insertion::Redundant;
     }
-    let stays = |existing: &&OwnRevocation| existing.member == own.member && !existing.is_covered_by(own);
-    let sizes: Vec<usize> = list.iter().filter(stays).chain([own]).map(|own| own.encoded_bytes).collect();
-    let fits = sizes.len() <= OWN_REVOCATIONS_MAX && sizes.iter().sum::<usize>() <= OWN_REVOCATIONS_BYTES_MAX;
-    if fits { Insertion::Allowed } else { Insertion::Full }
+    let stays =
+        |existing: &&OwnRevocation| existing.member == own.member && !existing.is_covered_by(own);
+    let sizes: Vec<usize> = list
+        .iter()
+        .filter(stays)
+        .chain([own])
+        .map(|own| own.encoded_bytes)
+        .collect();
+    let fits = sizes.len() <= OWN_REVOCATIONS_MAX
+        && sizes.iter().sum::<usize>() <= OWN_REVOCATIONS_BYTES_MAX;
+    if fits {
+        Insertion::Allowed
+    } else {
+        Insertion::Full
+    }
 }
 
 /// Inserts a revocation in sorted order and removes those that it makes redundant.

@@ -46,7 +46,10 @@ pub enum QuotaTier {
 
 impl Quota {
     /// The quota of an epoch that sets none. One node can import 1,000,000 alerts of 4,000 bytes each.
-    pub const DEFAULT: Quota = Quota { member_bytes: 8 * GIB, node_bytes: 4 * GIB };
+    pub const DEFAULT: Quota = Quota {
+        member_bytes: 8 * GIB,
+        node_bytes: 4 * GIB,
+    };
     /// The smallest share of a node, in bytes.
     pub const BYTES_MIN: u64 = MIB;
     /// The largest quota of a member, in bytes.
@@ -57,10 +60,19 @@ impl Quota {
     /// # Errors
     /// Returns a description of the first violation.
     pub fn check(&self) -> Result<(), String> {
-        for (name, bytes) in [("quota of a member", self.member_bytes), ("share of a node", self.node_bytes)] {
+        for (name, bytes) in [
+            ("quota of a member", self.member_bytes),
+            ("share of a node", self.node_bytes),
+        ] {
             if !(Quota::BYTES_MIN..=Quota::BYTES_MAX).contains(&bytes) {
-                let (min, max) = (format_bytes(Quota::BYTES_MIN), format_bytes(Quota::BYTES_MAX));
-                return Err(format!("the {name} is {}, but must be {min} to {max}", format_bytes(bytes)));
+                let (min, max) = (
+                    format_bytes(Quota::BYTES_MIN),
+                    format_bytes(Quota::BYTES_MAX),
+                );
+                return Err(format!(
+                    "the {name} is {}, but must be {min} to {max}",
+                    format_bytes(bytes)
+                ));
             }
         }
         if self.node_bytes > self.member_bytes {
@@ -114,7 +126,12 @@ impl Entry {
 /// Formats a size with a binary unit and at most one decimal, such as `512 KiB` or `1.5 GiB`.
 #[must_use]
 pub fn format_bytes(bytes: u64) -> String {
-    let units = [(1024 * GIB, "TiB"), (GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")];
+    let units = [
+        (1024 * GIB, "TiB"),
+        (GIB, "GiB"),
+        (MIB, "MiB"),
+        (KIB, "KiB"),
+    ];
     match units.into_iter().find(|(size, _)| bytes >= *size) {
         None => format!("{bytes} bytes"),
         Some((size, unit)) if bytes.is_multiple_of(size) => format!("{} {unit}", bytes / size),
@@ -137,9 +154,18 @@ mod tests {
 
     #[test]
     fn bounds_are_checked() {
-        let check = |member_bytes, node_bytes| Quota { member_bytes, node_bytes }.check();
+        let check = |member_bytes, node_bytes| {
+            Quota {
+                member_bytes,
+                node_bytes,
+            }
+            .check()
+        };
         assert_eq!((check(MIB, MIB), Quota::DEFAULT.check()), (Ok(()), Ok(())));
-        assert_eq!(check(GIB, MIB / 2), Err("the share of a node is 512 KiB, but must be 1 MiB to 1024 TiB".into()));
+        assert_eq!(
+            check(GIB, MIB / 2),
+            Err("the share of a node is 512 KiB, but must be 1 MiB to 1024 TiB".into())
+        );
         assert!(check(MIB, 2 * MIB).is_err() && check(u64::MAX, MIB).is_err());
         assert_eq!(format_bytes(3 * GIB / 2), "1.5 GiB");
     }

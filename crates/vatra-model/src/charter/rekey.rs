@@ -28,7 +28,11 @@ impl Charter {
     #[must_use]
     pub fn sealing_public_key(&self, member: MemberCode) -> Option<&SealingPublicKey> {
         let listed = self.current().member(member)?;
-        Some(self.rekeys_of(member).next_back().map_or(&listed.sealing, |rekey| &rekey.sealing))
+        Some(
+            self.rekeys_of(member)
+                .next_back()
+                .map_or(&listed.sealing, |rekey| &rekey.sealing),
+        )
     }
 
     /// Returns the [ID](SealingPublicKey::id) of a member's current sealing key.
@@ -46,7 +50,9 @@ impl Charter {
     /// Returns the IDs of the current and former sealing keys of `member`.
     pub fn sealing_keys(&self, member: MemberCode) -> impl Iterator<Item = [u8; 32]> {
         let rotated = self.rekeys_of(member).map(|rekey| &rekey.sealing);
-        rotated.chain(self.listings(member).map(|listed| &listed.sealing)).map(SealingPublicKey::id)
+        rotated
+            .chain(self.listings(member).map(|listed| &listed.sealing))
+            .map(SealingPublicKey::id)
     }
 
     /// Rotates a member's sealing key.
@@ -62,8 +68,16 @@ impl Charter {
         root: &Secret,
         now: WallMs,
     ) -> Result<(), CharterError> {
-        let next = self.rekeys_of(member).next_back().map_or(0, |last| last.number.saturating_add(1));
-        let mut rekey = Rekey { member, number: next.max(now.0), sealing, signature: [0; 64] };
+        let next = self
+            .rekeys_of(member)
+            .next_back()
+            .map_or(0, |last| last.number.saturating_add(1));
+        let mut rekey = Rekey {
+            member,
+            number: next.max(now.0),
+            sealing,
+            signature: [0; 64],
+        };
         rekey.signature = root.sign(LABEL_REKEY, &rekey.signed_bytes(self.founding_hash()));
         self.add_rekey(rekey)
     }
@@ -72,13 +86,18 @@ impl Charter {
     /// retained ones.
     pub(super) fn add_rekey(&mut self, rekey: Rekey) -> Result<(), CharterError> {
         let member = rekey.member;
-        let Err(index) = self.rekeys.binary_search(&rekey) else { return Ok(()) };
+        let Err(index) = self.rekeys.binary_search(&rekey) else {
+            return Ok(());
+        };
         let oldest = self.rekeys.partition_point(|known| known.member < member);
         let is_full = self.rekeys_of(member).count() >= REKEYS_MAX;
         if is_full && index == oldest {
             return Ok(());
         }
-        let root = self.listings(member).next().and_then(|listed| Public::new(&listed.root.0).ok());
+        let root = self
+            .listings(member)
+            .next()
+            .and_then(|listed| Public::new(&listed.root.0).ok());
         let bytes = rekey.signed_bytes(self.founding_hash());
         if root.is_none_or(|root| root.verify(LABEL_REKEY, &bytes, &rekey.signature).is_err()) {
             return Err(CharterError::Rekey { member });
@@ -100,12 +119,17 @@ impl Charter {
     }
 
     fn rekeys_of(&self, member: MemberCode) -> impl DoubleEndedIterator<Item = &Rekey> {
-        self.rekeys.iter().filter(move |rekey| rekey.member == member)
+        self.rekeys
+            .iter()
+            .filter(move |rekey| rekey.member == member)
     }
 
     /// Returns the listings of a member in all epochs, newest first.
     fn listings(&self, member: MemberCode) -> impl Iterator<Item = &CharterMember> {
-        self.epochs.iter().rev().filter_map(move |epoch| epoch.epoch.member(member))
+        self.epochs
+            .iter()
+            .rev()
+            .filter_map(move |epoch| epoch.epoch.member(member))
     }
 }
 
@@ -114,11 +138,20 @@ impl Rekey {
     pub(super) const ITEMS: u64 = 4;
 
     fn signed_bytes(&self, founding: [u8; 32]) -> Vec<u8> {
-        [&founding[..], &self.member.padded(), &self.number.to_le_bytes(), self.sealing.as_bytes()].concat()
+        [
+            &founding[..],
+            &self.member.padded(),
+            &self.number.to_le_bytes(),
+            self.sealing.as_bytes(),
+        ]
+        .concat()
     }
 
     /// Encodes `[member, number, sealing key, signature]`.
-    pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
+    pub(super) fn encode<W: Write>(
+        &self,
+        e: &mut Encoder<W>,
+    ) -> Result<(), minicbor::encode::Error<W::Error>> {
         e.array(Rekey::ITEMS)?
             .str(self.member.as_str())?
             .u64(self.number)?

@@ -12,11 +12,19 @@ pub(super) struct RevokedKeys(BTreeMap<(NodeKey, Option<MemberCode>), Cut>);
 impl RevokedKeys {
     /// Adds the revocations of an epoch. A revoked key stays revoked, and its cut can only become smaller.
     pub(super) fn add(&mut self, revocations: &[Revocation]) {
-        for Revocation { key, only_of, cut, .. } in revocations {
-            let known = self.0.entry((*key, *only_of)).or_insert_with(|| cut.clone());
+        for Revocation {
+            key, only_of, cut, ..
+        } in revocations
+        {
+            let known = self
+                .0
+                .entry((*key, *only_of))
+                .or_insert_with(|| cut.clone());
             // If two epochs give different hashes for the same sequence number, the earlier epoch wins.
             known.logs.retain(|log, end| {
-                let Some(listed) = cut.logs.get(log) else { return false };
+                let Some(listed) = cut.logs.get(log) else {
+                    return false;
+                };
                 *end = if listed.0 < end.0 { *listed } else { *end };
                 true
             });
@@ -29,13 +37,20 @@ impl RevokedKeys {
     }
 
     /// Returns the cuts of `key` that apply to all members or to `member`.
-    pub(super) fn cuts(&self, key: NodeKey, member: Option<MemberCode>) -> impl Iterator<Item = &Cut> {
-        [None, member].into_iter().filter_map(move |scope| self.0.get(&(key, scope)))
+    pub(super) fn cuts(
+        &self,
+        key: NodeKey,
+        member: Option<MemberCode>,
+    ) -> impl Iterator<Item = &Cut> {
+        [None, member]
+            .into_iter()
+            .filter_map(move |scope| self.0.get(&(key, scope)))
     }
 
     /// Returns whether an epoch already keeps no more of the key than `revocation` does, either for all members or for
     /// `member`.
     pub(super) fn covers(&self, revocation: &Revocation, member: Option<MemberCode>) -> bool {
-        self.cuts(revocation.key, member).any(|cut| cut.is_within(&revocation.cut))
+        self.cuts(revocation.key, member)
+            .any(|cut| cut.is_within(&revocation.cut))
     }
 }

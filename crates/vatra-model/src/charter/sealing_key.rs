@@ -31,7 +31,10 @@ impl SealingPublicKey {
     /// Creates a key from its encoding.
     #[must_use]
     pub fn new(bytes: [u8; SealingPublicKey::LEN]) -> SealingPublicKey {
-        SealingPublicKey { id: Sha256::digest(bytes).into(), bytes: Arc::new(bytes) }
+        SealingPublicKey {
+            id: Sha256::digest(bytes).into(),
+            bytes: Arc::new(bytes),
+        }
     }
 
     /// Returns the SHA-256 hash of the key, which identifies it in key files, stores, cursors and command output.

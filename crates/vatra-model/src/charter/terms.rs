@@ -74,7 +74,11 @@ impl Writer {
     /// Returns the writer of the log that `node` opened in `incarnation`.
     #[must_use]
     pub fn new(node: &NodeCertificate, incarnation: Incarnation) -> Writer {
-        Writer { member: node.member, key: node.key, term: incarnation.term() }
+        Writer {
+            member: node.member,
+            key: node.key,
+            term: incarnation.term(),
+        }
     }
 }
 
@@ -84,7 +88,8 @@ impl CharterEpoch {
     #[must_use]
     pub fn members_to_cut(&self, previous: &CharterEpoch) -> Vec<MemberCode> {
         let cut = previous.members.iter().filter(|old| {
-            self.member(old.code).is_none_or(|new| new.root != old.root) || self.demotes(previous, old.code)
+            self.member(old.code).is_none_or(|new| new.root != old.root)
+                || self.demotes(previous, old.code)
         });
         cut.map(|member| member.code).collect()
     }
@@ -98,7 +103,8 @@ impl CharterEpoch {
     /// Returns whether this epoch lists `member` as a full member.
     #[must_use]
     pub fn is_full_member(&self, member: MemberCode) -> bool {
-        self.member(member).is_some_and(|listed| listed.role == MemberRole::Member)
+        self.member(member)
+            .is_some_and(|listed| listed.role == MemberRole::Member)
     }
 
     fn demotes(&self, previous: &CharterEpoch, member: MemberCode) -> bool {
@@ -110,18 +116,25 @@ impl Charter {
     /// Returns the current term of `member`, which is the number of its cuts so far.
     #[must_use]
     pub fn term(&self, member: MemberCode) -> u16 {
-        u16::try_from(self.terms_of(member).len().saturating_sub(1)).expect("there are fewer terms than epochs")
+        u16::try_from(self.terms_of(member).len().saturating_sub(1))
+            .expect("there are fewer terms than epochs")
     }
 
     /// Checks that the root key of the member in `term` signed `certificate`, or that the term trusts it.
     ///
     /// # Errors
     /// Returns an [`AdmitError`] if the member is not listed in such a term, or if the certificate is not valid in it.
-    pub fn admit_in_term(&self, certificate: &SignedCertificate, term: u16) -> Result<(), AdmitError> {
+    pub fn admit_in_term(
+        &self,
+        certificate: &SignedCertificate,
+        term: u16,
+    ) -> Result<(), AdmitError> {
         let member = certificate.certificate().member;
         match self.terms_of(member).get(usize::from(term)) {
             Some(term) if term.trusted.contains(certificate) => Ok(()),
-            Some(Term { root: Some(root), .. }) => Ok(certificate.verify(root)?),
+            Some(Term {
+                root: Some(root), ..
+            }) => Ok(certificate.verify(root)?),
             _ => Err(AdmitError::UnknownMember(member)),
         }
     }
@@ -132,7 +145,11 @@ impl Charter {
         let terms = self.terms_of(writer.member).iter().skip(writer.term.into());
         terms
             .filter_map(|term| self.cut_of_term(writer.member, term))
-            .find(|cut| cut.trusted.iter().all(|node| node.certificate().key != writer.key))
+            .find(|cut| {
+                cut.trusted
+                    .iter()
+                    .all(|node| node.certificate().key != writer.key)
+            })
     }
 
     /// Returns the cut with which `member` last lost its right to write, unless it is a full member again.
@@ -140,17 +157,29 @@ impl Charter {
     /// The next epoch may extend this cut (ADR 0077).
     #[must_use]
     pub fn departure_cut(&self, member: MemberCode) -> Option<&MemberCut> {
-        self.cut_of_term(member, self.terms_of(member).iter().rfind(|term| term.is_full_member)?)
+        self.cut_of_term(
+            member,
+            self.terms_of(member)
+                .iter()
+                .rfind(|term| term.is_full_member)?,
+        )
     }
 
     fn cut_of_term(&self, member: MemberCode, term: &Term) -> Option<&MemberCut> {
-        self.epochs[term.extended_by.or(term.ended_by)?].epoch.cuts.iter().find(|cut| cut.member == member)
+        self.epochs[term.extended_by.or(term.ended_by)?]
+            .epoch
+            .cuts
+            .iter()
+            .find(|cut| cut.member == member)
     }
 
     /// Returns the end of a log of `writer`: the lowest end in any cut that applies, or `None` if none does.
     #[must_use]
     pub fn log_end(&self, writer: Writer, log: &LogId) -> Option<LogEnd> {
-        self.cuts_of(writer).map(|cut| cut.logs.get(log).copied()).min().map(|last| LogEnd { last })
+        self.cuts_of(writer)
+            .map(|cut| cut.logs.get(log).copied())
+            .min()
+            .map(|last| LogEnd { last })
     }
 
     /// Returns whether the erasure or checkpoint at `statement`, in a log of `writer`, is valid.
@@ -160,14 +189,20 @@ impl Charter {
     pub fn is_statement_valid(&self, writer: Writer, statement: &ChangeRef) -> bool {
         self.cuts_of(writer).all(|cut| {
             cut.statements.contains(&statement.id)
-                && cut.logs.get(&statement.log).is_some_and(|(last, _)| statement.seq <= *last)
+                && cut
+                    .logs
+                    .get(&statement.log)
+                    .is_some_and(|(last, _)| statement.seq <= *last)
         })
     }
 
     /// Returns whether any epoch has removed `member` or demoted it to observer.
     #[must_use]
     pub fn has_ever_left(&self, member: MemberCode) -> bool {
-        let mut ends = self.terms_of(member).iter().filter_map(|term| term.ended_by);
+        let mut ends = self
+            .terms_of(member)
+            .iter()
+            .filter_map(|term| term.ended_by);
         ends.any(|index| !self.epochs[index].epoch.is_full_member(member))
     }
 
@@ -175,13 +210,20 @@ impl Charter {
     /// the owner, and lists none of `writers` as a full member. Readmission does not change the result.
     #[must_use]
     pub fn is_orphaned(&self, owner: MemberCode, term: u16, writers: &[MemberCode]) -> bool {
-        let Some(first) = self.terms_of(owner).get(usize::from(term)).and_then(|term| term.ended_by) else {
+        let Some(first) = self
+            .terms_of(owner)
+            .get(usize::from(term))
+            .and_then(|term| term.ended_by)
+        else {
             return false;
         };
         self.epochs[first..]
             .iter()
             .map(|signed| &signed.epoch)
-            .any(|epoch| epoch.member(owner).is_none() && writers.iter().all(|writer| !epoch.is_full_member(*writer)))
+            .any(|epoch| {
+                epoch.member(owner).is_none()
+                    && writers.iter().all(|writer| !epoch.is_full_member(*writer))
+            })
     }
 
     fn terms_of(&self, member: MemberCode) -> &[Term] {
@@ -190,7 +232,10 @@ impl Charter {
 
     /// Returns every cut that applies to the logs of `writer`.
     fn cuts_of(&self, writer: Writer) -> impl Iterator<Item = &Cut> {
-        static NOTHING: Cut = Cut { logs: BTreeMap::new(), statements: std::collections::BTreeSet::new() };
+        static NOTHING: Cut = Cut {
+            logs: BTreeMap::new(),
+            statements: std::collections::BTreeSet::new(),
+        };
         // A demoted member must not write in the term that its demotion starts. `log_role` covers the first term.
         let term = self.terms_of(writer.member).get(usize::from(writer.term));
         let is_observer = writer.term > 0 && term.is_none_or(|term| !term.is_full_member);
@@ -202,7 +247,12 @@ impl Charter {
     /// Checks that `next` states the cuts that its changes require, that any other cut extends a departure cut, and that
     /// only admitted nodes are trusted.
     pub(super) fn check_cuts(&self, next: &CharterEpoch) -> Result<(), CharterError> {
-        let rule = |problem: String| Err(CharterError::Rule { epoch: next.epoch, problem });
+        let rule = |problem: String| {
+            Err(CharterError::Rule {
+                epoch: next.epoch,
+                problem,
+            })
+        };
         let required = next.members_to_cut(self.current());
         let is_stated = |member: &MemberCode| next.cuts.iter().any(|cut| cut.member == *member);
         if !required.iter().all(is_stated) || !next.cuts.is_sorted_by(|a, b| a.member < b.member) {
@@ -211,20 +261,42 @@ impl Charter {
                     .into(),
             );
         }
-        for MemberCut { member, trusted, cut } in next.cuts.iter().filter(|cut| !required.contains(&cut.member)) {
-            if !trusted.is_empty() || self.departure_cut(*member).is_none_or(|earlier| !earlier.cut.is_within(cut)) {
-                return rule(format!("the cut of {member} does not extend a cut that removed or demoted it"));
+        for MemberCut {
+            member,
+            trusted,
+            cut,
+        } in next
+            .cuts
+            .iter()
+            .filter(|cut| !required.contains(&cut.member))
+        {
+            if !trusted.is_empty()
+                || self
+                    .departure_cut(*member)
+                    .is_none_or(|earlier| !earlier.cut.is_within(cut))
+            {
+                return rule(format!(
+                    "the cut of {member} does not extend a cut that removed or demoted it"
+                ));
             }
         }
-        for MemberCut { member, trusted, .. } in &next.cuts {
+        for MemberCut {
+            member, trusted, ..
+        } in &next.cuts
+        {
             if !trusted.is_empty() && !next.may_trust_nodes(self.current(), *member) {
-                return rule(format!("{member} loses its right to write, so none of its nodes can remain trusted"));
+                return rule(format!(
+                    "{member} loses its right to write, so none of its nodes can remain trusted"
+                ));
             }
             let is_admitted = |node: &SignedCertificate| {
-                node.certificate().member == *member && self.admit_in_term(node, self.term(*member)).is_ok()
+                node.certificate().member == *member
+                    && self.admit_in_term(node, self.term(*member)).is_ok()
             };
             if !trusted.iter().all(is_admitted) {
-                return rule(format!("a trusted node of {member} has no valid certificate in the previous epoch"));
+                return rule(format!(
+                    "a trusted node of {member} has no valid certificate in the previous epoch"
+                ));
             }
         }
         Ok(())
@@ -234,19 +306,35 @@ impl Charter {
     pub(super) fn index_terms(&mut self) {
         let index = self.epochs.len() - 1;
         let epoch = &self.epochs[index].epoch;
-        let ended = index.checked_sub(1).map(|previous| epoch.members_to_cut(&self.epochs[previous].epoch));
+        let ended = index
+            .checked_sub(1)
+            .map(|previous| epoch.members_to_cut(&self.epochs[previous].epoch));
         for cut in &epoch.cuts {
             let terms = self.terms.entry(cut.member).or_default();
-            if ended.as_ref().is_some_and(|ended| ended.contains(&cut.member)) {
-                terms.last_mut().into_iter().for_each(|term| term.ended_by = Some(index));
-                terms.push(Term { trusted: cut.trusted.clone(), ..Term::default() });
+            if ended
+                .as_ref()
+                .is_some_and(|ended| ended.contains(&cut.member))
+            {
+                terms
+                    .last_mut()
+                    .into_iter()
+                    .for_each(|term| term.ended_by = Some(index));
+                terms.push(Term {
+                    trusted: cut.trusted.clone(),
+                    ..Term::default()
+                });
             } else if let Some(term) = terms.iter_mut().rfind(|term| term.is_full_member) {
                 term.extended_by = Some(index);
             }
         }
         for member in &epoch.members {
-            let terms = self.terms.entry(member.code).or_insert_with(|| vec![Term::default()]);
-            let Some((term, earlier)) = terms.split_last_mut() else { continue };
+            let terms = self
+                .terms
+                .entry(member.code)
+                .or_insert_with(|| vec![Term::default()]);
+            let Some((term, earlier)) = terms.split_last_mut() else {
+                continue;
+            };
             term.root = Some(member.root);
             term.is_full_member |= member.role == MemberRole::Member;
             // A demotion or a readmission with the same root key admits the same nodes as before.

@@ -51,9 +51,21 @@ fn signed(epoch: CharterEpoch, seeds: &[u8]) -> SignedEpoch {
 
 #[test]
 fn founding_epoch_requires_majority_of_full_members() {
-    let threshold = |have| Err(CharterError::Threshold { epoch: 1, have, need: 2 });
-    assert_eq!(Charter::from_first_epoch(signed(founding(), &[])).map(|_| ()), threshold(0));
-    assert_eq!(Charter::from_first_epoch(signed(founding(), &[1])).map(|_| ()), threshold(1));
+    let threshold = |have| {
+        Err(CharterError::Threshold {
+            epoch: 1,
+            have,
+            need: 2,
+        })
+    };
+    assert_eq!(
+        Charter::from_first_epoch(signed(founding(), &[])).map(|_| ()),
+        threshold(0)
+    );
+    assert_eq!(
+        Charter::from_first_epoch(signed(founding(), &[1])).map(|_| ()),
+        threshold(1)
+    );
     assert_eq!(
         Charter::from_first_epoch(signed(founding(), &[1, 4, 9])).map(|_| ()),
         threshold(1),
@@ -68,16 +80,30 @@ fn next_epoch_requires_majority_of_current_members() {
     let next = CharterEpoch {
         epoch: 2,
         previous: charter.hash(),
-        members: vec![member("EE", 7, MemberRole::Member), member("UA", 1, MemberRole::Member)],
+        members: vec![
+            member("EE", 7, MemberRole::Member),
+            member("UA", 1, MemberRole::Member),
+        ],
         cuts: ["LT", "NATO", "PL"].map(empty_cut).into(),
         ..founding()
     };
-    assert!(charter.extend(signed(next.clone(), &[7, 1])).is_err(), "new members cannot vote on their own admission");
-    let skipping = CharterEpoch { epoch: 3, ..next.clone() };
+    assert!(
+        charter.extend(signed(next.clone(), &[7, 1])).is_err(),
+        "new members cannot vote on their own admission"
+    );
+    let skipping = CharterEpoch {
+        epoch: 3,
+        ..next.clone()
+    };
     assert!(charter.extend(signed(skipping, &[1, 2])).is_err());
-    let unchained = CharterEpoch { previous: [1; 32], ..next.clone() };
+    let unchained = CharterEpoch {
+        previous: [1; 32],
+        ..next.clone()
+    };
     assert!(charter.extend(signed(unchained, &[1, 2])).is_err());
-    charter.extend(signed(next, &[1, 2])).expect("two of three signed");
+    charter
+        .extend(signed(next, &[1, 2]))
+        .expect("two of three signed");
     assert_eq!(charter.current().epoch, 2);
     assert_eq!(Charter::decode(&charter.encode()), Ok(charter));
 }
@@ -88,7 +114,13 @@ fn signatures_from_separate_copies_merge() {
     let two = signed(founding(), &[3]);
     one.merge(&two).expect("the same epoch");
     assert_eq!(one.votes(&founding()), Ok((2, 3 / 2 + 1)));
-    let other = signed(CharterEpoch { federation: "other".into(), ..founding() }, &[2]);
+    let other = signed(
+        CharterEpoch {
+            federation: "other".into(),
+            ..founding()
+        },
+        &[2],
+    );
     assert!(one.merge(&other).is_err());
 }
 
@@ -106,16 +138,25 @@ fn bit_flip_in_any_byte_is_rejected() {
 #[test]
 fn invalid_member_lists_are_rejected() {
     let twice = CharterEpoch {
-        members: vec![member("LT", 2, MemberRole::Member), member("LT", 3, MemberRole::Member)],
+        members: vec![
+            member("LT", 2, MemberRole::Member),
+            member("LT", 3, MemberRole::Member),
+        ],
         ..founding()
     };
     assert!(SignedEpoch::draft(twice).is_err());
     let shared_root = CharterEpoch {
-        members: vec![member("LT", 2, MemberRole::Member), member("UA", 2, MemberRole::Member)],
+        members: vec![
+            member("LT", 2, MemberRole::Member),
+            member("UA", 2, MemberRole::Member),
+        ],
         ..founding()
     };
     assert!(SignedEpoch::draft(shared_root).is_err());
-    let observers = CharterEpoch { members: vec![member("NATO", 2, MemberRole::Observer)], ..founding() };
+    let observers = CharterEpoch {
+        members: vec![member("NATO", 2, MemberRole::Observer)],
+        ..founding()
+    };
     assert!(SignedEpoch::draft(observers).is_err());
 }
 
@@ -135,8 +176,14 @@ fn only_unrevoked_member_nodes_are_admitted() {
     let mut charter = Charter::from_first_epoch(signed(founding(), &[1, 2])).expect("enough votes");
     assert_eq!(charter.admit(&node("UA", 1)), Ok(MemberRole::Member));
     assert_eq!(charter.admit(&node("NATO", 4)), Ok(MemberRole::Observer));
-    assert!(matches!(charter.admit(&node("UA", 2)), Err(AdmitError::Certificate(_))));
-    assert!(matches!(charter.admit(&node("DE", 1)), Err(AdmitError::UnknownMember(_))));
+    assert!(matches!(
+        charter.admit(&node("UA", 2)),
+        Err(AdmitError::Certificate(_))
+    ));
+    assert!(matches!(
+        charter.admit(&node("DE", 1)),
+        Err(AdmitError::UnknownMember(_))
+    ));
     let revoked = CharterEpoch {
         epoch: 2,
         previous: charter.hash(),
@@ -144,29 +191,57 @@ fn only_unrevoked_member_nodes_are_admitted() {
             name: String::new(),
             only_of: None,
             key: root(99).node_key(),
-            cut: [(LogId([1; 16]), Seq(4), EntryHash([2; 32]))].into_iter().collect(),
+            cut: [(LogId([1; 16]), Seq(4), EntryHash([2; 32]))]
+                .into_iter()
+                .collect(),
         }],
         ..founding()
     };
-    charter.extend(signed(revoked, &[1, 2])).expect("enough votes");
-    assert_eq!(charter.admit(&node("UA", 1)), Err(AdmitError::Revoked(root(99).node_key())));
-    assert_eq!(charter.admit_log(&node("UA", 1)), Ok(MemberRole::Member), "its log stays readable");
+    charter
+        .extend(signed(revoked, &[1, 2]))
+        .expect("enough votes");
+    assert_eq!(
+        charter.admit(&node("UA", 1)),
+        Err(AdmitError::Revoked(root(99).node_key()))
+    );
+    assert_eq!(
+        charter.admit_log(&node("UA", 1)),
+        Ok(MemberRole::Member),
+        "its log stays readable"
+    );
     let without_pl = CharterEpoch {
         epoch: 3,
         previous: charter.hash(),
-        members: founding().members.into_iter().filter(|member| member.code.as_str() != "PL").collect(),
+        members: founding()
+            .members
+            .into_iter()
+            .filter(|member| member.code.as_str() != "PL")
+            .collect(),
         cuts: vec![empty_cut("PL")],
         ..founding()
     };
-    charter.extend(signed(without_pl, &[1, 2])).expect("enough votes");
-    assert!(matches!(charter.admit(&node("PL", 3)), Err(AdmitError::UnknownMember(_))));
-    assert_eq!(charter.admit_log(&node("PL", 3)), Ok(MemberRole::Member), "entries of a former member stay readable");
+    charter
+        .extend(signed(without_pl, &[1, 2]))
+        .expect("enough votes");
+    assert!(matches!(
+        charter.admit(&node("PL", 3)),
+        Err(AdmitError::UnknownMember(_))
+    ));
+    assert_eq!(
+        charter.admit_log(&node("PL", 3)),
+        Ok(MemberRole::Member),
+        "entries of a former member stay readable"
+    );
     assert!(charter.admit_log(&node("PL", 2)).is_err());
     assert_eq!(Charter::decode(&charter.encode()), Ok(charter));
 }
 
 fn empty_cut(code: &str) -> MemberCut {
-    MemberCut { member: code.parse().expect("valid member code"), trusted: vec![], cut: Cut::default() }
+    MemberCut {
+        member: code.parse().expect("valid member code"),
+        trusted: vec![],
+        cut: Cut::default(),
+    }
 }
 
 fn two_of_three() -> Charter {
@@ -183,7 +258,11 @@ fn next(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> CharterEpo
     };
     change(&mut epoch);
     if epoch.cuts.is_empty() {
-        epoch.cuts = epoch.members_to_cut(charter.current()).iter().map(|code| empty_cut(code.as_str())).collect();
+        epoch.cuts = epoch
+            .members_to_cut(charter.current())
+            .iter()
+            .map(|code| empty_cut(code.as_str()))
+            .collect();
     }
     epoch
 }
@@ -191,7 +270,10 @@ fn next(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> CharterEpo
 /// Builds UA's revocation of key 99, signed with `root_seed` (UA's root is 1). The log stays valid up to and including
 /// `last`, if given.
 fn own(root_seed: u8, log: u8, last: Option<u64>) -> OwnRevocation {
-    let last_valid: Vec<_> = last.map(|seq| (LogId([log; 16]), Seq(seq), EntryHash([2; 32]))).into_iter().collect();
+    let last_valid: Vec<_> = last
+        .map(|seq| (LogId([log; 16]), Seq(seq), EntryHash([2; 32])))
+        .into_iter()
+        .collect();
     let revocation = Revocation {
         key: root(99).node_key(),
         name: "kyiv-2 of UA".into(),
@@ -199,32 +281,91 @@ fn own(root_seed: u8, log: u8, last: Option<u64>) -> OwnRevocation {
         cut: last_valid.into_iter().collect(),
     };
     let founding = two_of_three().founding_hash();
-    OwnRevocation::sign(founding, "UA".parse().expect("valid member code"), revocation, &root(root_seed))
-        .expect("within limits")
+    OwnRevocation::sign(
+        founding,
+        "UA".parse().expect("valid member code"),
+        revocation,
+        &root(root_seed),
+    )
+    .expect("within limits")
 }
 
 #[test]
 fn unilateral_revocation_affects_only_own_logs() {
     let mut charter = two_of_three();
-    let (key, log, ua) = (root(99).node_key(), LogId([1; 16]), "UA".parse().expect("valid member code"));
-    assert!(matches!(charter.revoke(own(2, 1, Some(4))), Err(CharterError::Own { .. })), "signed by another root");
+    let (key, log, ua) = (
+        root(99).node_key(),
+        LogId([1; 16]),
+        "UA".parse().expect("valid member code"),
+    );
+    assert!(
+        matches!(
+            charter.revoke(own(2, 1, Some(4))),
+            Err(CharterError::Own { .. })
+        ),
+        "signed by another root"
+    );
     assert_eq!(charter.revoke(own(1, 1, Some(4))), Ok(true));
-    assert_eq!(charter.revoke(own(1, 1, Some(4))), Ok(false), "a duplicate is redundant");
-    assert_eq!(charter.revoke(own(1, 1, Some(9))), Ok(false), "a log end never moves forward");
+    assert_eq!(
+        charter.revoke(own(1, 1, Some(4))),
+        Ok(false),
+        "a duplicate is redundant"
+    );
+    assert_eq!(
+        charter.revoke(own(1, 1, Some(9))),
+        Ok(false),
+        "a log end never moves forward"
+    );
     assert!(charter.is_revoked(ua, &key));
-    assert_eq!(charter.log_end(Writer { member: ua, key, term: 0 }, &log).map(|end| end.height()), Some(5));
+    assert_eq!(
+        charter
+            .log_end(
+                Writer {
+                    member: ua,
+                    key,
+                    term: 0
+                },
+                &log
+            )
+            .map(|end| end.height()),
+        Some(5)
+    );
     let pl = "PL".parse().expect("valid member code");
-    assert!(!charter.is_revoked(pl, &key), "UA's revocation must not affect PL, which may have certified the same key");
+    assert!(
+        !charter.is_revoked(pl, &key),
+        "UA's revocation must not affect PL, which may have certified the same key"
+    );
     assert_eq!(charter.current().epoch, 1);
     assert_ne!(charter.state_hash(), two_of_three().state_hash());
     assert_eq!(Charter::decode(&charter.encode()), Ok(charter.clone()));
 
     let epoch = next(&charter, |_| {});
-    assert_eq!(epoch.revocations.len(), 1, "the next epoch incorporates the revocation");
-    charter.extend(signed(epoch, &[1, 2])).expect("enough votes");
+    assert_eq!(
+        epoch.revocations.len(),
+        1,
+        "the next epoch incorporates the revocation"
+    );
+    charter
+        .extend(signed(epoch, &[1, 2]))
+        .expect("enough votes");
     assert!(charter.own_revocations().is_empty() && charter.is_revoked(ua, &key));
-    assert!(!charter.is_revoked(pl, &key), "the incorporated revocation still affects only UA's logs");
-    assert_eq!(charter.log_end(Writer { member: ua, key, term: 0 }, &log).map(|end| end.height()), Some(5));
+    assert!(
+        !charter.is_revoked(pl, &key),
+        "the incorporated revocation still affects only UA's logs"
+    );
+    assert_eq!(
+        charter
+            .log_end(
+                Writer {
+                    member: ua,
+                    key,
+                    term: 0
+                },
+                &log
+            )
+            .map(|end| end.height()),
+        Some(5)
+    );
 }
 
 #[test]
@@ -233,27 +374,52 @@ fn charter_merge_is_order_independent() {
     let with = |revocations: &[OwnRevocation]| {
         let mut charter = founded.clone();
         for own in revocations {
-            charter.revoke(own.clone()).expect("signed by the member's root");
+            charter
+                .revoke(own.clone())
+                .expect("signed by the member's root");
         }
         charter
     };
     let mut longer = founded.clone();
-    longer.extend(signed(next(&founded, |epoch| epoch.federation = "renamed".into()), &[2, 3])).expect("enough votes");
-    let copies = [with(&[own(1, 1, Some(4))]), with(&[own(1, 1, Some(2)), own(1, 2, Some(7))]), longer];
+    longer
+        .extend(signed(
+            next(&founded, |epoch| epoch.federation = "renamed".into()),
+            &[2, 3],
+        ))
+        .expect("enough votes");
+    let copies = [
+        with(&[own(1, 1, Some(4))]),
+        with(&[own(1, 1, Some(2)), own(1, 2, Some(7))]),
+        longer,
+    ];
     let mut ends = Vec::new();
-    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+    for order in [
+        [0, 1, 2],
+        [0, 2, 1],
+        [1, 0, 2],
+        [1, 2, 0],
+        [2, 0, 1],
+        [2, 1, 0],
+    ] {
         let mut charter = founded.clone();
         for copy in order {
-            let merged = charter.merged(&copies[copy].encode()).expect("same federation");
+            let merged = charter
+                .merged(&copies[copy].encode())
+                .expect("same federation");
             charter = merged.charter.unwrap_or(charter);
         }
         for copy in &copies {
             let again = charter.merged(&copy.encode()).expect("same federation");
-            assert_eq!((again.charter, again.peer_is_behind, again.diverged), (None, true, None));
+            assert_eq!(
+                (again.charter, again.peer_is_behind, again.diverged),
+                (None, true, None)
+            );
         }
         ends.push(charter);
     }
-    assert!(ends.iter().all(|charter| charter.state_hash() == ends[0].state_hash() && charter.current().epoch == 2));
+    assert!(ends.iter().all(
+        |charter| charter.state_hash() == ends[0].state_hash() && charter.current().epoch == 2
+    ));
 }
 
 /// A majority signs two epochs with the same number by mistake.
@@ -262,7 +428,9 @@ fn longer_branch_replaces_rival_epoch_only_if_nothing_is_lost() {
     let founded = two_of_three();
     let extended = |charter: &Charter, change: &dyn Fn(&mut CharterEpoch)| {
         let mut longer = charter.clone();
-        longer.extend(signed(next(charter, change), &[1, 2, 3])).expect("enough votes");
+        longer
+            .extend(signed(next(charter, change), &[1, 2, 3]))
+            .expect("enough votes");
         longer
     };
     let admit = |epoch: &mut CharterEpoch, code: &str, seed: u8| {
@@ -276,7 +444,11 @@ fn longer_branch_replaces_rival_epoch_only_if_nothing_is_lost() {
 
     let without = extended(&with_fi, &|_| {});
     let still_split = with_ee.merged(&without.encode()).expect("same federation");
-    assert_eq!((still_split.charter, still_split.diverged), (None, Some(2)), "EE's entries would be lost");
+    assert_eq!(
+        (still_split.charter, still_split.diverged),
+        (None, Some(2)),
+        "EE's entries would be lost"
+    );
     let whole = extended(&with_fi, &|epoch| admit(epoch, "EE", 7));
     let healed = with_ee.merged(&whole.encode()).expect("same federation");
     assert_eq!((healed.charter, healed.diverged), (Some(whole), None));
@@ -286,17 +458,36 @@ fn longer_branch_replaces_rival_epoch_only_if_nothing_is_lost() {
 /// switch to that branch.
 #[test]
 fn stolen_founder_key_cannot_replace_second_epoch() {
-    let alone = CharterEpoch { members: vec![member("UA", 1, MemberRole::Member)], ..founding() };
-    let founded = Charter::from_first_epoch(signed(alone, &[1])).expect("the founder is the only voter");
+    let alone = CharterEpoch {
+        members: vec![member("UA", 1, MemberRole::Member)],
+        ..founding()
+    };
+    let founded =
+        Charter::from_first_epoch(signed(alone, &[1])).expect("the founder is the only voter");
     let extended = |charter: &Charter, members: Vec<CharterMember>, signers: &[u8]| {
         let mut longer = charter.clone();
-        longer.extend(signed(next(charter, |epoch| epoch.members = members), signers)).expect("enough votes");
+        longer
+            .extend(signed(
+                next(charter, |epoch| epoch.members = members),
+                signers,
+            ))
+            .expect("enough votes");
         longer
     };
     let ours = extended(&founded, founding().members, &[1]);
-    let crowd = [vec![member("AA", 7, MemberRole::Member), member("BB", 8, MemberRole::Member)], founding().members];
+    let crowd = [
+        vec![
+            member("AA", 7, MemberRole::Member),
+            member("BB", 8, MemberRole::Member),
+        ],
+        founding().members,
+    ];
     let rival = extended(&founded, crowd.concat(), &[1]);
-    let taken_over = extended(&rival, vec![member("UA", 1, MemberRole::Member)], &[1, 7, 8]);
+    let taken_over = extended(
+        &rival,
+        vec![member("UA", 1, MemberRole::Member)],
+        &[1, 7, 8],
+    );
     let merged = ours.merged(&taken_over.encode()).expect("same federation");
     assert_eq!((merged.charter, merged.diverged), (None, Some(2)));
 }
@@ -307,30 +498,57 @@ fn newest_sealing_key_applies_until_root_key_is_replaced() {
     let base = Charter::from_first_epoch(signed(founding(), &[1, 2])).unwrap();
     let [older, newer] = [7, 8].map(|key| {
         let mut charter = base.clone();
-        charter.rekey(lt, SealingPublicKey::new([key; _]), &root(2), WallMs(key.into())).unwrap();
+        charter
+            .rekey(
+                lt,
+                SealingPublicKey::new([key; _]),
+                &root(2),
+                WallMs(key.into()),
+            )
+            .unwrap();
         charter
     });
     assert_eq!(
-        base.clone().rekey(lt, SealingPublicKey::new([9; _]), &root(1), WallMs(9)),
+        base.clone()
+            .rekey(lt, SealingPublicKey::new([9; _]), &root(1), WallMs(9)),
         Err(CharterError::Rekey { member: lt })
     );
     let mut both = older.merged(&newer.encode()).unwrap().charter.unwrap();
-    assert_eq!(newer.merged(&older.encode()).unwrap().charter.as_ref(), Some(&both));
+    assert_eq!(
+        newer.merged(&older.encode()).unwrap().charter.as_ref(),
+        Some(&both)
+    );
 
     // An epoch drafted before the rotation does not reinstate the old key.
     let groups = [("solo".to_owned(), vec![lt].try_into().unwrap())].into();
-    both.extend(signed(CharterEpoch { epoch: 2, previous: both.hash(), groups, ..founding() }, &[1, 3])).unwrap();
+    both.extend(signed(
+        CharterEpoch {
+            epoch: 2,
+            previous: both.hash(),
+            groups,
+            ..founding()
+        },
+        &[1, 3],
+    ))
+    .unwrap();
     assert_eq!(
         (both.sealing_key(lt), Charter::decode(&both.encode())),
         (Some(SealingPublicKey::new([8; _]).id()), Ok(both.clone()))
     );
 
-    let mut third = CharterEpoch { epoch: 3, previous: both.hash(), ..founding() };
+    let mut third = CharterEpoch {
+        epoch: 3,
+        previous: both.hash(),
+        ..founding()
+    };
     third.members[0] = member("LT", 5, MemberRole::Member);
     third.cuts = vec![empty_cut("LT")];
     both.extend(signed(third, &[1, 3])).unwrap();
     assert_eq!(
-        (both.sealing_key(lt), both.merged(&newer.encode()).unwrap().charter),
+        (
+            both.sealing_key(lt),
+            both.merged(&newer.encode()).unwrap().charter
+        ),
         (Some(SealingPublicKey::new([5; _]).id()), None)
     );
 }

@@ -18,11 +18,14 @@ use crate::ids::{MemberCode, RecordId};
 use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX, RECORD_WRITERS_MAX};
 use crate::observable::normalize_all;
 use crate::schema::alert_elements::{
-    Attachment, Indicator, IndicatorDraft, Reference, SourceState, TimelineEntry, Translation, write_element,
+    Attachment, Indicator, IndicatorDraft, Reference, SourceState, TimelineEntry, Translation,
+    write_element,
 };
 use crate::schema::area::Area;
 use crate::schema::check::{self, CheckResult};
-use crate::schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+use crate::schema::enums::{
+    Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency,
+};
 use crate::schema::string_schemas::{Country, Id, Language, Line, Text, Token};
 use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
 use crate::time::WallMs;
@@ -152,7 +155,13 @@ pub struct AlertDraft {
 impl AlertDraft {
     /// Creates a draft with only the required fields.
     #[must_use]
-    pub fn new(kind: AlertKind, title: String, severity: Severity, sectors: Vec<Sector>, tlp: Tlp) -> AlertDraft {
+    pub fn new(
+        kind: AlertKind,
+        title: String,
+        severity: Severity,
+        sectors: Vec<Sector>,
+        tlp: Tlp,
+    ) -> AlertDraft {
         AlertDraft {
             kind,
             title,
@@ -222,7 +231,13 @@ impl AlertDraft {
             related: alert.related,
             actions: alert.actions,
             writers: alert.writers,
-            ..AlertDraft::new(alert.kind, alert.title, alert.severity, alert.sectors, alert.tlp)
+            ..AlertDraft::new(
+                alert.kind,
+                alert.title,
+                alert.severity,
+                alert.sectors,
+                alert.tlp,
+            )
         }
     }
 
@@ -262,7 +277,9 @@ impl AlertDraft {
             }
         }
         check::count("writers", self.writers.len(), RECORD_WRITERS_MAX)?;
-        check::optional(&self.external_id, |id| check::token("external_id", id, EXTERNAL_ID_BYTES_MAX))
+        check::optional(&self.external_id, |id| {
+            check::token("external_id", id, EXTERNAL_ID_BYTES_MAX)
+        })
     }
 
     /// Returns the patch that sets every mutable field to its value in this draft.
@@ -277,7 +294,11 @@ impl AlertDraft {
             body: set_if_some(draft.body),
             instruction: set_if_some(draft.instruction),
             lang: set_if_some(draft.lang),
-            translations: draft.translations.into_iter().map(|(lang, text)| (lang, Some(text))).collect(),
+            translations: draft
+                .translations
+                .into_iter()
+                .map(|(lang, text)| (lang, Some(text)))
+                .collect(),
             urgency: set_if_some(draft.urgency),
             certainty: set_if_some(draft.certainty),
             confidence: set_if_some(draft.confidence),
@@ -309,7 +330,9 @@ impl AlertDraft {
     /// Binds each translation that names no source to the draft's title and body.
     pub fn bind_translations(&mut self) {
         for translation in self.translations.values_mut() {
-            translation.source.get_or_insert_with(|| Translation::source_of(&self.title, self.body.as_deref()));
+            translation
+                .source
+                .get_or_insert_with(|| Translation::source_of(&self.title, self.body.as_deref()));
         }
     }
 
@@ -317,9 +340,18 @@ impl AlertDraft {
     #[must_use]
     pub fn source_state(&self) -> SourceState {
         // Exclude import metadata, so that identical content always has the same hash.
-        let content = AlertDraft { source_modified: None, source_partial: false, update_only: false, ..self.clone() };
+        let content = AlertDraft {
+            source_modified: None,
+            source_partial: false,
+            update_only: false,
+            ..self.clone()
+        };
         let hash = Sha256::digest(write_element(&content));
-        SourceState { hash: hex::encode(&hash[..8]), number: 1, modified_at: self.source_modified }
+        SourceState {
+            hash: hex::encode(&hash[..8]),
+            number: 1,
+            modified_at: self.source_modified,
+        }
     }
 
     /// Converts the draft to a single create, for an alert that needs no parts.
@@ -333,7 +365,11 @@ impl AlertDraft {
             return Ok(creates.alert);
         }
         let problem = format!("has {count} elements, which do not fit in one change");
-        Err(DraftError::new("indicators", problem, "publish the alert together with its parts"))
+        Err(DraftError::new(
+            "indicators",
+            problem,
+            "publish the alert together with its parts",
+        ))
     }
 
     /// Converts the draft to the creates of the alert and its parts, authored by `owner`.
@@ -343,14 +379,27 @@ impl AlertDraft {
     /// # Errors
     /// Returns an error if the writers do not include `owner`, a set has duplicate elements, or the fields other than
     /// indicators do not fit in one change.
-    pub fn into_creates(self, owner: MemberCode, nonce: [u8; 16]) -> Result<AlertCreates, DraftError> {
+    pub fn into_creates(
+        self,
+        owner: MemberCode,
+        nonce: [u8; 16],
+    ) -> Result<AlertCreates, DraftError> {
         let state = self.external_id.is_some().then(|| self.source_state());
         let writers = writers_with(owner, self.writers)?;
-        let exercise = self.exercise.as_deref().map(Exercise::from_name).transpose()?;
+        let exercise = self
+            .exercise
+            .as_deref()
+            .map(Exercise::from_name)
+            .transpose()?;
         if exercise.is_some() && self.audience.is_none() {
-            return Err(DraftError::new("exercise", "has no members", "start it with `vatra exercise start`"));
+            return Err(DraftError::new(
+                "exercise",
+                "has no members",
+                "start it with `vatra exercise start`",
+            ));
         }
-        let audience = Audience::from_draft(self.audience, &writers)?.map(|audience| audience.with_exercise(exercise));
+        let audience = Audience::from_draft(self.audience, &writers)?
+            .map(|audience| audience.with_exercise(exercise));
         let mut ops = Ops::with_capacity(16);
         ops.enum_value("kind", Some(self.kind.as_str()));
         ops.text("title", Some(self.title));
@@ -362,7 +411,14 @@ impl AlertDraft {
         ops.text("instruction", self.instruction);
         ops.text("lang", self.lang);
         for (lang, translation) in self.translations {
-            ops.element("translations", lang, &Translation { outdated: false, ..translation });
+            ops.element(
+                "translations",
+                lang,
+                &Translation {
+                    outdated: false,
+                    ..translation
+                },
+            );
         }
         ops.enum_value("urgency", self.urgency.map(Urgency::as_str));
         ops.enum_value("certainty", self.certainty.map(Certainty::as_str));
@@ -381,20 +437,38 @@ impl AlertDraft {
         ops.elements("indicators", &self.indicators)?;
         ops.elements("attachments", &self.attachments)?;
         ops.elements("timeline", &self.timeline)?;
-        ops.keys("supersedes", self.supersedes.iter().map(ToString::to_string));
+        ops.keys(
+            "supersedes",
+            self.supersedes.iter().map(ToString::to_string),
+        );
         ops.keys("related", self.related.iter().map(ToString::to_string));
         ops.keys("actions", self.actions.iter().map(ToString::to_string));
         if let Some(state) = state {
             ops.element("source_states", state.hash.clone(), &state);
         }
-        let id_source = self.external_id.map_or(IdSource::Nonce(nonce), IdSource::External);
+        let id_source = self
+            .external_id
+            .map_or(IdSource::Nonce(nonce), IdSource::External);
         let (source, ops) = (id_source.source(), ops.into_all());
-        split_create(owner, Create { kind: RecordKind::Alert, writers, id_source, ops, source, audience })
+        split_create(
+            owner,
+            Create {
+                kind: RecordKind::Alert,
+                writers,
+                id_source,
+                ops,
+                source,
+                audience,
+            },
+        )
     }
 }
 
 /// Sorts and deduplicates `writers`, which must include `owner`. An empty list defaults to `owner`.
-pub(super) fn writers_with(owner: MemberCode, mut writers: Vec<MemberCode>) -> Result<Vec<MemberCode>, DraftError> {
+pub(super) fn writers_with(
+    owner: MemberCode,
+    mut writers: Vec<MemberCode>,
+) -> Result<Vec<MemberCode>, DraftError> {
     if writers.is_empty() {
         return Ok(vec![owner]);
     }

@@ -17,7 +17,9 @@ use crate::schema::alert_elements::{
 };
 use crate::schema::area::Area;
 use crate::schema::check::{self, CheckResult};
-use crate::schema::enums::{Action, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+use crate::schema::enums::{
+    Action, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency,
+};
 use crate::schema::string_schemas::{Country, Id, Language, Line, ListOrChange, Text};
 use crate::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, ELEMENTS_MAX, INDICATORS_TOTAL_MAX};
 use crate::time::WallMs;
@@ -137,11 +139,23 @@ pub struct AlertPatch {
 
 /// Fields that cannot be patched, each with the remedy to report.
 const IMMUTABLE_FIELDS: &[(&str, &str)] = &[
-    ("kind", "this field is immutable; publish a new alert that supersedes this one"),
-    ("writers", "this field is immutable; publish a new alert that supersedes this one"),
-    ("external_id", "this field is immutable; publish a new alert that supersedes this one"),
+    (
+        "kind",
+        "this field is immutable; publish a new alert that supersedes this one",
+    ),
+    (
+        "writers",
+        "this field is immutable; publish a new alert that supersedes this one",
+    ),
+    (
+        "external_id",
+        "this field is immutable; publish a new alert that supersedes this one",
+    ),
     ("audience", "this field is immutable; readdress the alert"),
-    ("exercise", "this field is immutable; publish a new alert in the intended realm"),
+    (
+        "exercise",
+        "this field is immutable; publish a new alert in the intended realm",
+    ),
 ];
 
 impl AlertPatch {
@@ -166,7 +180,10 @@ impl AlertPatch {
     /// Creates a patch that changes only the status.
     #[must_use]
     pub fn status(status: AlertStatus) -> AlertPatch {
-        AlertPatch { status: Patched::To(status), ..AlertPatch::default() }
+        AlertPatch {
+            status: Patched::To(status),
+            ..AlertPatch::default()
+        }
     }
 
     /// Validates the patch. [`from_json`](Self::from_json) does this automatically.
@@ -181,18 +198,32 @@ impl AlertPatch {
             ("status", self.status == Patched::Clear),
         ] {
             if cleared {
-                return Err(DraftError::new(field, "cannot be cleared", "provide a value or omit the field"));
+                return Err(DraftError::new(
+                    field,
+                    "cannot be cleared",
+                    "provide a value or omit the field",
+                ));
             }
         }
-        check::optional(&self.title.as_new(), |text| rules::readable_line("title", text))?;
-        check::optional(&self.body.as_new(), |text| check::text("body", text, BODY_BYTES_MAX))?;
-        check::optional(&self.instruction.as_new(), |text| check::text("instruction", text, BODY_BYTES_MAX))?;
+        check::optional(&self.title.as_new(), |text| {
+            rules::readable_line("title", text)
+        })?;
+        check::optional(&self.body.as_new(), |text| {
+            check::text("body", text, BODY_BYTES_MAX)
+        })?;
+        check::optional(&self.instruction.as_new(), |text| {
+            check::text("instruction", text, BODY_BYTES_MAX)
+        })?;
         check::optional(&self.lang.as_new(), |text| check::language("lang", text))?;
-        self.confidence.as_new().map_or(Ok(()), |c| check::number("confidence", c, &0, &CONFIDENCE_MAX))?;
+        self.confidence.as_new().map_or(Ok(()), |c| {
+            check::number("confidence", c, &0, &CONFIDENCE_MAX)
+        })?;
         for (lang, translation) in &self.translations {
             check::language(&format!("translations.{lang}"), lang)?;
             if let Some(translation) = translation {
-                let checked = translation.check().and_then(|()| rules::readable_line("title", &translation.title));
+                let checked = translation
+                    .check()
+                    .and_then(|()| rules::readable_line("title", &translation.title));
                 checked.map_err(|error| error.within(lang).within("translations"))?;
             }
         }
@@ -214,14 +245,29 @@ impl AlertPatch {
         }
         if matches!(&self.timeline, SetPatch::Change { remove, .. } if !remove.is_empty()) {
             let problem = "is append-only, so entries cannot be removed";
-            return Err(DraftError::new("timeline", problem, "add an entry with the correction"));
+            return Err(DraftError::new(
+                "timeline",
+                problem,
+                "add an entry with the correction",
+            ));
         }
-        check::each("countries", self.countries.added(), |text| check::country("", text))?;
+        check::each("countries", self.countries.added(), |text| {
+            check::country("", text)
+        })?;
         check::each("areas", self.areas.added(), Element::check)?;
-        check::each("classification", self.classification.added(), |text| check::classification("", text))?;
+        check::each("classification", self.classification.added(), |text| {
+            check::classification("", text)
+        })?;
         check::each("references", self.references.added(), Element::check)?;
-        check::each("vulnerabilities", self.vulnerabilities.added(), |text| check::id("", text))?;
-        check::each_up_to("indicators", self.indicators.added(), INDICATORS_TOTAL_MAX, Element::check)?;
+        check::each("vulnerabilities", self.vulnerabilities.added(), |text| {
+            check::id("", text)
+        })?;
+        check::each_up_to(
+            "indicators",
+            self.indicators.added(),
+            INDICATORS_TOTAL_MAX,
+            Element::check,
+        )?;
         check::each("attachments", self.attachments.added(), Element::check)?;
         check::each("timeline", self.timeline.added(), Element::check)
     }
@@ -275,29 +321,54 @@ impl AlertPatch {
         if view.exercise.is_none() {
             check::optional(&self.title.as_new(), |title| rules::real_title(title))?;
         }
-        let body = if self.body.is_keep() { view.body.as_ref() } else { self.body.as_new() };
-        let translated = Translation::source_of(self.title.as_new().unwrap_or(&view.title), body.map(String::as_str));
+        let body = if self.body.is_keep() {
+            view.body.as_ref()
+        } else {
+            self.body.as_new()
+        };
+        let translated = Translation::source_of(
+            self.title.as_new().unwrap_or(&view.title),
+            body.map(String::as_str),
+        );
         let mut ops = Ops::default();
         ops.patched("title", self.title, Value::Text);
-        ops.patched("severity", self.severity.clone(), |value| Value::Text(value.to_string()));
+        ops.patched("severity", self.severity.clone(), |value| {
+            Value::Text(value.to_string())
+        });
         ops.patched("tlp", self.tlp, |value| Value::Text(value.to_string()));
-        ops.patched("status", self.status, |value| Value::Text(value.to_string()));
+        ops.patched("status", self.status, |value| {
+            Value::Text(value.to_string())
+        });
         // When a person raises the severity of an imported alert, it must reach the desks like any other.
-        let is_escalated = view.class == Class::Bulk && self.severity.as_new().is_some_and(|new| *new > view.severity);
-        let class = if is_escalated && self.class.is_keep() { Patched::Clear } else { self.class };
+        let is_escalated = view.class == Class::Bulk
+            && self
+                .severity
+                .as_new()
+                .is_some_and(|new| *new > view.severity);
+        let class = if is_escalated && self.class.is_keep() {
+            Patched::Clear
+        } else {
+            self.class
+        };
         ops.patched("class", class, |value| Value::Text(value.to_string()));
         ops.patched("body", self.body, Value::Text);
         ops.patched("instruction", self.instruction, Value::Text);
         ops.patched("lang", self.lang, Value::Text);
         for (lang, translation) in self.translations {
             match translation {
-                Some(translation) => ops.element("translations", lang, &translation.bound_to(&translated)),
+                Some(translation) => {
+                    ops.element("translations", lang, &translation.bound_to(&translated))
+                }
                 None => ops.remove("translations", lang),
             }
         }
         ops.check_resize("translations", view.translations.keys().cloned())?;
-        ops.patched("urgency", self.urgency, |value| Value::Text(value.to_string()));
-        ops.patched("certainty", self.certainty, |value| Value::Text(value.to_string()));
+        ops.patched("urgency", self.urgency, |value| {
+            Value::Text(value.to_string())
+        });
+        ops.patched("certainty", self.certainty, |value| {
+            Value::Text(value.to_string())
+        });
         ops.patched("confidence", self.confidence, Value::Int);
         ops.patched("effective", self.effective, time_value);
         ops.patched("onset", self.onset, time_value);
@@ -308,11 +379,19 @@ impl AlertPatch {
         ops.patched_keys("classification", self.classification, &view.classification)?;
         ops.patched_keys("handling", texts_of(&self.handling), &texts(&view.handling))?;
         ops.patched_elements("references", &self.references, &view.references)?;
-        ops.patched_keys("vulnerabilities", self.vulnerabilities, &view.vulnerabilities)?;
+        ops.patched_keys(
+            "vulnerabilities",
+            self.vulnerabilities,
+            &view.vulnerabilities,
+        )?;
         ops.patched_elements("attachments", &self.attachments, &view.attachments)?;
         // The timeline has no total limit: it cannot be shortened, and cancelling an alert appends to it.
         ops.elements("timeline", self.timeline.added())?;
-        ops.patched_keys("supersedes", texts_of(&self.supersedes), &texts(&view.supersedes))?;
+        ops.patched_keys(
+            "supersedes",
+            texts_of(&self.supersedes),
+            &texts(&view.supersedes),
+        )?;
         ops.patched_keys("related", texts_of(&self.related), &texts(&view.related))?;
         ops.patched_keys("actions", texts_of(&self.actions), &texts(&view.actions))?;
         let mut core = ops.into_all();
@@ -320,7 +399,10 @@ impl AlertPatch {
         let mut indicators = Vec::new();
         let parts = patch_indicators(member, view, parts, &self.indicators, &mut indicators)?;
         core.extend(indicators);
-        Ok(AlertChanges { core: split_batches(core, OPS_MAX), parts })
+        Ok(AlertChanges {
+            core: split_batches(core, OPS_MAX),
+            parts,
+        })
     }
 }
 
@@ -332,6 +414,9 @@ fn texts_of<T: ToString>(patch: &SetPatch<T>) -> SetPatch<String> {
     match patch {
         SetPatch::Keep => SetPatch::Keep,
         SetPatch::Exactly(values) => SetPatch::Exactly(texts(values)),
-        SetPatch::Change { add, remove } => SetPatch::Change { add: texts(add), remove: remove.clone() },
+        SetPatch::Change { add, remove } => SetPatch::Change {
+            add: texts(add),
+            remove: remove.clone(),
+        },
     }
 }

@@ -149,7 +149,10 @@ impl ContactDraft {
     /// # Errors
     /// Returns an error if a set has duplicate elements or the contact does not fit in one change.
     pub fn into_create(mut self, owner: MemberCode, nonce: [u8; 16]) -> Result<Create, DraftError> {
-        let id_source = self.external_id.take().map_or(IdSource::Nonce(nonce), IdSource::External);
+        let id_source = self
+            .external_id
+            .take()
+            .map_or(IdSource::Nonce(nonce), IdSource::External);
         let audience = Audience::from_draft(self.audience.take(), &[owner])?;
         let ops = self.into_patch().into_ops_on(None)?;
         Ok(Create {
@@ -210,7 +213,11 @@ fn check_time_zone(name: &str) -> CheckResult {
 }
 
 fn set_if_not_empty<T>(items: Vec<T>) -> SetPatch<T> {
-    if items.is_empty() { SetPatch::Keep } else { SetPatch::Exactly(items) }
+    if items.is_empty() {
+        SetPatch::Keep
+    } else {
+        SetPatch::Exactly(items)
+    }
 }
 
 /// Changes to a contact. Omitted fields keep their values, and unknown fields are rejected.
@@ -322,8 +329,14 @@ pub struct ContactPatch {
 
 /// Fields that cannot be patched, each with the remedy to report.
 const IMMUTABLE_FIELDS: &[(&str, &str)] = &[
-    ("audience", "this field is immutable; remove the contact and add a new one"),
-    ("external_id", "this field is immutable; remove the contact and add a new one"),
+    (
+        "audience",
+        "this field is immutable; remove the contact and add a new one",
+    ),
+    (
+        "external_id",
+        "this field is immutable; remove the contact and add a new one",
+    ),
 ];
 
 impl ContactPatch {
@@ -340,7 +353,10 @@ impl ContactPatch {
     /// Creates a patch that marks the contact as having left.
     #[must_use]
     pub fn left() -> ContactPatch {
-        ContactPatch { status: Patched::To(ContactStatus::Left), ..ContactPatch::default() }
+        ContactPatch {
+            status: Patched::To(ContactStatus::Left),
+            ..ContactPatch::default()
+        }
     }
 
     /// Validates the patch. [`from_json`](Self::from_json) does this automatically.
@@ -354,7 +370,11 @@ impl ContactPatch {
             ("status", self.status == Patched::Clear),
         ] {
             if cleared {
-                return Err(DraftError::new(field, "cannot be cleared", "provide a value or omit the field"));
+                return Err(DraftError::new(
+                    field,
+                    "cannot be cleared",
+                    "provide a value or omit the field",
+                ));
             }
         }
         for (field, patched) in [
@@ -365,30 +385,51 @@ impl ContactPatch {
             ("ti_status", &self.ti_status),
             ("tz", &self.tz),
         ] {
-            patched.as_new().map_or(Ok(()), |text| rules::readable_line(field, text))?;
+            patched
+                .as_new()
+                .map_or(Ok(()), |text| rules::readable_line(field, text))?;
         }
-        self.tz.as_new().map_or(Ok(()), |name| check_time_zone(name))?;
+        self.tz
+            .as_new()
+            .map_or(Ok(()), |name| check_time_zone(name))?;
         for phone in self.phones.added() {
-            phone.tz.as_deref().map_or(Ok(()), check_time_zone).map_err(|error| error.within("phones"))?;
+            phone
+                .tz
+                .as_deref()
+                .map_or(Ok(()), check_time_zone)
+                .map_err(|error| error.within("phones"))?;
         }
-        for (field, patched) in
-            [("constituency", &self.constituency), ("holidays", &self.holidays), ("note", &self.note)]
-        {
-            patched.as_new().map_or(Ok(()), |text| check::text(field, text, NOTE_BYTES_MAX))?;
+        for (field, patched) in [
+            ("constituency", &self.constituency),
+            ("holidays", &self.holidays),
+            ("note", &self.note),
+        ] {
+            patched
+                .as_new()
+                .map_or(Ok(()), |text| check::text(field, text, NOTE_BYTES_MAX))?;
         }
-        for (field, patched) in [("rfc2350", &self.rfc2350), ("security_txt", &self.security_txt)] {
-            patched.as_new().map_or(Ok(()), |text| check::url(field, text))?;
+        for (field, patched) in [
+            ("rfc2350", &self.rfc2350),
+            ("security_txt", &self.security_txt),
+        ] {
+            patched
+                .as_new()
+                .map_or(Ok(()), |text| check::url(field, text))?;
         }
         if let Some(hours) = self.hours.as_new() {
             hours.check().map_err(|error| error.within("hours"))?;
         }
-        check::each("languages", self.languages.added(), |text| check::language("", text))?;
+        check::each("languages", self.languages.added(), |text| {
+            check::language("", text)
+        })?;
         check::each("phones", self.phones.added(), Element::check)?;
         check::each("emails", self.emails.added(), Element::check)?;
         check::each("chat", self.chat.added(), Element::check)?;
         check::each("keys", self.keys.added(), Element::check)?;
         check::each("shifts", self.shifts.added(), Element::check)?;
-        check::each("groups", self.groups.added(), |text| rules::readable_line("", text))
+        check::each("groups", self.groups.added(), |text| {
+            rules::readable_line("", text)
+        })
     }
 
     /// Converts the patch to the operations of an edit based on `view`.
@@ -403,7 +444,9 @@ impl ContactPatch {
     fn into_ops_on(self, view: Option<&ContactView>) -> Result<Vec<Op>, DraftError> {
         let mut ops = Ops::default();
         ops.patched("name", self.name, Value::Text);
-        ops.patched("status", self.status, |value| Value::Text(value.to_string()));
+        ops.patched("status", self.status, |value| {
+            Value::Text(value.to_string())
+        });
         ops.patched("party", self.party, |value| Value::Text(value.to_string()));
         ops.patched("role", self.role, |value| Value::Text(value.to_string()));
         ops.patched("agency", self.agency, Value::Text);
@@ -411,17 +454,37 @@ impl ContactPatch {
         ops.patched("team_type", self.team_type, Value::Text);
         ops.patched("ti_status", self.ti_status, Value::Text);
         ops.patched("constituency", self.constituency, Value::Text);
-        ops.patched_keys("languages", self.languages, view.map_or(&[], |view| &view.languages))?;
-        ops.patched_elements("phones", &self.phones, view.map_or(&[], |view| &view.phones))?;
-        ops.patched_elements("emails", &self.emails, view.map_or(&[], |view| &view.emails))?;
+        ops.patched_keys(
+            "languages",
+            self.languages,
+            view.map_or(&[], |view| &view.languages),
+        )?;
+        ops.patched_elements(
+            "phones",
+            &self.phones,
+            view.map_or(&[], |view| &view.phones),
+        )?;
+        ops.patched_elements(
+            "emails",
+            &self.emails,
+            view.map_or(&[], |view| &view.emails),
+        )?;
         ops.patched_elements("chat", &self.chat, view.map_or(&[], |view| &view.chat))?;
         ops.patched_elements("keys", &self.keys, view.map_or(&[], |view| &view.keys))?;
-        ops.patched("hours", self.hours, |hours| Value::Text(write_element(&hours)));
+        ops.patched("hours", self.hours, |hours| {
+            Value::Text(write_element(&hours))
+        });
         ops.patched("tz", self.tz, Value::Text);
         ops.patched("holidays", self.holidays, Value::Text);
-        ops.patched_elements("shifts", &self.shifts, view.map_or(&[], |view| &view.shifts))?;
+        ops.patched_elements(
+            "shifts",
+            &self.shifts,
+            view.map_or(&[], |view| &view.shifts),
+        )?;
         ops.patched("tlp", self.tlp, |value| Value::Text(value.to_string()));
-        ops.patched("tlp_clearance", self.tlp_clearance, |value| Value::Text(value.to_string()));
+        ops.patched("tlp_clearance", self.tlp_clearance, |value| {
+            Value::Text(value.to_string())
+        });
         ops.patched_keys("groups", self.groups, view.map_or(&[], |view| &view.groups))?;
         ops.patched("valid_from", self.valid_from, time_value);
         ops.patched("valid_until", self.valid_until, time_value);

@@ -16,10 +16,17 @@ const OBJECT_HINT: &str = "send a single JSON object in UTF-8";
 ///
 /// # Errors
 /// Returns an error that names the first field that is unknown, missing or of the wrong type.
-pub fn parse<T: DeserializeOwned + JsonSchema>(bytes: &[u8], remedies: &[(&str, &str)]) -> Result<T, DraftError> {
+pub fn parse<T: DeserializeOwned + JsonSchema>(
+    bytes: &[u8],
+    remedies: &[(&str, &str)],
+) -> Result<T, DraftError> {
     // serde would accept an array as the fields in declaration order, which a client never intends.
     if bytes.trim_ascii_start().first() == Some(&b'[') {
-        return Err(DraftError::new("", "must be a single JSON object, not an array", OBJECT_HINT));
+        return Err(DraftError::new(
+            "",
+            "must be a single JSON object, not an array",
+            OBJECT_HINT,
+        ));
     }
     serde_json::from_slice(bytes).map_err(|error| explain::<T>(bytes, error, remedies))
 }
@@ -40,29 +47,53 @@ fn explain<T: DeserializeOwned + JsonSchema>(
         Err(error) => {
             let message = error.inner().to_string();
             // Generating the schema costs more than parsing the input, so do it only for numbers, which have bounds.
-            let is_number = [", expected i64", ", expected u"].iter().any(|expected| message.contains(expected));
-            let bounds = if is_number { bounds_of::<T>(error.path()) } else { None };
+            let is_number = [", expected i64", ", expected u"]
+                .iter()
+                .any(|expected| message.contains(expected));
+            let bounds = if is_number {
+                bounds_of::<T>(error.path())
+            } else {
+                None
+            };
             (error.path().to_string(), message, bounds)
         }
     };
-    let message = message.rsplit_once(" at line ").map_or(message.as_str(), |(message, _)| message);
+    let message = message
+        .rsplit_once(" at line ")
+        .map_or(message.as_str(), |(message, _)| message);
     let outer = path.trim_end_matches('?').trim_end_matches('.');
     if let Some(field) = quoted_after(message, "missing field ") {
         return DraftError::new(joined(outer, field), "is missing", "add it");
     }
     if let Some(field) = quoted_after(message, "unknown field ") {
-        let known = message.split_once(", expected ").map_or("", |(_, known)| known);
+        let known = message
+            .split_once(", expected ")
+            .map_or("", |(_, known)| known);
         let known = known.trim_start_matches("one of ").replace('`', "");
-        let hint = remedies.iter().find(|(name, _)| *name == field).map(|(_, hint)| (*hint).to_owned());
+        let hint = remedies
+            .iter()
+            .find(|(name, _)| *name == field)
+            .map(|(_, hint)| (*hint).to_owned());
         // The reported path may or may not already end with the unknown field.
-        let field =
-            if outer == field || outer.ends_with(&format!(".{field}")) { outer.into() } else { joined(outer, field) };
-        return DraftError::new(field, "is not a known field", hint.unwrap_or(format!("valid fields are {known}")));
+        let field = if outer == field || outer.ends_with(&format!(".{field}")) {
+            outer.into()
+        } else {
+            joined(outer, field)
+        };
+        return DraftError::new(
+            field,
+            "is not a known field",
+            hint.unwrap_or(format!("valid fields are {known}")),
+        );
     }
     if let Some(field) = quoted_after(message, "duplicate field ") {
         return DraftError::new(joined(outer, field), "is a duplicate field", "send it once");
     }
-    DraftError::new(outer, describe_problem(message, &bounds.unwrap_or_default()), "correct the value")
+    DraftError::new(
+        outer,
+        describe_problem(message, &bounds.unwrap_or_default()),
+        "correct the value",
+    )
 }
 
 /// Rewrites a serde error message in JSON terms, as a predicate whose subject is the field.
@@ -77,9 +108,16 @@ fn describe_problem(message: &str, bounds: &str) -> String {
     if found.starts_with("invalid length ") && expected.starts_with("struct ") {
         return "must be an object, not an array".to_owned();
     }
-    match ["invalid type: ", "invalid value: "].iter().find_map(|prefix| found.strip_prefix(prefix)) {
+    match ["invalid type: ", "invalid value: "]
+        .iter()
+        .find_map(|prefix| found.strip_prefix(prefix))
+    {
         Some(found) if !expected.is_empty() => {
-            format!("must be {}{bounds}, not {}", json_term(expected), json_term(found))
+            format!(
+                "must be {}{bounds}, not {}",
+                json_term(expected),
+                json_term(found)
+            )
         }
         _ => format!("is invalid: {message}"),
     }
@@ -87,7 +125,10 @@ fn describe_problem(message: &str, bounds: &str) -> String {
 
 /// Translates serde's name for a value or type into JSON terminology.
 fn json_term(term: &str) -> &str {
-    if let Some(value) = term.strip_suffix('`').and_then(|term| term.split('`').nth(1)) {
+    if let Some(value) = term
+        .strip_suffix('`')
+        .and_then(|term| term.split('`').nth(1))
+    {
         return value;
     }
     match term.split_once(' ').map_or(term, |(first, _)| first) {
@@ -120,13 +161,25 @@ fn bounds_of<T: JsonSchema>(path: &serde_path_to_error::Path) -> Option<String> 
             at = schema.pointer(reference.trim_start_matches('#'))?;
         }
     }
-    Some(format!(" from {} to {}", at.get("minimum")?, at.get("maximum")?))
+    Some(format!(
+        " from {} to {}",
+        at.get("minimum")?,
+        at.get("maximum")?
+    ))
 }
 
 fn quoted_after<'a>(message: &'a str, prefix: &str) -> Option<&'a str> {
-    message.strip_prefix(prefix)?.strip_prefix('`')?.split('`').next()
+    message
+        .strip_prefix(prefix)?
+        .strip_prefix('`')?
+        .split('`')
+        .next()
 }
 
 fn joined(outer: &str, field: &str) -> String {
-    if outer.is_empty() { field.to_owned() } else { format!("{outer}.{field}") }
+    if outer.is_empty() {
+        field.to_owned()
+    } else {
+        format!("{outer}.{field}")
+    }
 }

@@ -30,7 +30,10 @@ impl Ops {
     }
 
     pub(super) fn set(&mut self, field: &str, value: Value) {
-        self.0.push(Op::Set { field: field.to_owned(), value });
+        self.0.push(Op::Set {
+            field: field.to_owned(),
+            value,
+        });
     }
 
     pub(super) fn text(&mut self, field: &str, text: Option<String>) {
@@ -54,7 +57,11 @@ impl Ops {
     /// Adds set elements that consist only of a key.
     pub(super) fn keys(&mut self, set: &str, keys: impl IntoIterator<Item = String>) {
         for key in keys {
-            self.0.push(Op::Add { set: set.to_owned(), key, value: Value::Bool(true) });
+            self.0.push(Op::Add {
+                set: set.to_owned(),
+                key,
+                value: Value::Bool(true),
+            });
         }
     }
 
@@ -67,23 +74,43 @@ impl Ops {
                 && let Some(first) = seen.insert(key.clone(), index)
             {
                 let field = format!("{set}[{index}]");
-                return Err(DraftError::new(field, format!("is a duplicate of {set}[{first}]"), "remove one of them"));
+                return Err(DraftError::new(
+                    field,
+                    format!("is a duplicate of {set}[{first}]"),
+                    "remove one of them",
+                ));
             }
-            self.0.push(Op::Add { set: set.to_owned(), key, value: Value::Text(write_element(item)) });
+            self.0.push(Op::Add {
+                set: set.to_owned(),
+                key,
+                value: Value::Text(write_element(item)),
+            });
         }
         Ok(())
     }
 
     pub(super) fn element<T: Serialize>(&mut self, set: &str, key: String, element: &T) {
-        self.0.push(Op::Add { set: set.to_owned(), key, value: Value::Text(write_element(element)) });
+        self.0.push(Op::Add {
+            set: set.to_owned(),
+            key,
+            value: Value::Text(write_element(element)),
+        });
     }
 
     pub(super) fn remove(&mut self, set: &str, key: String) {
-        self.0.push(Op::Remove { set: set.to_owned(), key });
+        self.0.push(Op::Remove {
+            set: set.to_owned(),
+            key,
+        });
     }
 
     /// Adds the operation that patches a register, if any.
-    pub(super) fn patched<T>(&mut self, field: &str, patched: Patched<T>, value: impl FnOnce(T) -> Value) {
+    pub(super) fn patched<T>(
+        &mut self,
+        field: &str,
+        patched: Patched<T>,
+        value: impl FnOnce(T) -> Value,
+    ) {
         match patched {
             Patched::Keep => {}
             Patched::Clear => self.set(field, Value::Null),
@@ -92,12 +119,26 @@ impl Ops {
     }
 
     /// Adds the operations that patch a set of keys whose content is `current`.
-    pub(super) fn patched_keys(&mut self, set: &str, patch: SetPatch<String>, current: &[String]) -> CheckResult {
+    pub(super) fn patched_keys(
+        &mut self,
+        set: &str,
+        patch: SetPatch<String>,
+        current: &[String],
+    ) -> CheckResult {
         let (add, remove) = match patch {
             SetPatch::Keep => return Ok(()),
             SetPatch::Exactly(new) => {
-                let remove = current.iter().filter(|key| !new.contains(key)).cloned().collect();
-                (new.into_iter().filter(|key| !current.contains(key)).collect(), remove)
+                let remove = current
+                    .iter()
+                    .filter(|key| !new.contains(key))
+                    .cloned()
+                    .collect();
+                (
+                    new.into_iter()
+                        .filter(|key| !current.contains(key))
+                        .collect(),
+                    remove,
+                )
             }
             SetPatch::Change { add, remove } => (add, remove),
         };
@@ -127,7 +168,8 @@ impl Ops {
                 self.elements(set, add)?;
             }
             SetPatch::Exactly(new) => {
-                let mut missing: BTreeMap<String, &T> = current.iter().map(|item| (item.key(), item)).collect();
+                let mut missing: BTreeMap<String, &T> =
+                    current.iter().map(|item| (item.key(), item)).collect();
                 let kept_before = self.0.len();
                 self.elements(set, new)?;
                 // Drop the operations for unchanged elements, then remove the elements that the new list omits.
@@ -149,7 +191,11 @@ impl Ops {
     }
 
     /// Checks the size that `set` will have once the operations are applied to its `current` keys.
-    pub(super) fn check_resize(&self, set: &str, current: impl Iterator<Item = String>) -> CheckResult {
+    pub(super) fn check_resize(
+        &self,
+        set: &str,
+        current: impl Iterator<Item = String>,
+    ) -> CheckResult {
         let mut keys = BTreeSet::from_iter(current);
         let before = keys.len();
         for op in &self.0 {
@@ -177,12 +223,20 @@ impl Ops {
 /// Checks that the operations fit in one change.
 pub(super) fn check_fit(ops: &[Op]) -> CheckResult {
     if ops.len() > OPS_MAX {
-        let problem = format!("has {} values, but the maximum per change is {OPS_MAX}", ops.len());
-        return Err(DraftError::new("", problem, "send fewer values and add the rest in later patches"));
+        let problem = format!(
+            "has {} values, but the maximum per change is {OPS_MAX}",
+            ops.len()
+        );
+        return Err(DraftError::new(
+            "",
+            problem,
+            "send fewer values and add the rest in later patches",
+        ));
     }
     let bytes: usize = ops.iter().map(op_bytes).sum();
     if bytes > CHANGE_OPS_BYTES {
-        let problem = format!("has {bytes} bytes in total, but the maximum per change is {CHANGE_OPS_BYTES}");
+        let problem =
+            format!("has {bytes} bytes in total, but the maximum per change is {CHANGE_OPS_BYTES}");
         return Err(DraftError::new(
             "",
             problem,

@@ -8,7 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::audience::Audience;
-use crate::change::{Change, Create, Edit, Op, RecordKind, SectionId, Seen, Source, Value, record_id};
+use crate::change::{
+    Change, Create, Edit, Op, RecordKind, SectionId, Seen, Source, Value, record_id,
+};
 use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, check_fit, op_bytes, split_batches};
 use crate::draft::{DraftError, SetPatch};
 use crate::ids::{MemberCode, RecordId};
@@ -66,25 +68,47 @@ impl StoredPart {
     /// Describes a part that has been created but never edited.
     #[must_use]
     pub fn unedited(view: PartView) -> StoredPart {
-        let bytes = view.indicators.iter().map(|indicator| op_bytes(&add_op(indicator))).sum();
-        StoredPart { history: 1 + view.indicators.len(), view, bytes }
+        let bytes = view
+            .indicators
+            .iter()
+            .map(|indicator| op_bytes(&add_op(indicator)))
+            .sum();
+        StoredPart {
+            history: 1 + view.indicators.len(),
+            view,
+            bytes,
+        }
     }
 }
 
 /// Moves the indicators that do not fit in an alert's create into parts.
-pub(super) fn split_create(owner: MemberCode, mut alert: Create) -> Result<AlertCreates, DraftError> {
-    let Err(too_large) = check_fit(&alert.ops) else { return Ok(AlertCreates { alert, parts: Vec::new() }) };
+pub(super) fn split_create(
+    owner: MemberCode,
+    mut alert: Create,
+) -> Result<AlertCreates, DraftError> {
+    let Err(too_large) = check_fit(&alert.ops) else {
+        return Ok(AlertCreates {
+            alert,
+            parts: Vec::new(),
+        });
+    };
     let ops = std::mem::take(&mut alert.ops);
-    let (mut indicators, others): (Vec<Op>, Vec<Op>) =
-        ops.into_iter().partition(|op| matches!(op, Op::Add { set, .. } if set == INDICATORS));
+    let (mut indicators, others): (Vec<Op>, Vec<Op>) = ops
+        .into_iter()
+        .partition(|op| matches!(op, Op::Add { set, .. } if set == INDICATORS));
     if indicators.is_empty() {
         return Err(too_large);
     }
     check_fit(&others)?;
     // Record the source state in the parts too, so that a later import can be compared against the whole alert.
-    let source = others.iter().find(|op| matches!(op, Op::Add { set, .. } if set == SOURCE_STATES)).cloned();
+    let source = others
+        .iter()
+        .find(|op| matches!(op, Op::Add { set, .. } if set == SOURCE_STATES))
+        .cloned();
     let mut bytes = PARTS_BYTES + others.iter().map(op_bytes).sum::<usize>();
-    let capacity = OPS_MAX.saturating_sub(others.len() + 1).min(INDICATORS_FIRST);
+    let capacity = OPS_MAX
+        .saturating_sub(others.len() + 1)
+        .min(INDICATORS_FIRST);
     let fits = |op: &&Op| {
         bytes += op_bytes(op);
         bytes <= CHANGE_OPS_BYTES
@@ -95,7 +119,13 @@ pub(super) fn split_create(owner: MemberCode, mut alert: Create) -> Result<Alert
     alert.ops.extend(indicators);
     let record = record_id(owner, &alert);
     let mut counts = Vec::new();
-    let mut parts = new_parts(&alert.writers, alert.audience.as_ref(), record, &mut counts, rest)?;
+    let mut parts = new_parts(
+        &alert.writers,
+        alert.audience.as_ref(),
+        record,
+        &mut counts,
+        rest,
+    )?;
     for part in &mut parts {
         part.ops.extend(source.clone());
         part.source = alert.source;
@@ -118,13 +148,21 @@ fn new_parts(
     let mut parts = Vec::new();
     for ops in split_batches(indicators, INDICATORS_MAX) {
         counts.push(Some(count_of(ops.len())));
-        let number = u16::try_from(counts.len()).ok().filter(|number| usize::from(*number) <= PARTS_MAX);
+        let number = u16::try_from(counts.len())
+            .ok()
+            .filter(|number| usize::from(*number) <= PARTS_MAX);
         let Some(number) = number else {
             let problem = format!("need more than the maximum of {PARTS_MAX} parts per alert");
-            let remedy = "publish the remaining indicators in another alert, or attach them as a file";
+            let remedy =
+                "publish the remaining indicators in another alert, or attach them as a file";
             return Err(DraftError::new(INDICATORS, problem, remedy));
         };
-        let id_source = PartName { alert, file: None, number }.id_source();
+        let id_source = PartName {
+            alert,
+            file: None,
+            number,
+        }
+        .id_source();
         parts.push(Create {
             kind: RecordKind::Part,
             writers: writers.to_vec(),
@@ -139,7 +177,11 @@ fn new_parts(
 
 fn part_counts_op(owner: MemberCode, counts: &[Option<u32>]) -> Op {
     let value = Value::Text(write_element(&counts));
-    Op::Add { set: PARTS.to_owned(), key: owner.to_string(), value }
+    Op::Add {
+        set: PARTS.to_owned(),
+        key: owner.to_string(),
+        value,
+    }
 }
 
 fn count_of(length: usize) -> u32 {
@@ -147,7 +189,11 @@ fn count_of(length: usize) -> u32 {
 }
 
 fn add_op(indicator: &Indicator) -> Op {
-    Op::Add { set: INDICATORS.to_owned(), key: indicator.key(), value: Value::Text(write_element(indicator)) }
+    Op::Add {
+        set: INDICATORS.to_owned(),
+        key: indicator.key(),
+        value: Value::Text(write_element(indicator)),
+    }
 }
 
 /// Working state of the core or of one part while a patch is applied.
@@ -168,10 +214,23 @@ impl<'a> Shard<'a> {
     fn new(part: Option<(PartRef, &'a StoredPart)>, indicators: &'a [Indicator]) -> Shard<'a> {
         let bytes = match &part {
             Some((_, stored)) => stored.bytes,
-            None => indicators.iter().map(|indicator| op_bytes(&add_op(indicator))).sum(),
+            None => indicators
+                .iter()
+                .map(|indicator| op_bytes(&add_op(indicator)))
+                .sum(),
         };
-        let indicators = indicators.iter().map(|indicator| (indicator.iid.as_str(), indicator)).collect();
-        Shard { part, indicators, ops: Vec::new(), bytes, is_retired: false, is_writable: true }
+        let indicators = indicators
+            .iter()
+            .map(|indicator| (indicator.iid.as_str(), indicator))
+            .collect();
+        Shard {
+            part,
+            indicators,
+            ops: Vec::new(),
+            bytes,
+            is_retired: false,
+            is_writable: true,
+        }
     }
 
     fn push(&mut self, op: Op) {
@@ -187,7 +246,10 @@ impl<'a> Shard<'a> {
 
     fn remove(&mut self, key: &str) {
         if self.indicators.remove(key).is_some() {
-            self.push(Op::Remove { set: INDICATORS.to_owned(), key: key.to_owned() });
+            self.push(Op::Remove {
+                set: INDICATORS.to_owned(),
+                key: key.to_owned(),
+            });
         }
     }
 
@@ -224,12 +286,22 @@ pub(super) fn patch_indicators(
         let found = stored.iter().find(|stored| stored.view.id == part.id);
         let is_writable = part.owner == member || part.owner == alert.owner;
         let shard = found.map(|stored| Shard::new(Some((*part, stored)), &stored.view.indicators));
-        shards.extend(shard.map(|shard| Shard { is_writable, ..shard }));
+        shards.extend(shard.map(|shard| Shard {
+            is_writable,
+            ..shard
+        }));
     }
     if let SetPatch::Exactly(all) = patch {
-        let is_stored = |item: &Indicator| shards.iter().any(|shard| shard.indicators.get(&*item.iid) == Some(&item));
-        let check_new =
-            |item: &Indicator| item.clone().normalize().or_else(|error| is_stored(item).then_some(()).ok_or(error));
+        let is_stored = |item: &Indicator| {
+            shards
+                .iter()
+                .any(|shard| shard.indicators.get(&*item.iid) == Some(&item))
+        };
+        let check_new = |item: &Indicator| {
+            item.clone()
+                .normalize()
+                .or_else(|error| is_stored(item).then_some(()).ok_or(error))
+        };
         check::each_up_to(INDICATORS, all, INDICATORS_TOTAL_MAX, check_new)?;
     }
     let mut counts = alert.parts.clone();
@@ -238,14 +310,19 @@ pub(super) fn patch_indicators(
         check_missing(alert, &shards, patch)?;
         if matches!(patch, SetPatch::Exactly(_)) {
             // The patch replaces the whole list, so retire the parts that have not arrived.
-            for part in referenced.iter().filter(|part| stored.iter().all(|stored| stored.view.id != part.id)) {
+            for part in referenced
+                .iter()
+                .filter(|part| stored.iter().all(|stored| stored.view.id != part.id))
+            {
                 retire(&mut counts, &mut touched, part);
             }
         }
     }
     let mut new = apply(&mut shards, patch, referenced.is_empty());
     for shard in &mut shards {
-        let Some((part, _)) = &shard.part else { continue };
+        let Some((part, _)) = &shard.part else {
+            continue;
+        };
         if !shard.ops.is_empty() && !shard.has_capacity(0) {
             // Retire a full part and relocate its indicators. An empty part stays: another node may be adding to it.
             retire(&mut counts, &mut touched, part);
@@ -254,21 +331,37 @@ pub(super) fn patch_indicators(
         }
     }
     let rest = fill_shards(&mut shards, new, referenced.is_empty());
-    let total: usize = shards.iter().filter(|shard| !shard.is_retired).map(|shard| shard.indicators.len()).sum();
+    let total: usize = shards
+        .iter()
+        .filter(|shard| !shard.is_retired)
+        .map(|shard| shard.indicators.len())
+        .sum();
     check::count(INDICATORS, total + rest.len(), INDICATORS_TOTAL_MAX)?;
 
     let mut changes = Vec::new();
-    for shard in shards.into_iter().filter(|shard| !shard.is_retired && !shard.ops.is_empty()) {
+    for shard in shards
+        .into_iter()
+        .filter(|shard| !shard.is_retired && !shard.ops.is_empty())
+    {
         let count = count_of(shard.indicators.len());
         let Some((part, stored)) = shard.part else {
             core.extend(shard.ops);
             continue;
         };
-        if let Some(slot) = counts.get_mut(&part.owner).and_then(|all| all.get_mut(usize::from(part.number) - 1)) {
+        if let Some(slot) = counts
+            .get_mut(&part.owner)
+            .and_then(|all| all.get_mut(usize::from(part.number) - 1))
+        {
             *slot = Some(count);
         }
         touched.insert(part.owner);
-        let deps: Vec<_> = stored.view.version.iter().copied().take(CHANGE_DEPS_MAX).collect();
+        let deps: Vec<_> = stored
+            .view
+            .version
+            .iter()
+            .copied()
+            .take(CHANGE_DEPS_MAX)
+            .collect();
         let edit = |ops| {
             Change::Edit(Edit {
                 record: part.id,
@@ -284,51 +377,91 @@ pub(super) fn patch_indicators(
     }
     if !rest.is_empty() {
         let own = counts.entry(member).or_default();
-        let creates =
-            new_parts(&alert.writers, alert.audience.as_ref(), alert.id, own, rest.into_iter().map(add_op).collect())?;
+        let creates = new_parts(
+            &alert.writers,
+            alert.audience.as_ref(),
+            alert.id,
+            own,
+            rest.into_iter().map(add_op).collect(),
+        )?;
         changes.extend(creates.into_iter().map(Change::Create));
         touched.insert(member);
     }
     // Rewrite the counts even if they are unchanged, so that readers of the core learn that the indicators changed.
-    let names = touched.iter().filter_map(|owner| Some(part_counts_op(*owner, counts.get(owner)?)));
+    let names = touched
+        .iter()
+        .filter_map(|owner| Some(part_counts_op(*owner, counts.get(owner)?)));
     core.splice(0..0, names);
     Ok(changes)
 }
 
 /// Retires a part by clearing its count, after which readers ignore it.
-fn retire(counts: &mut BTreeMap<MemberCode, Vec<Option<u32>>>, touched: &mut BTreeSet<MemberCode>, part: &PartRef) {
-    if let Some(slot) = counts.get_mut(&part.owner).and_then(|all| all.get_mut(usize::from(part.number) - 1)) {
+fn retire(
+    counts: &mut BTreeMap<MemberCode, Vec<Option<u32>>>,
+    touched: &mut BTreeSet<MemberCode>,
+    part: &PartRef,
+) {
+    if let Some(slot) = counts
+        .get_mut(&part.owner)
+        .and_then(|all| all.get_mut(usize::from(part.number) - 1))
+    {
         *slot = None;
         touched.insert(part.owner);
     }
 }
 
 /// Rejects the removal of an unknown indicator, because it may be in a part that has not arrived.
-fn check_missing(alert: &AlertView, shards: &[Shard<'_>], patch: &SetPatch<Indicator>) -> check::CheckResult {
-    let SetPatch::Change { remove, .. } = patch else { return Ok(()) };
-    let is_stored = |key: &String| shards.iter().any(|shard| shard.indicators.contains_key(key.as_str()));
-    let Some(unknown) = remove.iter().position(|key| !is_stored(key)) else { return Ok(()) };
+fn check_missing(
+    alert: &AlertView,
+    shards: &[Shard<'_>],
+    patch: &SetPatch<Indicator>,
+) -> check::CheckResult {
+    let SetPatch::Change { remove, .. } = patch else {
+        return Ok(());
+    };
+    let is_stored = |key: &String| {
+        shards
+            .iter()
+            .any(|shard| shard.indicators.contains_key(key.as_str()))
+    };
+    let Some(unknown) = remove.iter().position(|key| !is_stored(key)) else {
+        return Ok(());
+    };
     let stored: usize = shards.iter().map(|shard| shard.indicators.len()).sum();
     let missing = alert.indicators_total.saturating_sub(stored as u64);
-    let problem = format!("is not among the indicators on this node, and {missing} have not arrived yet");
-    Err(DraftError::new(format!("{INDICATORS}.remove[{unknown}]"), problem, "retry after they have arrived"))
+    let problem =
+        format!("is not among the indicators on this node, and {missing} have not arrived yet");
+    Err(DraftError::new(
+        format!("{INDICATORS}.remove[{unknown}]"),
+        problem,
+        "retry after they have arrived",
+    ))
 }
 
 /// Applies removals and replacements, and returns the indicators that still need a shard.
 ///
 /// If the alert has parts, a modified indicator moves out of the core, so that a list that changes daily does not fill
 /// the core.
-fn apply<'a>(shards: &mut [Shard<'a>], patch: &'a SetPatch<Indicator>, has_core_only: bool) -> Vec<&'a Indicator> {
+fn apply<'a>(
+    shards: &mut [Shard<'a>],
+    patch: &'a SetPatch<Indicator>,
+    has_core_only: bool,
+) -> Vec<&'a Indicator> {
     let added: BTreeSet<&str> = patch.added().iter().map(|item| item.iid.as_str()).collect();
     for shard in shards.iter_mut() {
         let removed: Vec<String> = match patch {
             SetPatch::Keep => Vec::new(),
-            SetPatch::Exactly(_) => {
-                shard.indicators.keys().filter(|key| !added.contains(**key)).map(|key| (*key).to_owned()).collect()
-            }
-            SetPatch::Change { remove, .. } => {
-                remove.iter().filter(|key| !added.contains(key.as_str())).cloned().collect()
-            }
+            SetPatch::Exactly(_) => shard
+                .indicators
+                .keys()
+                .filter(|key| !added.contains(**key))
+                .map(|key| (*key).to_owned())
+                .collect(),
+            SetPatch::Change { remove, .. } => remove
+                .iter()
+                .filter(|key| !added.contains(key.as_str()))
+                .cloned()
+                .collect(),
         };
         removed.iter().for_each(|key| shard.remove(key));
     }
@@ -341,7 +474,9 @@ fn apply<'a>(shards: &mut [Shard<'a>], patch: &'a SetPatch<Indicator>, has_core_
                 // Concurrent writers may have added the indicator to different parts. Keep only one copy.
                 Some(_) if is_present => shard.remove(&item.iid),
                 Some(old) if *old == item => is_present = true,
-                Some(_) if !shard.is_writable || (shard.part.is_none() && !has_core_only) => shard.remove(&item.iid),
+                Some(_) if !shard.is_writable || (shard.part.is_none() && !has_core_only) => {
+                    shard.remove(&item.iid)
+                }
                 Some(_) => {
                     is_present = true;
                     shard.put(item);
@@ -358,10 +493,14 @@ fn apply<'a>(shards: &mut [Shard<'a>], patch: &'a SetPatch<Indicator>, has_core_
 /// Adds new indicators to shards with free capacity: the core if the alert has no parts, otherwise the existing parts.
 ///
 /// Returns the indicators that need new parts.
-fn fill_shards<'a>(shards: &mut [Shard<'a>], new: Vec<&'a Indicator>, has_core_only: bool) -> Vec<&'a Indicator> {
-    let mut open = shards
-        .iter_mut()
-        .filter(|shard| shard.is_writable && !shard.is_retired && shard.part.is_none() == has_core_only);
+fn fill_shards<'a>(
+    shards: &mut [Shard<'a>],
+    new: Vec<&'a Indicator>,
+    has_core_only: bool,
+) -> Vec<&'a Indicator> {
+    let mut open = shards.iter_mut().filter(|shard| {
+        shard.is_writable && !shard.is_retired && shard.part.is_none() == has_core_only
+    });
     let mut current = open.next();
     let mut new = new.into_iter().peekable();
     while let (Some(shard), Some(item)) = (&mut current, new.peek()) {

@@ -123,9 +123,11 @@ impl<T: Serialize> Serialize for SetPatch<T> {
         match self {
             SetPatch::Keep => serializer.serialize_none(),
             SetPatch::Exactly(items) => items.serialize(serializer),
-            SetPatch::Change { add, remove } => {
-                AddRemove { add: add.iter().collect(), remove: remove.clone() }.serialize(serializer)
+            SetPatch::Change { add, remove } => AddRemove {
+                add: add.iter().collect(),
+                remove: remove.clone(),
             }
+            .serialize(serializer),
         }
     }
 }
@@ -154,7 +156,8 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for SetPatch<T> {
             }
 
             fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<SetPatch<T>, A::Error> {
-                let AddRemove { add, remove } = AddRemove::deserialize(MapAccessDeserializer::new(fields))?;
+                let AddRemove { add, remove } =
+                    AddRemove::deserialize(MapAccessDeserializer::new(fields))?;
                 Ok(SetPatch::Change { add, remove })
             }
         }

@@ -12,7 +12,9 @@ use crate::limits::SECTION_BYTES_MAX;
 use crate::schema::alert_elements::{Element, write_element};
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Agreement, Assessment, Assistance};
-use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Comment, Impact, Sighting};
+use crate::schema::response_elements::{
+    Acknowledgement, Advisory, Answered, Comment, Impact, Sighting,
+};
 use crate::schema::string_schemas::{Line, ListOrChange, Note};
 use crate::schema::{COMMENTS_MAX, ELEMENTS_MAX, NOTE_BYTES_MAX, SIGHTINGS_MAX};
 use crate::time::WallMs;
@@ -107,15 +109,29 @@ impl ResponseDraft {
     pub fn clearing(keys: &[String]) -> Result<ResponseDraft, DraftError> {
         check::count("keys", keys.len(), ELEMENTS_MAX)?;
         let parse = |key: &String| {
-            let is_plain = key.len() <= ATTENTION_KEY_BYTES_MAX && key.bytes().all(|byte| byte.is_ascii_graphic());
-            let (topic, value) = key.split_once('=').filter(|(topic, _)| is_plain && !topic.is_empty())?;
+            let is_plain = key.len() <= ATTENTION_KEY_BYTES_MAX
+                && key.bytes().all(|byte| byte.is_ascii_graphic());
+            let (topic, value) = key
+                .split_once('=')
+                .filter(|(topic, _)| is_plain && !topic.is_empty())?;
             Some((topic.to_owned(), value.to_owned()))
         };
-        let cleared =
-            keys.iter().map(parse).collect::<Option<std::collections::BTreeMap<_, _>>>().filter(|all| !all.is_empty());
-        let invalid =
-            || DraftError::new("keys", "is empty or has a malformed key", "send the `key` of attention items");
-        Ok(ResponseDraft { cleared: cleared.ok_or_else(invalid)?.into_iter().collect(), ..ResponseDraft::default() })
+        let cleared = keys
+            .iter()
+            .map(parse)
+            .collect::<Option<std::collections::BTreeMap<_, _>>>()
+            .filter(|all| !all.is_empty());
+        let invalid = || {
+            DraftError::new(
+                "keys",
+                "is empty or has a malformed key",
+                "send the `key` of attention items",
+            )
+        };
+        Ok(ResponseDraft {
+            cleared: cleared.ok_or_else(invalid)?.into_iter().collect(),
+            ..ResponseDraft::default()
+        })
     }
 
     /// Returns the operations that append the comment and clear the attention items, unless that has happened already.
@@ -124,10 +140,19 @@ impl ResponseDraft {
     ///
     /// # Errors
     /// Returns an error if the addressee cannot read the alert, or `member` has reached [`COMMENTS_MAX`].
-    pub fn desk_ops(&self, alert: &AlertView, member: MemberCode, now: WallMs) -> Result<Vec<Op>, DraftError> {
+    pub fn desk_ops(
+        &self,
+        alert: &AlertView,
+        member: MemberCode,
+        now: WallMs,
+    ) -> Result<Vec<Op>, DraftError> {
         let cleared = |topic: &str| alert.responses.get(&member)?.cleared.get(topic);
         let mut ops = Ops::default();
-        for (topic, value) in self.cleared.iter().filter(|(topic, value)| cleared(topic) != Some(value)) {
+        for (topic, value) in self
+            .cleared
+            .iter()
+            .filter(|(topic, value)| cleared(topic) != Some(value))
+        {
             ops.element("cleared", topic.clone(), value);
         }
         // An acknowledgement covers the current severity and instruction, so it replaces what was cleared earlier.
@@ -142,19 +167,39 @@ impl ResponseDraft {
         ops.finish()
     }
 
-    fn new_comment(&self, alert: &AlertView, member: MemberCode, now: WallMs) -> Result<Option<Comment>, DraftError> {
-        let Some(CommentDraft { id, by, to, text }) = self.comment.clone() else { return Ok(None) };
+    fn new_comment(
+        &self,
+        alert: &AlertView,
+        member: MemberCode,
+        now: WallMs,
+    ) -> Result<Option<Comment>, DraftError> {
+        let Some(CommentDraft { id, by, to, text }) = self.comment.clone() else {
+            return Ok(None);
+        };
         let own = alert.responses.get(&member);
         let comments = own.map_or(&[][..], |response| &response.comments);
-        let is_same_note = self.note.as_new().is_some() && self.note.as_new() == own.and_then(|own| own.note.as_ref());
+        let is_same_note = self.note.as_new().is_some()
+            && self.note.as_new() == own.and_then(|own| own.note.as_ref());
         // Comments cannot be removed, so they must leave room for the rest of the response.
-        let bytes = comments.iter().map(|comment| write_element(comment).len()).sum::<usize>();
+        let bytes = comments
+            .iter()
+            .map(|comment| write_element(comment).len())
+            .sum::<usize>();
         let is_full = comments.len() >= COMMENTS_MAX || bytes >= SECTION_BYTES_MAX / 2;
         let is_note_dropped = is_same_note || (self.note.as_new().is_some() && is_full);
-        if is_note_dropped || comments.iter().any(|comment| Some(&comment.id) == id.as_ref()) {
+        if is_note_dropped
+            || comments
+                .iter()
+                .any(|comment| Some(&comment.id) == id.as_ref())
+        {
             return Ok(None);
         }
-        if let Some(to) = to.filter(|to| alert.audience.as_ref().is_some_and(|audience| !audience.contains(*to))) {
+        if let Some(to) = to.filter(|to| {
+            alert
+                .audience
+                .as_ref()
+                .is_some_and(|audience| !audience.contains(*to))
+        }) {
             return Err(DraftError::new(
                 "to",
                 format!("is {to}, which cannot read this alert"),
@@ -162,12 +207,30 @@ impl ResponseDraft {
             ));
         }
         if is_full {
-            let problem = format!("would exceed this member's limit of {COMMENTS_MAX} comments or 1 MiB on this alert");
-            return Err(DraftError::new("text", problem, "continue in a related alert"));
+            let problem = format!(
+                "would exceed this member's limit of {COMMENTS_MAX} comments or 1 MiB on this alert"
+            );
+            return Err(DraftError::new(
+                "text",
+                problem,
+                "continue in a related alert",
+            ));
         }
-        let number = alert.comments().last().map_or(1, |(_, last)| last.number.saturating_add(1));
-        let id = id.unwrap_or_else(|| hex::encode(&Sha256::digest(format!("{number} {now} {by} {text}"))[..8]));
-        Ok(Some(Comment { id, number, at: now, by, to, text }))
+        let number = alert
+            .comments()
+            .last()
+            .map_or(1, |(_, last)| last.number.saturating_add(1));
+        let id = id.unwrap_or_else(|| {
+            hex::encode(&Sha256::digest(format!("{number} {now} {by} {text}"))[..8])
+        });
+        Ok(Some(Comment {
+            id,
+            number,
+            at: now,
+            by,
+            to,
+            text,
+        }))
     }
 
     /// Parses and validates a JSON response draft.
@@ -213,14 +276,26 @@ impl ResponseDraft {
     /// The first response sets the version and each acknowledgement updates it. Other later edits leave it unchanged.
     #[must_use]
     pub fn responded_version_op(&self, alert: &AlertView, member: MemberCode) -> Option<Op> {
-        let recorded = alert.responses.get(&member).and_then(|response| response.answered.as_ref());
+        let recorded = alert
+            .responses
+            .get(&member)
+            .and_then(|response| response.answered.as_ref());
         let acknowledges = self.acknowledged.as_new().is_some();
-        let answered =
-            Answered { severity: alert.severity, version: alert.version_tag(), instruction: alert.instruction_tag() };
-        if self.received_at.is_some() || recorded == Some(&answered) || (recorded.is_some() && !acknowledges) {
+        let answered = Answered {
+            severity: alert.severity,
+            version: alert.version_tag(),
+            instruction: alert.instruction_tag(),
+        };
+        if self.received_at.is_some()
+            || recorded == Some(&answered)
+            || (recorded.is_some() && !acknowledges)
+        {
             return None;
         }
-        Some(Op::Set { field: "answered".to_owned(), value: Value::Text(write_element(&answered)) })
+        Some(Op::Set {
+            field: "answered".to_owned(),
+            value: Value::Text(write_element(&answered)),
+        })
     }
 
     /// Converts the draft to the operations of an edit of this member's response section.
@@ -233,26 +308,51 @@ impl ResponseDraft {
     /// change.
     pub fn into_ops(self, now: WallMs, view: Option<&ResponseView>) -> Result<Vec<Op>, DraftError> {
         let mut ops = Ops::default();
-        ops.time("received_at", self.received_at.filter(|_| view.is_none_or(|view| view.received_at.is_none())));
+        ops.time(
+            "received_at",
+            self.received_at
+                .filter(|_| view.is_none_or(|view| view.received_at.is_none())),
+        );
         let seen = view.and_then(|view| view.seen_at);
-        if let (Patched::To(acknowledged), Patched::Keep, None) = (&self.acknowledged, &self.seen_at, seen) {
+        if let (Patched::To(acknowledged), Patched::Keep, None) =
+            (&self.acknowledged, &self.seen_at, seen)
+        {
             ops.time("seen_at", Some(acknowledged.at.unwrap_or(now)));
         }
         ops.patched("seen_at", self.seen_at, time_value);
         ops.patched("acknowledged", self.acknowledged, |draft| {
-            let acknowledged = Acknowledgement { by: draft.by, at: draft.at.unwrap_or(now) };
+            let acknowledged = Acknowledgement {
+                by: draft.by,
+                at: draft.at.unwrap_or(now),
+            };
             Value::Text(write_element(&acknowledged))
         });
-        ops.patched("assessment", self.assessment, |value| Value::Text(value.to_string()));
-        ops.patched("impact", self.impact, |impact| Value::Text(write_element(&impact)));
-        ops.patched_elements("advisories", &self.advisories, view.map_or(&[], |view| &view.advisories))?;
-        ops.patched("assistance", self.assistance, |value| Value::Text(value.to_string()));
+        ops.patched("assessment", self.assessment, |value| {
+            Value::Text(value.to_string())
+        });
+        ops.patched("impact", self.impact, |impact| {
+            Value::Text(write_element(&impact))
+        });
+        ops.patched_elements(
+            "advisories",
+            &self.advisories,
+            view.map_or(&[], |view| &view.advisories),
+        )?;
+        ops.patched("assistance", self.assistance, |value| {
+            Value::Text(value.to_string())
+        });
         ops.patched("assistance_text", self.assistance_text, Value::Text);
-        ops.patched("agreement", self.agreement, |value| Value::Text(value.to_string()));
+        ops.patched("agreement", self.agreement, |value| {
+            Value::Text(value.to_string())
+        });
         ops.patched("note", self.note, Value::Text);
         ops.patched("contact", self.contact, Value::Text);
         let existing = view.map_or(&[][..], |view| &view.sightings);
-        let new: Vec<Sighting> = self.sightings.into_iter().filter(|sighting| !existing.contains(sighting)).collect();
+        let new: Vec<Sighting> = self
+            .sightings
+            .into_iter()
+            .filter(|sighting| !existing.contains(sighting))
+            .collect();
         check::count("sightings", existing.len() + new.len(), SIGHTINGS_MAX)?;
         ops.elements("sightings", &new)?;
         ops.finish()

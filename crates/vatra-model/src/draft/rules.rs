@@ -13,16 +13,27 @@ use crate::schema::check::{self, CheckResult, DraftError};
 pub(super) fn readable_line(field: &str, text: &str) -> CheckResult {
     check::line(field, text)?;
     if text.chars().all(is_invisible) {
-        return Err(DraftError::new(field, "has only invisible characters", "provide readable text"));
+        return Err(DraftError::new(
+            field,
+            "has only invisible characters",
+            "provide readable text",
+        ));
     }
     Ok(())
 }
 
 /// Checks that the title of a real alert does not look like that of an exercise.
 pub(super) fn real_title(title: &str) -> CheckResult {
-    if title.trim_start_matches(is_invisible).starts_with(TITLE_PREFIX) {
+    if title
+        .trim_start_matches(is_invisible)
+        .starts_with(TITLE_PREFIX)
+    {
         let problem = "begins with EXERCISE, but the alert does not belong to an exercise";
-        return Err(DraftError::new("title", problem, "change the title, or publish the alert in an exercise"));
+        return Err(DraftError::new(
+            "title",
+            problem,
+            "change the title, or publish the alert in an exercise",
+        ));
     }
     Ok(())
 }
@@ -30,14 +41,22 @@ pub(super) fn real_title(title: &str) -> CheckResult {
 /// Checks that `count` elements are a valid size for `set`.
 pub(super) fn set_size(set: &str, count: usize) -> CheckResult {
     if set == "sectors" && count == 0 {
-        return Err(DraftError::new(set, "is empty", "specify at least one sector"));
+        return Err(DraftError::new(
+            set,
+            "is empty",
+            "specify at least one sector",
+        ));
     }
     check::count(set, count, ELEMENTS_MAX)
 }
 
 /// Checks a change in the size of `set`. A set whose size is already invalid may keep it or approach the valid range.
 pub(super) fn set_resize(set: &str, before: usize, after: usize) -> CheckResult {
-    if after > before || (after == 0 && before > 0) { set_size(set, after) } else { Ok(()) }
+    if after > before || (after == 0 && before > 0) {
+        set_size(set, after)
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns whether `c` is rendered without any visible mark.
@@ -50,6 +69,9 @@ fn is_invisible(c: char) -> bool {
         | '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{ffa0}' | '\u{fff0}'..='\u{fff8}' | '\u{1bca0}'..='\u{1bca3}'
         | '\u{1d173}'..='\u{1d17a}' | '\u{e0000}'..='\u{e0fff}');
     // The blank Braille pattern, annotation and object placeholders, the Khitan filler and the null notehead.
-    let is_blank = matches!(c, '\u{2800}' | '\u{fff9}'..='\u{fffc}' | '\u{16fe4}' | '\u{1d159}');
+    let is_blank = matches!(
+        c,
+        '\u{2800}' | '\u{fff9}'..='\u{fffc}' | '\u{16fe4}' | '\u{1d159}'
+    );
     c.is_whitespace() || is_ignorable || is_blank
 }

@@ -21,7 +21,9 @@ impl CompressedChanges {
     /// Compresses the changes of `entry`. Returns `None` if they are small, sealed or incompressible.
     #[must_use]
     pub fn of(entry: &Entry) -> Option<CompressedChanges> {
-        if entry.header.key.is_some() || entry.header.changes_len as usize <= SMALL_CHANGES_BYTES_MAX {
+        if entry.header.key.is_some()
+            || entry.header.changes_len as usize <= SMALL_CHANGES_BYTES_MAX
+        {
             return None;
         }
         CompressedChanges::from_packed(&pack::pack_frame(&entry.encode_changes())?)
@@ -40,9 +42,15 @@ impl CompressedChanges {
     }
 
     /// Decompresses and decodes `count` changes, and subtracts their encoded size from `budget_bytes`.
-    pub(crate) fn decode_changes(&self, count: u16, budget_bytes: &mut usize) -> Result<Vec<Slot>, EntryError> {
+    pub(crate) fn decode_changes(
+        &self,
+        count: u16,
+        budget_bytes: &mut usize,
+    ) -> Result<Vec<Slot>, EntryError> {
         let len = content_len(&self.0).ok_or(EntryError::Compression)?;
-        *budget_bytes = budget_bytes.checked_sub(len).ok_or(EntryError::Compression)?;
+        *budget_bytes = budget_bytes
+            .checked_sub(len)
+            .ok_or(EntryError::Compression)?;
         let encoded = pack::unpack_frame(&self.0, len).ok_or(EntryError::Compression)?;
         Entry::decode_changes(&encoded, count)
     }

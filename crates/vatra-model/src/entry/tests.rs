@@ -7,7 +7,11 @@ fn draft(seq: u64) -> EntryDraft {
         realm: Realm::OPS,
         log: LogId([7; 16]),
         seq: Seq(seq),
-        prev: if seq == 0 { EntryHash::ZERO } else { EntryHash([9; 32]) },
+        prev: if seq == 0 {
+            EntryHash::ZERO
+        } else {
+            EntryHash([9; 32])
+        },
         hlc: Hlc(0x0102_0304_0506_0708),
         class: Class::Priority,
         expires_hours: 72,
@@ -25,7 +29,8 @@ fn public() -> Public {
 
 #[test]
 fn header_and_signature_match_golden_files() {
-    let entry = Entry::sign(&draft(3), vec![b"one".to_vec(), b"two".to_vec()], &secret()).expect("small");
+    let entry =
+        Entry::sign(&draft(3), vec![b"one".to_vec(), b"two".to_vec()], &secret()).expect("small");
     let golden = include_str!("../../tests/golden/entry-header-v2.hex").trim();
     assert_eq!(hex::encode(entry.header().encode()), golden);
     let signature = include_str!("../../tests/golden/entry-signature-v2.hex").trim();
@@ -34,28 +39,43 @@ fn header_and_signature_match_golden_files() {
 
 #[test]
 fn modified_header_change_or_key_fails_verification() {
-    let good = Entry::sign(&draft(3), vec![b"one".to_vec(), b"two".to_vec()], &secret()).expect("small").into_entry();
+    let good = Entry::sign(&draft(3), vec![b"one".to_vec(), b"two".to_vec()], &secret())
+        .expect("small")
+        .into_entry();
     assert!(good.clone().check(&public()).is_ok());
     for offset in 0..HEADER_LEN {
         let mut bytes = good.header.encode();
         bytes[offset] ^= 1;
-        let Ok(header) = EntryHeader::decode(&bytes) else { continue };
-        let forged = Entry { header, ..good.clone() };
+        let Ok(header) = EntryHeader::decode(&bytes) else {
+            continue;
+        };
+        let forged = Entry {
+            header,
+            ..good.clone()
+        };
         assert!(forged.check(&public()).is_err(), "header byte {offset}");
     }
     let mut forged = good.clone();
     forged.changes[1] = Slot::Present(b"twO".as_slice().into());
     assert_eq!(forged.check(&public()), Err(EntryError::Root));
     let other = Public::new(&Secret::from_seed(&[6; 32]).node_key().0).expect("valid key");
-    assert_eq!(good.check(&other), Err(EntryError::Verify(VerifyError::BadSignature)));
+    assert_eq!(
+        good.check(&other),
+        Err(EntryError::Verify(VerifyError::BadSignature))
+    );
 }
 
 #[test]
 fn unauthorised_omission_is_not_permitted() {
-    let mut entry =
-        Entry::sign(&draft(0), vec![b"one".to_vec(), b"two".to_vec()], &secret()).expect("small").into_entry();
+    let mut entry = Entry::sign(&draft(0), vec![b"one".to_vec(), b"two".to_vec()], &secret())
+        .expect("small")
+        .into_entry();
     entry.changes[0] = Slot::Erased(Sha256::digest(b"one").into());
-    assert_eq!(changes_root(&entry.changes), entry.header.changes_root, "the root hash is unchanged by erasure");
+    assert_eq!(
+        changes_root(&entry.changes),
+        entry.header.changes_root,
+        "the root hash is unchanged by erasure"
+    );
     assert!(
         !crate::erasure::DroppedChanges::default()
             .permits_omissions(&entry.clone().check(&public()).expect("valid signature"))

@@ -9,8 +9,8 @@ use bincode::{Decode, Encode};
 use thiserror::Error;
 
 use super::{
-    ChangeRef, DroppedChanges, ERASED_MAX, ErasedChange, MEMBER_LIMIT_FACTOR, PREFIX, Pruned, RANGES_MAX, Statement,
-    decode_items, is_deletion_authorised, push_item,
+    ChangeRef, DroppedChanges, ERASED_MAX, ErasedChange, MEMBER_LIMIT_FACTOR, PREFIX, Pruned,
+    RANGES_MAX, Statement, decode_items, is_deletion_authorised, push_item,
 };
 use crate::charter::{Charter, SignedEpoch, Writer};
 use crate::codec::DecodeError;
@@ -44,8 +44,14 @@ pub enum InvalidStatement {
 
 impl InvalidStatement {
     /// All reasons.
-    pub const ALL: [InvalidStatement; 6] =
-        [Self::Malformed, Self::Revoked, Self::NoRetention, Self::UnknownEpoch, Self::Unauthorised, Self::Limit];
+    pub const ALL: [InvalidStatement; 6] = [
+        Self::Malformed,
+        Self::Revoked,
+        Self::NoRetention,
+        Self::UnknownEpoch,
+        Self::Unauthorised,
+        Self::Limit,
+    ];
 
     /// Returns the label that identifies the reason in metrics and diagnostics.
     #[must_use]
@@ -80,17 +86,35 @@ pub struct HeldStatement {
 
 impl HeldStatement {
     /// Decides whether the statement at `by` is valid. The result depends only on the statement and the charter.
-    fn verdict(&self, member: MemberCode, by: &ChangeRef, charter: &Charter) -> Result<(), InvalidStatement> {
-        let writer = Writer { member, key: self.signer, term: self.term };
+    fn verdict(
+        &self,
+        member: MemberCode,
+        by: &ChangeRef,
+        charter: &Charter,
+    ) -> Result<(), InvalidStatement> {
+        let writer = Writer {
+            member,
+            key: self.signer,
+            term: self.term,
+        };
         // A cut does not list immediate deletions, which carry their own authorisation.
-        let is_kept = matches!(*self.statement, Statement::DeleteNow { .. }) || charter.is_statement_valid(writer, by);
-        if !is_kept || charter.log_end(writer, &by.log).is_some_and(|end| !end.covers(by.seq, self.entry)) {
+        let is_kept = matches!(*self.statement, Statement::DeleteNow { .. })
+            || charter.is_statement_valid(writer, by);
+        if !is_kept
+            || charter
+                .log_end(writer, &by.log)
+                .is_some_and(|end| !end.covers(by.seq, self.entry))
+        {
             return Err(InvalidStatement::Revoked);
         }
         match &*self.statement {
-            Statement::Erase { changes, .. } if changes.is_empty() => Err(InvalidStatement::Malformed),
+            Statement::Erase { changes, .. } if changes.is_empty() => {
+                Err(InvalidStatement::Malformed)
+            }
             Statement::Erase { .. } => Ok(()),
-            Statement::Checkpoint { ranges, .. } if is_pruned(&Pruned::from_iter(ranges.iter().copied()), by) => {
+            Statement::Checkpoint { ranges, .. }
+                if is_pruned(&Pruned::from_iter(ranges.iter().copied()), by) =>
+            {
                 Err(InvalidStatement::Malformed)
             }
             Statement::Checkpoint { epoch, .. } if *epoch > charter.current().epoch => {
@@ -98,12 +122,24 @@ impl HeldStatement {
             }
             Statement::Checkpoint { epoch, .. } => {
                 let mut epochs = charter.epochs().iter().map(SignedEpoch::epoch);
-                let has_retention = epochs.any(|named| named.epoch == *epoch && named.retention.is_some());
-                if has_retention { Ok(()) } else { Err(InvalidStatement::NoRetention) }
+                let has_retention =
+                    epochs.any(|named| named.epoch == *epoch && named.retention.is_some());
+                if has_retention {
+                    Ok(())
+                } else {
+                    Err(InvalidStatement::NoRetention)
+                }
             }
-            Statement::DeleteNow { statements, signature } => {
+            Statement::DeleteNow {
+                statements,
+                signature,
+            } => {
                 let is_authorised = is_deletion_authorised(charter, member, statements, signature);
-                if is_authorised { Ok(()) } else { Err(InvalidStatement::Unauthorised) }
+                if is_authorised {
+                    Ok(())
+                } else {
+                    Err(InvalidStatement::Unauthorised)
+                }
             }
         }
     }
@@ -128,13 +164,20 @@ type Statements = BTreeMap<ChangeRef, HeldStatement>;
 /// Returns whether `signer` and its member stay within `quarters` fourths of their limits after adding `more`.
 ///
 /// Active and inactive statements are limited separately, so that void statements cannot block valid ones.
-fn fits(statements: &Statements, signer: NodeKey, is_inactive: bool, more: (usize, usize), quarters: usize) -> bool {
+fn fits(
+    statements: &Statements,
+    signer: NodeKey,
+    is_inactive: bool,
+    more: (usize, usize),
+    quarters: usize,
+) -> bool {
     let is_within = |only: Option<NodeKey>, factor: usize| {
-        let counted = statements
-            .values()
-            .filter(|held| held.is_inactive == is_inactive && only.is_none_or(|key| key == held.signer));
-        let (erased, ranges) =
-            counted.map(|held| weight(&held.statement)).fold(more, |sum, one| (sum.0 + one.0, sum.1 + one.1));
+        let counted = statements.values().filter(|held| {
+            held.is_inactive == is_inactive && only.is_none_or(|key| key == held.signer)
+        });
+        let (erased, ranges) = counted
+            .map(|held| weight(&held.statement))
+            .fold(more, |sum, one| (sum.0 + one.0, sum.1 + one.1));
         (more.0 == 0 || erased <= ERASED_MAX / 4 * quarters * factor)
             && (more.1 == 0 || ranges <= RANGES_MAX / 4 * quarters * factor)
     };
@@ -144,11 +187,24 @@ fn fits(statements: &Statements, signer: NodeKey, is_inactive: bool, more: (usiz
 /// Returns the combined effect of the statements that `is_included` selects.
 fn effect(statements: &Statements, is_included: impl Fn(&HeldStatement) -> bool) -> DroppedChanges {
     let mut dropped = DroppedChanges::default();
-    for (by, held) in statements.iter().filter(|(_, held)| !held.is_inactive && is_included(held)) {
+    for (by, held) in statements
+        .iter()
+        .filter(|(_, held)| !held.is_inactive && is_included(held))
+    {
         match &*held.statement {
-            Statement::Erase { changes, .. } => dropped
-                .erased
-                .extend(changes.iter().map(|(change, record)| (*change, ErasedChange { record: *record, by: *by }))),
+            Statement::Erase { changes, .. } => {
+                dropped
+                    .erased
+                    .extend(changes.iter().map(|(change, record)| {
+                        (
+                            *change,
+                            ErasedChange {
+                                record: *record,
+                                by: *by,
+                            },
+                        )
+                    }))
+            }
             Statement::Checkpoint { ranges, .. } => {
                 let pruned = Pruned::from_iter(ranges.iter().copied());
                 dropped.pruned.merge(&pruned);
@@ -190,13 +246,25 @@ impl ErasureLedger {
     }
 
     /// Returns the valid statements of `member`, with their locations.
-    pub fn statements(&self, member: MemberCode) -> impl Iterator<Item = (&ChangeRef, &HeldStatement)> {
-        self.of(member).statements.iter().filter(|(_, held)| !held.is_inactive)
+    pub fn statements(
+        &self,
+        member: MemberCode,
+    ) -> impl Iterator<Item = (&ChangeRef, &HeldStatement)> {
+        self.of(member)
+            .statements
+            .iter()
+            .filter(|(_, held)| !held.is_inactive)
     }
 
     /// Returns the statements of `member` that have no effect, but that a later charter can make valid.
-    pub fn inactive_statements(&self, member: MemberCode) -> impl Iterator<Item = (&ChangeRef, &HeldStatement)> {
-        self.of(member).statements.iter().filter(|(_, held)| held.is_inactive)
+    pub fn inactive_statements(
+        &self,
+        member: MemberCode,
+    ) -> impl Iterator<Item = (&ChangeRef, &HeldStatement)> {
+        self.of(member)
+            .statements
+            .iter()
+            .filter(|(_, held)| held.is_inactive)
     }
 
     /// Returns the key that signed the statement of `member` at `by`, if the ledger has it.
@@ -207,12 +275,17 @@ impl ErasureLedger {
 
     /// Returns the valid statements of all members.
     pub fn all_statements(&self) -> impl Iterator<Item = (MemberCode, &ChangeRef, &HeldStatement)> {
-        self.0.keys().flat_map(|member| self.statements(*member).map(|(by, held)| (*member, by, held)))
+        self.0.keys().flat_map(|member| {
+            self.statements(*member)
+                .map(|(by, held)| (*member, by, held))
+        })
     }
 
     /// Returns the members that have statements, with the changes that those hide.
     pub fn iter(&self) -> impl Iterator<Item = (MemberCode, &DroppedChanges)> {
-        self.0.iter().map(|(member, ledger)| (*member, &*ledger.hidden))
+        self.0
+            .iter()
+            .map(|(member, ledger)| (*member, &*ledger.hidden))
     }
 
     /// Returns whether no member has a statement.
@@ -232,8 +305,15 @@ impl ErasureLedger {
     /// [`ErasureLedger::may_erase`] allows.
     #[must_use]
     pub fn erased_usage(&self, member: MemberCode, signer: NodeKey) -> (usize, usize) {
-        let counted = self.of(member).statements.values().filter(|held| !held.is_inactive && held.signer == signer);
-        (counted.map(|held| weight(&held.statement).0).sum(), ERASED_MAX / 4 * 3)
+        let counted = self
+            .of(member)
+            .statements
+            .values()
+            .filter(|held| !held.is_inactive && held.signer == signer);
+        (
+            counted.map(|held| weight(&held.statement).0).sum(),
+            ERASED_MAX / 4 * 3,
+        )
     }
 
     /// Adds the valid statements in an entry that the given writer signed. A sealed entry has none.
@@ -241,7 +321,11 @@ impl ErasureLedger {
     /// Returns whether the ledger changed, and the reason for each new statement that has no effect.
     pub fn apply_entry(
         &mut self,
-        Writer { member, key: signer, term }: Writer,
+        Writer {
+            member,
+            key: signer,
+            term,
+        }: Writer,
         entry: &CheckedEntry,
         charter: &Charter,
     ) -> (bool, Vec<InvalidStatement>) {
@@ -250,9 +334,13 @@ impl ErasureLedger {
         }
         let (mut updated, mut invalid) = (None, Vec::new());
         for (index, slot) in (0..).zip(&entry.entry().changes) {
-            let Some(bytes) = slot.bytes().filter(|bytes| bytes.starts_with(&PREFIX)) else { continue };
+            let Some(bytes) = slot.bytes().filter(|bytes| bytes.starts_with(&PREFIX)) else {
+                continue;
+            };
             let by = ChangeRef::of(entry.entry(), &entry.hash(), index);
-            if self.of(member).statements.contains_key(&by) || is_pruned(&self.deleted(member).pruned, &by) {
+            if self.of(member).statements.contains_key(&by)
+                || is_pruned(&self.deleted(member).pruned, &by)
+            {
                 continue;
             }
             let Some(mut statement) = Statement::decode(bytes) else {
@@ -263,22 +351,46 @@ impl ErasureLedger {
                 *reason = String::new();
             }
             let statement = Arc::new(statement);
-            let held =
-                HeldStatement { signer, term, entry: entry.hash(), statement, is_due: false, is_inactive: false };
-            let (statements, size): (&mut Statements, _) =
-                (updated.get_or_insert_with(|| self.of(member).statements.clone()), weight(&held.statement));
-            let limit = || fits(statements, signer, false, size, 4).then_some(()).ok_or(InvalidStatement::Limit);
+            let held = HeldStatement {
+                signer,
+                term,
+                entry: entry.hash(),
+                statement,
+                is_due: false,
+                is_inactive: false,
+            };
+            let (statements, size): (&mut Statements, _) = (
+                updated.get_or_insert_with(|| self.of(member).statements.clone()),
+                weight(&held.statement),
+            );
+            let limit = || {
+                fits(statements, signer, false, size, 4)
+                    .then_some(())
+                    .ok_or(InvalidStatement::Limit)
+            };
             let verdict = held.verdict(member, &by, charter).and_then(|()| limit());
             // An authorisation lapses with its root key, which is no sign of misbehaviour.
             let has_lapsed = verdict == Err(InvalidStatement::Unauthorised)
                 && super::was_deletion_authorised(charter, member, &held.statement);
             invalid.extend(verdict.err().filter(|_| !has_lapsed));
-            let is_final = matches!(verdict, Err(InvalidStatement::Malformed | InvalidStatement::NoRetention));
+            let is_final = matches!(
+                verdict,
+                Err(InvalidStatement::Malformed | InvalidStatement::NoRetention)
+            );
             if verdict.is_ok() || (!is_final && fits(statements, signer, true, size, 4)) {
-                statements.insert(by, HeldStatement { is_inactive: verdict.is_err(), ..held });
+                statements.insert(
+                    by,
+                    HeldStatement {
+                        is_inactive: verdict.is_err(),
+                        ..held
+                    },
+                );
             }
         }
-        (updated.is_some_and(|statements| self.set(member, statements)), invalid)
+        (
+            updated.is_some_and(|statements| self.set(member, statements)),
+            invalid,
+        )
     }
 
     /// Checks all statements against `charter`, which can make them void or valid. Returns whether the ledger changed.
@@ -293,7 +405,13 @@ impl ErasureLedger {
             }
             for (by, held) in valid_again {
                 if fits(statements, held.signer, false, weight(&held.statement), 4) {
-                    statements.insert(by, HeldStatement { is_inactive: false, ..held });
+                    statements.insert(
+                        by,
+                        HeldStatement {
+                            is_inactive: false,
+                            ..held
+                        },
+                    );
                 }
             }
         })
@@ -345,13 +463,26 @@ impl ErasureLedger {
             return false;
         }
         // Reuse equal values, so that users can detect a change by comparing pointers.
-        let reuse = |old: &Arc<DroppedChanges>, new| if **old == new { old.clone() } else { Arc::new(new) };
+        let reuse = |old: &Arc<DroppedChanges>, new| {
+            if **old == new {
+                old.clone()
+            } else {
+                Arc::new(new)
+            }
+        };
         let hidden = reuse(&before.hidden, effect(&statements, |_| true));
         let deleted = reuse(&before.deleted, effect(&statements, |held| held.is_due));
         if statements.is_empty() {
             self.0.remove(&member);
         } else {
-            self.0.insert(member, Arc::new(MemberLedger { statements, hidden, deleted }));
+            self.0.insert(
+                member,
+                Arc::new(MemberLedger {
+                    statements,
+                    hidden,
+                    deleted,
+                }),
+            );
         }
         true
     }
@@ -361,7 +492,10 @@ impl ErasureLedger {
     pub fn encode(&self) -> Vec<u8> {
         let mut list = Vec::new();
         for (member, ledger) in &self.0 {
-            ledger.statements.iter().for_each(|(by, held)| push_item(&mut list, &(member.as_str(), by, held)));
+            ledger
+                .statements
+                .iter()
+                .for_each(|(by, held)| push_item(&mut list, &(member.as_str(), by, held)));
         }
         list
     }
@@ -374,7 +508,10 @@ impl ErasureLedger {
         const WHAT: &str = "the erasure ledger";
         let mut members: BTreeMap<MemberCode, Statements> = BTreeMap::new();
         for (member, by, held) in decode_items::<(String, ChangeRef, HeldStatement)>(bytes, WHAT)? {
-            let member = member.parse().map_err(|_| DecodeError { what: WHAT, reason: "invalid member".to_owned() })?;
+            let member = member.parse().map_err(|_| DecodeError {
+                what: WHAT,
+                reason: "invalid member".to_owned(),
+            })?;
             members.entry(member).or_default().insert(by, held);
         }
         let mut ledger = ErasureLedger::default();
@@ -387,10 +524,13 @@ impl ErasureLedger {
 
 /// Marks the erasures that a [`Statement::DeleteNow`] names as due, and removes it once all of them have arrived.
 fn apply_immediate_deletions(statements: &mut Statements) {
-    let named = statements.values().filter(|held| !held.is_inactive).flat_map(|held| match &*held.statement {
-        Statement::DeleteNow { statements, .. } => statements.as_slice(),
-        _ => &[],
-    });
+    let named = statements
+        .values()
+        .filter(|held| !held.is_inactive)
+        .flat_map(|held| match &*held.statement {
+            Statement::DeleteNow { statements, .. } => statements.as_slice(),
+            _ => &[],
+        });
     let mut awaited = BTreeSet::from_iter(named.copied());
     for (by, held) in statements.iter_mut().filter(|(_, held)| !held.is_inactive) {
         held.is_due |= matches!(*held.statement, Statement::Erase { .. }) && awaited.remove(&by.id);

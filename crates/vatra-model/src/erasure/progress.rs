@@ -35,10 +35,19 @@ impl DeletionProgress {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let ages = self.ages_ms.iter().map(|(id, age)| Item::Age(*id, *age));
-        let suspended = self.suspended.iter().map(|(id, records)| Item::Suspended(*id, *records));
-        let ranges = self.restoring.ranges().map(Item::Restoring).chain(self.missing.ranges().map(Item::Missing));
+        let suspended = self
+            .suspended
+            .iter()
+            .map(|(id, records)| Item::Suspended(*id, *records));
+        let ranges = self
+            .restoring
+            .ranges()
+            .map(Item::Restoring)
+            .chain(self.missing.ranges().map(Item::Missing));
         let mut list = Vec::new();
-        ages.chain(suspended).chain(ranges).for_each(|item| push_item(&mut list, &item));
+        ages.chain(suspended)
+            .chain(ranges)
+            .for_each(|item| push_item(&mut list, &item));
         list
     }
 

@@ -20,7 +20,9 @@ fn point(seq: u64, index: u64) -> u64 {
 impl FromIterator<(LogId, u64, u64)> for Pruned {
     fn from_iter<I: IntoIterator<Item = (LogId, u64, u64)>>(ranges: I) -> Pruned {
         let mut pruned = Pruned::default();
-        ranges.into_iter().for_each(|(log, from, to)| pruned.insert(log, from, to));
+        ranges
+            .into_iter()
+            .for_each(|(log, from, to)| pruned.insert(log, from, to));
         pruned
     }
 }
@@ -34,7 +36,8 @@ impl Pruned {
 
     /// Returns, for each range, the half-open range of the entries that it touches.
     pub fn entry_ranges(&self) -> impl Iterator<Item = (LogId, u64, u64)> {
-        self.ranges().map(|(log, from, to)| (log, from / POINTS, to.div_ceil(POINTS)))
+        self.ranges()
+            .map(|(log, from, to)| (log, from / POINTS, to.div_ceil(POINTS)))
     }
 
     /// Adds all points of the entries `from..to`.
@@ -51,13 +54,19 @@ impl Pruned {
     #[must_use]
     pub fn without(&self, other: &Pruned) -> Pruned {
         let mut rest = self.clone();
-        other.ranges().for_each(|(log, from, to)| rest.remove(log, from, to));
+        other
+            .ranges()
+            .for_each(|(log, from, to)| rest.remove(log, from, to));
         rest
     }
 
     fn remove(&mut self, log: LogId, from: u64, to: u64) {
         while from < to
-            && let Some((&key, &end)) = self.0.range((log, 0)..(log, to)).next_back().filter(|(_, end)| **end > from)
+            && let Some((&key, &end)) = self
+                .0
+                .range((log, 0)..(log, to))
+                .next_back()
+                .filter(|(_, end)| **end > from)
         {
             self.0.remove(&key);
             self.0.extend((key.1 < from).then_some((key, from)));
@@ -72,8 +81,12 @@ impl Pruned {
 
     /// Returns the ranges of a log that end after the first point of entry `seq`.
     pub fn ranges_from(&self, log: LogId, seq: u64) -> impl Iterator<Item = (u64, u64)> {
-        let first = self.range_containing(log, point(seq, 0)).map_or(point(seq, 0), |(from, _)| from);
-        self.0.range((log, first)..=(log, u64::MAX)).map(|((_, from), to)| (*from, *to))
+        let first = self
+            .range_containing(log, point(seq, 0))
+            .map_or(point(seq, 0), |(from, _)| from);
+        self.0
+            .range((log, first)..=(log, u64::MAX))
+            .map(|((_, from), to)| (*from, *to))
     }
 
     fn range_containing(&self, log: LogId, point: u64) -> Option<(u64, u64)> {
@@ -86,7 +99,9 @@ impl Pruned {
 
     /// Adds all ranges of `other`.
     pub fn merge(&mut self, other: &Pruned) {
-        other.ranges().for_each(|(log, from, to)| self.insert(log, from, to));
+        other
+            .ranges()
+            .for_each(|(log, from, to)| self.insert(log, from, to));
     }
 
     /// Adds a half-open range of points, coalescing it with overlapping and adjacent ranges.
@@ -94,7 +109,12 @@ impl Pruned {
         if from >= to {
             return;
         }
-        while let Some((&key, &end)) = self.0.range((log, 0)..=(log, to)).next_back().filter(|(_, end)| **end >= from) {
+        while let Some((&key, &end)) = self
+            .0
+            .range((log, 0)..=(log, to))
+            .next_back()
+            .filter(|(_, end)| **end >= from)
+        {
             (from, to) = (from.min(key.1), to.max(end));
             self.0.remove(&key);
         }
@@ -104,7 +124,11 @@ impl Pruned {
     /// Prunes the change at `index` of an entry that has `count` changes.
     pub fn add_change(&mut self, log: LogId, seq: Seq, index: u16, count: u16) {
         // The last change also covers the unused points up to the header, so that the ranges can coalesce.
-        let end = if index + 1 == count { POINTS - 1 } else { u64::from(index) + 1 };
+        let end = if index + 1 == count {
+            POINTS - 1
+        } else {
+            u64::from(index) + 1
+        };
         self.insert(log, point(seq.0, index.into()), point(seq.0, end));
     }
 
@@ -123,13 +147,15 @@ impl Pruned {
     /// Returns whether the entries `first..=last` are fully pruned, except possibly the header of `last`.
     #[must_use]
     pub fn has_changes(&self, log: LogId, first: u64, last: u64) -> bool {
-        self.range_containing(log, point(first, 0)).is_some_and(|(_, to)| to >= point(last, POINTS - 1))
+        self.range_containing(log, point(first, 0))
+            .is_some_and(|(_, to)| to >= point(last, POINTS - 1))
     }
 
     /// Returns whether a change is pruned.
     #[must_use]
     pub fn has_change(&self, log: LogId, seq: Seq, index: u16) -> bool {
-        self.range_containing(log, point(seq.0, index.into())).is_some()
+        self.range_containing(log, point(seq.0, index.into()))
+            .is_some()
     }
 
     /// Returns whether an entry is fully pruned.
@@ -141,13 +167,16 @@ impl Pruned {
     /// Returns the first sequence number at or after `seq` whose entry is not fully pruned.
     #[must_use]
     pub fn next_kept(&self, log: LogId, seq: u64) -> u64 {
-        self.range_containing(log, point(seq, 0)).map_or(seq, |(_, to)| to / POINTS)
+        self.range_containing(log, point(seq, 0))
+            .map_or(seq, |(_, to)| to / POINTS)
     }
 
     /// Returns the first sequence number at or after `seq` whose entry is at least partly pruned.
     #[must_use]
     pub fn next_touched(&self, log: LogId, seq: u64) -> Option<u64> {
-        self.ranges_from(log, seq).next().map(|(from, _)| seq.max(from / POINTS))
+        self.ranges_from(log, seq)
+            .next()
+            .map(|(from, _)| seq.max(from / POINTS))
     }
 
     /// Returns the ranges of entries within `range` that are not fully pruned.
@@ -155,9 +184,13 @@ impl Pruned {
     pub fn kept(&self, log: LogId, range: SeqRange) -> Vec<SeqRange> {
         let SeqRange { mut from, to } = range;
         let mut kept = Vec::new();
-        let gone = self.ranges_from(log, from).map(|(from, to)| (from.div_ceil(POINTS), to / POINTS));
-        for (begin, end) in
-            gone.take_while(|(begin, _)| *begin < to).filter(|(begin, end)| begin < end).chain([(to, to)])
+        let gone = self
+            .ranges_from(log, from)
+            .map(|(from, to)| (from.div_ceil(POINTS), to / POINTS));
+        for (begin, end) in gone
+            .take_while(|(begin, _)| *begin < to)
+            .filter(|(begin, end)| begin < end)
+            .chain([(to, to)])
         {
             kept.extend((from < begin).then_some(SeqRange::new(from, begin)));
             from = end;

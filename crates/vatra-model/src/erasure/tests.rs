@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::charter::{
-    Charter, CharterEpoch, CharterMember, MemberRole, OwnRevocation, Retention, Revocation, SealingPublicKey,
-    SignedEpoch, Writer,
+    Charter, CharterEpoch, CharterMember, MemberRole, OwnRevocation, Retention, Revocation,
+    SealingPublicKey, SignedEpoch, Writer,
 };
 use crate::entry::EntryDraft;
 use crate::{Class, Hlc, NodeKey, Realm};
@@ -40,7 +40,10 @@ fn charter(epochs: u64) -> Charter {
             revocations: vec![],
             cuts: vec![],
             groups: BTreeMap::new(),
-            retention: (epoch == 2).then_some(Retention { seconds: 60, waived: vec![] }),
+            retention: (epoch == 2).then_some(Retention {
+                seconds: 60,
+                waived: vec![],
+            }),
             quota: Default::default(),
             grace_seconds: (epoch == 3).then_some(5),
         };
@@ -48,14 +51,25 @@ fn charter(epochs: u64) -> Charter {
         signed.sign(&secret(0));
         signed
     };
-    let mut charter = Charter::from_first_epoch(signed(1, [0; 32])).expect("signed by the only member");
-    (2..=epochs).for_each(|epoch| charter.extend(signed(epoch, charter.hash())).expect("signed by the only member"));
+    let mut charter =
+        Charter::from_first_epoch(signed(1, [0; 32])).expect("signed by the only member");
+    (2..=epochs).for_each(|epoch| {
+        charter
+            .extend(signed(epoch, charter.hash()))
+            .expect("signed by the only member")
+    });
     charter
 }
 
 fn revoke(charter: &mut Charter, key: NodeKey) {
-    let revocation = Revocation { name: String::new(), only_of: None, key, cut: Default::default() };
-    let own = OwnRevocation::sign(charter.founding_hash(), ua(), revocation, &secret(0)).expect("valid revocation");
+    let revocation = Revocation {
+        name: String::new(),
+        only_of: None,
+        key,
+        cut: Default::default(),
+    };
+    let own = OwnRevocation::sign(charter.founding_hash(), ua(), revocation, &secret(0))
+        .expect("valid revocation");
     charter.revoke(own).expect("signed by the root key");
 }
 
@@ -84,40 +98,80 @@ fn apply(
     charter: &Charter,
 ) -> (ChangeId, Option<InvalidStatement>) {
     let entry = entry(node, seq, statement.encode());
-    let (_, invalid) =
-        ledger.apply_entry(Writer { member: ua(), key: secret(node).node_key(), term: 0 }, &entry, charter);
+    let (_, invalid) = ledger.apply_entry(
+        Writer {
+            member: ua(),
+            key: secret(node).node_key(),
+            term: 0,
+        },
+        &entry,
+        charter,
+    );
     (ChangeId::derive(&entry.hash(), 0), invalid.first().copied())
 }
 
 fn change(seq: u64) -> ChangeRef {
-    ChangeRef { log: TARGET, seq: Seq(seq), index: 0, id: ChangeId([7; 16]), key: None }
+    ChangeRef {
+        log: TARGET,
+        seq: Seq(seq),
+        index: 0,
+        id: ChangeId([7; 16]),
+        key: None,
+    }
 }
 
 fn erase(seqs: std::ops::Range<u64>) -> Statement {
-    Statement::Erase { reason: "why".into(), changes: seqs.map(|seq| (change(seq), RecordId([3; 16]))).collect() }
+    Statement::Erase {
+        reason: "why".into(),
+        changes: seqs.map(|seq| (change(seq), RecordId([3; 16]))).collect(),
+    }
 }
 
 fn checkpoint(epoch: u64, log: LogId, seq: u64) -> Statement {
-    Statement::Checkpoint { epoch, ranges: vec![(log, 512 * seq, 512 * (seq + 1))] }
+    Statement::Checkpoint {
+        epoch,
+        ranges: vec![(log, 512 * seq, 512 * (seq + 1))],
+    }
 }
 
 #[test]
 fn grace_period_survives_charter_encoding() {
     let decoded = Charter::decode(&charter(3).encode()).expect("valid charter");
-    assert_eq!((decoded.current().grace_ms(), charter(2).current().grace_ms()), (5_000, 604_800_000));
+    assert_eq!(
+        (
+            decoded.current().grace_ms(),
+            charter(2).current().grace_ms()
+        ),
+        (5_000, 604_800_000)
+    );
 }
 
 #[test]
 fn checkpoint_needs_known_epoch_with_retention() {
     let mut ledger = ErasureLedger::default();
     let mut verdict = |seq, statement| apply(&mut ledger, 1, seq, &statement, &charter(1)).1;
-    assert_eq!(verdict(1, checkpoint(1, TARGET, 1)), Some(InvalidStatement::NoRetention));
-    assert_eq!(verdict(2, checkpoint(2, TARGET, 2)), Some(InvalidStatement::UnknownEpoch));
-    assert_eq!(verdict(3, checkpoint(3, TARGET, 3)), Some(InvalidStatement::UnknownEpoch));
-    assert_eq!(verdict(4, checkpoint(2, LogId([1; 16]), 4)), Some(InvalidStatement::Malformed));
+    assert_eq!(
+        verdict(1, checkpoint(1, TARGET, 1)),
+        Some(InvalidStatement::NoRetention)
+    );
+    assert_eq!(
+        verdict(2, checkpoint(2, TARGET, 2)),
+        Some(InvalidStatement::UnknownEpoch)
+    );
+    assert_eq!(
+        verdict(3, checkpoint(3, TARGET, 3)),
+        Some(InvalidStatement::UnknownEpoch)
+    );
+    assert_eq!(
+        verdict(4, checkpoint(2, LogId([1; 16]), 4)),
+        Some(InvalidStatement::Malformed)
+    );
     assert!(ledger.for_member(ua()).pruned.is_empty());
     assert!(ledger.apply_charter(&charter(3)));
-    assert_eq!([1, 2, 3].map(|seq| ledger.for_member(ua()).contains(&change(seq))), [false, true, false]);
+    assert_eq!(
+        [1, 2, 3].map(|seq| ledger.for_member(ua()).contains(&change(seq))),
+        [false, true, false]
+    );
 }
 
 #[test]
@@ -130,30 +184,48 @@ fn immediate_deletion_needs_root_key_and_covers_only_named_erasures() {
         signature: authorise_deletion(charter.founding_hash(), ua(), &[signed], &secret(key)),
     };
     for (seq, forged) in [(3, delete(other, other, 1)), (4, delete(other, named, 0))] {
-        assert_eq!(apply(&mut ledger, 1, seq, &forged, &charter).1, Some(InvalidStatement::Unauthorised));
+        assert_eq!(
+            apply(&mut ledger, 1, seq, &forged, &charter).1,
+            Some(InvalidStatement::Unauthorised)
+        );
     }
     // The authorisation overtakes its erasure.
     apply(&mut ledger, 1, 5, &delete(named, named, 0), &charter);
     apply(&mut ledger, 1, 1, &erase(1..2), &charter);
-    assert_eq!([1, 2].map(|seq| ledger.deleted(ua()).contains(&change(seq))), [true, false]);
+    assert_eq!(
+        [1, 2].map(|seq| ledger.deleted(ua()).contains(&change(seq))),
+        [true, false]
+    );
 }
 
 #[test]
 fn limits_apply_per_key_and_are_released_by_revocation() {
     let (mut ledger, mut charter) = (ErasureLedger::default(), charter(1));
     let fill = |ledger: &mut ErasureLedger, node| {
-        (1..=33).map(|seq| apply(ledger, node, seq, &erase(0..512), &self::charter(1)).1).last().flatten()
+        (1..=33)
+            .map(|seq| apply(ledger, node, seq, &erase(0..512), &self::charter(1)).1)
+            .last()
+            .flatten()
     };
     assert_eq!(fill(&mut ledger, 1), Some(InvalidStatement::Limit));
-    assert!(!ledger.may_erase(ua(), secret(1).node_key(), 1) && ledger.may_erase(ua(), secret(5).node_key(), 1));
+    assert!(
+        !ledger.may_erase(ua(), secret(1).node_key(), 1)
+            && ledger.may_erase(ua(), secret(5).node_key(), 1)
+    );
     for node in 2..=4 {
         fill(&mut ledger, node);
     }
-    assert_eq!(apply(&mut ledger, 5, 1, &erase(600..601), &charter).1, Some(InvalidStatement::Limit));
+    assert_eq!(
+        apply(&mut ledger, 5, 1, &erase(600..601), &charter).1,
+        Some(InvalidStatement::Limit)
+    );
 
     (1..=4).for_each(|node| revoke(&mut charter, secret(node).node_key()));
     ledger.apply_charter(&charter);
-    assert_eq!(Vec::from_iter(ledger.for_member(ua()).erased.keys().copied()), [change(600)]);
+    assert_eq!(
+        Vec::from_iter(ledger.for_member(ua()).erased.keys().copied()),
+        [change(600)]
+    );
     assert!(ledger.may_erase(ua(), secret(5).node_key(), 12_000));
 }
 
@@ -161,7 +233,13 @@ fn limits_apply_per_key_and_are_released_by_revocation() {
 fn pruned_statement_stays_in_effect_until_its_deletion() {
     let (mut ledger, charter) = (ErasureLedger::default(), charter(2));
     apply(&mut ledger, 1, 1, &erase(1..2), &charter);
-    let (id, _) = apply(&mut ledger, 2, 1, &checkpoint(2, LogId([1; 16]), 1), &charter);
+    let (id, _) = apply(
+        &mut ledger,
+        2,
+        1,
+        &checkpoint(2, LogId([1; 16]), 1),
+        &charter,
+    );
     assert!(ledger.for_member(ua()).contains(&change(1)));
     ledger.update(&BTreeSet::from([id]), &BTreeSet::new());
     apply(&mut ledger, 1, 1, &erase(1..2), &charter);

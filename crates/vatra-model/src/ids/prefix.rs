@@ -60,26 +60,36 @@ impl FromStr for RecordPrefix {
             && text.bytes().all(|digit| digit.is_ascii_hexdigit());
         let prefix = if is_hex {
             let value = u128::from_str_radix(text, 16).ok();
-            value.map(|value| RecordPrefix { value, digits: text.len() })
+            value.map(|value| RecordPrefix {
+                value,
+                digits: text.len(),
+            })
         } else {
             code_bits(text).map(|value| RecordPrefix { value, digits: 10 })
         };
-        prefix.ok_or_else(|| ParsePrefixError { found: truncated(text) })
+        prefix.ok_or_else(|| ParsePrefixError {
+            found: truncated(text),
+        })
     }
 }
 
 /// Decodes the 40 bits of a reference code. Ignores case, and reads `O` as 0 and `I` or `L` as 1.
 fn code_bits(text: &str) -> Option<u128> {
-    let (first, second) = text.split_once('-').filter(|(first, _)| text.len() == CODE_CHARS && first.len() == 4)?;
-    first.bytes().chain(second.bytes()).try_fold(0, |bits, character| {
-        let character = match character.to_ascii_uppercase() {
-            b'O' => b'0',
-            b'I' | b'L' => b'1',
-            other => other,
-        };
-        let digit = CODE_DIGITS.iter().position(|digit| *digit == character)?;
-        Some((bits << 5) | digit as u128)
-    })
+    let (first, second) = text
+        .split_once('-')
+        .filter(|(first, _)| text.len() == CODE_CHARS && first.len() == 4)?;
+    first
+        .bytes()
+        .chain(second.bytes())
+        .try_fold(0, |bits, character| {
+            let character = match character.to_ascii_uppercase() {
+                b'O' => b'0',
+                b'I' | b'L' => b'1',
+                other => other,
+            };
+            let digit = CODE_DIGITS.iter().position(|digit| *digit == character)?;
+            Some((bits << 5) | digit as u128)
+        })
 }
 
 impl RecordId {
@@ -88,8 +98,13 @@ impl RecordId {
     #[must_use]
     pub fn code(&self) -> String {
         let bits = u128::from_be_bytes(self.0) >> 88;
-        let digit = |index: usize| char::from(CODE_DIGITS[(bits >> (35 - 5 * index)) as usize & 31]);
-        (0..4).map(digit).chain(['-']).chain((4..8).map(digit)).collect()
+        let digit =
+            |index: usize| char::from(CODE_DIGITS[(bits >> (35 - 5 * index)) as usize & 31]);
+        (0..4)
+            .map(digit)
+            .chain(['-'])
+            .chain((4..8).map(digit))
+            .collect()
     }
 }
 
@@ -116,8 +131,17 @@ mod tests {
 
     #[test]
     fn invalid_prefixes_are_rejected() {
-        for bad in ["", "1234567", "+1234567", "1234567g", "108MSBXH", "108M-SBX", "108M-SBXU", "108-MSBXH", "їїїї-"]
-        {
+        for bad in [
+            "",
+            "1234567",
+            "+1234567",
+            "1234567g",
+            "108MSBXH",
+            "108M-SBX",
+            "108M-SBXU",
+            "108-MSBXH",
+            "їїїї-",
+        ] {
             assert!(bad.parse::<RecordPrefix>().is_err(), "{bad:?}");
         }
         assert!("0".repeat(33).parse::<RecordPrefix>().is_err());

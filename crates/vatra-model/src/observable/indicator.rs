@@ -30,28 +30,40 @@ impl Shape {
     /// Looks up a type name, ignoring case, spaces, hyphens and underscores.
     fn of(name: &str) -> Option<Shape> {
         let (mut folded, mut length) = ([0; TYPE_BYTES_MAX], 0);
-        for byte in name.bytes().filter(|byte| !matches!(byte, b' ' | b'-' | b'_')) {
+        for byte in name
+            .bytes()
+            .filter(|byte| !matches!(byte, b' ' | b'-' | b'_'))
+        {
             *folded.get_mut(length)? = byte.to_ascii_lowercase();
             length += 1;
         }
         Some(match &folded[..length] {
-            b"ip" | b"ipaddr" | b"ipaddress" | b"ipdst" | b"ipv4" | b"ipv4addr" | b"ipv4address" | b"ipv6"
-            | b"ipv6addr" | b"ipv6address" | b"cidr" | b"network" | b"subnet" => Shape::Plain(ValueType::Ip),
-            b"domain" | b"domainname" | b"fqdn" | b"host" | b"hostname" => Shape::Plain(ValueType::Domain),
+            b"ip" | b"ipaddr" | b"ipaddress" | b"ipdst" | b"ipv4" | b"ipv4addr"
+            | b"ipv4address" | b"ipv6" | b"ipv6addr" | b"ipv6address" | b"cidr" | b"network"
+            | b"subnet" => Shape::Plain(ValueType::Ip),
+            b"domain" | b"domainname" | b"fqdn" | b"host" | b"hostname" => {
+                Shape::Plain(ValueType::Domain)
+            }
             b"url" => Shape::Plain(ValueType::Url),
             b"email" | b"emailaddr" | b"emailaddress" => Shape::Plain(ValueType::Email),
             b"filename" => Shape::Plain(ValueType::FileName),
             b"ipsrc" => Shape::Role("ip-src", ValueType::Ip),
             b"emailsrc" => Shape::Role("email-src", ValueType::Email),
             b"emaildst" => Shape::Role("email-dst", ValueType::Email),
-            b"ipdst|port" | b"ip|port" | b"ip:port" => Shape::Endpoint("ip-dst|port", ValueType::Ip),
+            b"ipdst|port" | b"ip|port" | b"ip:port" => {
+                Shape::Endpoint("ip-dst|port", ValueType::Ip)
+            }
             b"ipsrc|port" => Shape::Endpoint("ip-src|port", ValueType::Ip),
-            b"hostname|port" | b"domain|port" => Shape::Endpoint("hostname|port", ValueType::Domain),
+            b"hostname|port" | b"domain|port" => {
+                Shape::Endpoint("hostname|port", ValueType::Domain)
+            }
             b"domain|ip" => Shape::Resolution,
             other => match other.strip_prefix(b"filename|") {
                 Some(hash) => Shape::NamedFile(algorithm(hash)?),
                 None => {
-                    let bare = other.strip_prefix(b"filehash").or(other.strip_suffix(b"hash"));
+                    let bare = other
+                        .strip_prefix(b"filehash")
+                        .or(other.strip_suffix(b"hash"));
                     Shape::Plain(ValueType::Hash(algorithm(bare.unwrap_or(other))?))
                 }
             },
@@ -76,7 +88,9 @@ impl Shape {
             Some((first.parse(left)?, Some(second.parse(right)?), None))
         };
         match self {
-            Shape::Plain(expected) | Shape::Role(_, expected) => Some((expected.parse(text)?, None, None)),
+            Shape::Plain(expected) | Shape::Role(_, expected) => {
+                Some((expected.parse(text)?, None, None))
+            }
             Shape::Endpoint(_, expected) => {
                 let (host, port) = endpoint(text)?;
                 (host.value_type() == expected).then_some((host, None, Some(port)))
@@ -110,7 +124,9 @@ impl Shape {
             ValueType::Domain => "a domain name".to_owned(),
             ValueType::Url => "a URL".to_owned(),
             ValueType::Email => "an e-mail address".to_owned(),
-            ValueType::Hash(algorithm) => format!("a hash of {} hexadecimal digits", algorithm.digits()),
+            ValueType::Hash(algorithm) => {
+                format!("a hash of {} hexadecimal digits", algorithm.digits())
+            }
             ValueType::FileName => "a file name".to_owned(),
         };
         match self {
@@ -123,8 +139,11 @@ impl Shape {
 }
 
 fn algorithm(folded: &[u8]) -> Option<HashAlgorithm> {
-    let letters = |algorithm: HashAlgorithm| algorithm.as_str().bytes().filter(|byte| *byte != b'-');
-    HashAlgorithm::ALL.into_iter().find(|algorithm| letters(*algorithm).eq(folded.iter().copied()))
+    let letters =
+        |algorithm: HashAlgorithm| algorithm.as_str().bytes().filter(|byte| *byte != b'-');
+    HashAlgorithm::ALL
+        .into_iter()
+        .find(|algorithm| letters(*algorithm).eq(folded.iter().copied()))
 }
 
 /// Parses `host|port` or `host:port`.
@@ -132,7 +151,10 @@ fn algorithm(folded: &[u8]) -> Option<HashAlgorithm> {
 pub fn endpoint(text: &str) -> Option<(Observable, u16)> {
     let text = refang(text.trim());
     // Without brackets, the last group of an IPv6 address would be taken for a port.
-    let with_colon = || text.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':'));
+    let with_colon = || {
+        text.rsplit_once(':')
+            .filter(|(host, _)| host.ends_with(']') || !host.contains(':'))
+    };
     let (name, port) = text.rsplit_once('|').or_else(with_colon)?;
     Some((host(name)?, port.parse().ok()?))
 }
@@ -158,8 +180,12 @@ impl Indicator {
     /// Parses `value`, which gives two results for a composite type such as `domain|ip`, and none if it is invalid or
     /// of an unknown type.
     pub fn typed_values(&self) -> impl Iterator<Item = Observable> + use<> {
-        let parsed = Shape::of(&self.kind).zip(self.value.as_deref()).and_then(|(shape, text)| shape.parse(text));
-        parsed.into_iter().flat_map(|(first, second, _)| std::iter::once(first).chain(second))
+        let parsed = Shape::of(&self.kind)
+            .zip(self.value.as_deref())
+            .and_then(|(shape, text)| shape.parse(text));
+        parsed
+            .into_iter()
+            .flat_map(|(first, second, _)| std::iter::once(first).chain(second))
     }
 
     /// Refangs and normalises the value, makes the type canonical, and derives a missing type or id.
@@ -173,26 +199,40 @@ impl Indicator {
         if let Some(text) = &self.value {
             check::text("value", text, PATTERN_BYTES_MAX)?;
             let invalid = |expected: &str, remedy: &str| {
-                DraftError::new("value", format!("is not {expected}: {:?}", check::truncated(text)), remedy)
+                DraftError::new(
+                    "value",
+                    format!("is not {expected}: {:?}", check::truncated(text)),
+                    remedy,
+                )
             };
             let shape = match self.kind.as_str() {
                 "" => Some(Shape::detect(text).ok_or_else(|| {
-                    invalid("a valid address, domain name, URL or hash", "correct the value, or specify its type")
+                    invalid(
+                        "a valid address, domain name, URL or hash",
+                        "correct the value, or specify its type",
+                    )
                 })?),
                 name => Shape::of(name),
             };
             if let Some(shape) = shape {
                 let normal = shape.normalize(text);
-                let (kind, value) =
-                    normal.ok_or_else(|| invalid(&shape.describe(), "correct the value or its type"))?;
+                let (kind, value) = normal
+                    .ok_or_else(|| invalid(&shape.describe(), "correct the value or its type"))?;
                 (self.kind, self.value) = (kind, Some(value));
             }
         } else if self.kind.is_empty() {
             self.kind = "stix".to_owned();
         }
         if self.iid.is_empty() {
-            let content = self.value.as_deref().or(self.pattern.as_deref()).unwrap_or_default();
-            let hash = digest16("vatra indicator v1", &[self.kind.as_bytes(), &[0], content.as_bytes()]);
+            let content = self
+                .value
+                .as_deref()
+                .or(self.pattern.as_deref())
+                .unwrap_or_default();
+            let hash = digest16(
+                "vatra indicator v1",
+                &[self.kind.as_bytes(), &[0], content.as_bytes()],
+            );
             self.iid = hex::encode(&hash[..8]);
         }
         Ok(())
@@ -213,16 +253,31 @@ pub(crate) fn normalize_all(indicators: &mut Vec<Indicator>, may_be_stored: bool
         {
             return Err(error.within(&field()));
         }
-        let first = if has_id { index } else { *derived.entry(indicators[index].iid.clone()).or_insert(index) };
+        let first = if has_id {
+            index
+        } else {
+            *derived
+                .entry(indicators[index].iid.clone())
+                .or_insert(index)
+        };
         if first != index {
             if indicators[first] != indicators[index] {
-                let problem = format!("is a duplicate of indicators[{first}] with different details");
-                return Err(DraftError::new(field(), problem, "remove one of them, or give each an iid"));
+                let problem =
+                    format!("is a duplicate of indicators[{first}] with different details");
+                return Err(DraftError::new(
+                    field(),
+                    problem,
+                    "remove one of them, or give each an iid",
+                ));
             }
             duplicates.push(index);
         }
     }
     let mut indexes = 0..;
-    indicators.retain(|_| indexes.next().is_some_and(|index| duplicates.binary_search(&index).is_err()));
+    indicators.retain(|_| {
+        indexes
+            .next()
+            .is_some_and(|index| duplicates.binary_search(&index).is_err())
+    });
     Ok(())
 }

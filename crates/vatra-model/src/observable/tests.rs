@@ -22,7 +22,9 @@ fn view(fields: &Value) -> AlertView {
         "issued_at": "2026-01-15T06:30:00.000Z", "modified_at": "2026-01-15T06:30:00.000000Z",
         "cancel_disputed": false, "newer_than_node": false, "version": [],
     });
-    view.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    view.as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
     serde_json::from_value(view).unwrap()
 }
 
@@ -30,12 +32,37 @@ fn view(fields: &Value) -> AlertView {
 fn values_are_refanged_and_types_are_canonical() {
     for (given, text, kind, value) in [
         ("domain", "bad[.]example", "domain", "bad.example"),
-        ("FQDN", " *.Padded(dot)Example.\u{200b}", "domain", "padded.example"),
-        ("hostname", "straße.example", "domain", "xn--strae-oqa.example"),
+        (
+            "FQDN",
+            " *.Padded(dot)Example.\u{200b}",
+            "domain",
+            "padded.example",
+        ),
+        (
+            "hostname",
+            "straße.example",
+            "domain",
+            "xn--strae-oqa.example",
+        ),
         ("", "приклад.укр", "domain", "xn--80aikifvh.xn--j1amh"),
-        ("", "login-dot-shop.example.com", "domain", "login-dot-shop.example.com"),
-        ("url", "hXXps[://]Bad[.]example.:443/Login[.]php", "url", "https://bad.example/Login.php"),
-        ("", "bad.example:8080/a?b=http://c", "url", "http://bad.example:8080/a?b=http://c"),
+        (
+            "",
+            "login-dot-shop.example.com",
+            "domain",
+            "login-dot-shop.example.com",
+        ),
+        (
+            "url",
+            "hXXps[://]Bad[.]example.:443/Login[.]php",
+            "url",
+            "https://bad.example/Login.php",
+        ),
+        (
+            "",
+            "bad.example:8080/a?b=http://c",
+            "url",
+            "http://bad.example:8080/a?b=http://c",
+        ),
         ("", "tcp://Bad.Example:1", "url", "tcp://bad.example:1"),
         ("ip-dst", "203.0.113[.]9", "ipv4-addr", "203.0.113.9"),
         ("ip", "2001:DB8[:]0::1/128", "ipv6-addr", "2001:db8::1"),
@@ -43,17 +70,44 @@ fn values_are_refanged_and_types_are_canonical() {
         ("", "::ffff:203.0.113.9/120", "ipv4-addr", "203.0.113.0/24"),
         ("ip-src", "::ffff:203.0.113.9", "ip-src", "203.0.113.9"),
         ("", "[2001:db8::1]:443", "ip-dst|port", "2001:db8::1|443"),
-        ("domain|ip", "Bad[.]example|203.0.113[.]9", "domain|ip", "bad.example|203.0.113.9"),
-        ("email-addr", "Boss[at]Bad[.]example", "email", "boss@bad.example"),
+        (
+            "domain|ip",
+            "Bad[.]example|203.0.113[.]9",
+            "domain|ip",
+            "bad.example|203.0.113.9",
+        ),
+        (
+            "email-addr",
+            "Boss[at]Bad[.]example",
+            "email",
+            "boss@bad.example",
+        ),
         ("SHA-256", &"AB".repeat(32), "sha256", &"ab".repeat(32)),
         ("", MD5, "md5", MD5),
-        ("filename|MD5", &format!("a|b.exe|{MD5}"), "filename|md5", &format!("a|b.exe|{MD5}")),
-        ("file-name", " photo(at)home.jpg", "filename", "photo(at)home.jpg"),
+        (
+            "filename|MD5",
+            &format!("a|b.exe|{MD5}"),
+            "filename|md5",
+            &format!("a|b.exe|{MD5}"),
+        ),
+        (
+            "file-name",
+            " photo(at)home.jpg",
+            "filename",
+            "photo(at)home.jpg",
+        ),
         ("Mutex", " Global[.]x ", "Mutex", " Global[.]x "),
     ] {
-        let item = if given.is_empty() { json!({"value": text}) } else { json!({"type": given, "value": text}) };
+        let item = if given.is_empty() {
+            json!({"value": text})
+        } else {
+            json!({"type": given, "value": text})
+        };
         let normal = publish(json!([item])).unwrap();
-        assert_eq!((normal[0].kind.as_str(), normal[0].value.as_deref()), (kind, Some(value)));
+        assert_eq!(
+            (normal[0].kind.as_str(), normal[0].value.as_deref()),
+            (kind, Some(value))
+        );
         assert_eq!(publish(json!(normal)).unwrap(), normal);
     }
 }
@@ -76,20 +130,48 @@ fn invalid_value_is_named() {
         ("filename", " "),
     ] {
         let error = publish(json!([{"value": MD5}, {"type": kind, "value": value}])).unwrap_err();
-        assert!(error.field == "indicators[1].value" && error.problem.contains(value), "{error}");
+        assert!(
+            error.field == "indicators[1].value" && error.problem.contains(value),
+            "{error}"
+        );
         let patch = json!({"indicators": {"add": [{"iid": "a", "type": kind, "value": value}]}});
-        assert_eq!(AlertPatch::from_json(patch.to_string().as_bytes()).unwrap_err().field, "indicators[0].value");
+        assert_eq!(
+            AlertPatch::from_json(patch.to_string().as_bytes())
+                .unwrap_err()
+                .field,
+            "indicators[0].value"
+        );
     }
-    for value in ["203.0.113.999", "203.0.113.0/33", "invoice.exe", "12:30:45", ""] {
-        assert_eq!(publish(json!([{"value": value}])).unwrap_err().field, "indicators[0].value", "{value}");
+    for value in [
+        "203.0.113.999",
+        "203.0.113.0/33",
+        "invoice.exe",
+        "12:30:45",
+        "",
+    ] {
+        assert_eq!(
+            publish(json!([{"value": value}])).unwrap_err().field,
+            "indicators[0].value",
+            "{value}"
+        );
     }
-    assert_eq!(publish(json!([{"iid": "", "value": MD5}])).unwrap_err().field, "indicators[0].iid");
+    assert_eq!(
+        publish(json!([{"iid": "", "value": MD5}]))
+            .unwrap_err()
+            .field,
+        "indicators[0].iid"
+    );
 }
 
 #[test]
 fn derived_ids_are_stable_and_collapse_exact_duplicates() {
-    let items = publish(json!([{"value": "bad[.]example"}, {"value": MD5}, {"type": "fqdn", "value": "BAD.example"}]));
-    assert_eq!(items, publish(json!([{"value": "bad.example"}, {"value": MD5}])));
+    let items = publish(
+        json!([{"value": "bad[.]example"}, {"value": MD5}, {"type": "fqdn", "value": "BAD.example"}]),
+    );
+    assert_eq!(
+        items,
+        publish(json!([{"value": "bad.example"}, {"value": MD5}]))
+    );
     assert_eq!(items.unwrap().len(), 2);
     let error = publish(json!([{"value": MD5}, {"value": MD5, "to_ids": false}])).unwrap_err();
     assert_eq!(error.field, "indicators[1]");
@@ -102,12 +184,20 @@ fn stored_invalid_value_stays_visible_and_editable() {
     assert!(read_element::<Indicator>(r#"{"value":"bad.example"}"#).is_none());
     let alert = view(&json!({"indicators": [stored]}));
     assert!(AlertDraft::from_view(alert.clone()).check().is_ok());
-    let replace =
-        |list: Value| AlertPatch::from_json(json!({"indicators": list}).to_string().as_bytes())?.into_ops(&alert);
+    let replace = |list: Value| {
+        AlertPatch::from_json(json!({"indicators": list}).to_string().as_bytes())?.into_ops(&alert)
+    };
     assert_eq!(replace(json!([stored, {"value": MD5}])).unwrap().len(), 1);
     let new = json!({"iid": "b", "type": "ipv4-addr", "value": "203.0.113.999"});
-    assert_eq!(replace(json!([stored, new])).unwrap_err().field, "indicators[1].value");
-    assert!(AlertDraft::from_view(alert).into_create("UA".parse::<MemberCode>().unwrap(), [0; 16]).is_ok());
+    assert_eq!(
+        replace(json!([stored, new])).unwrap_err().field,
+        "indicators[1].value"
+    );
+    assert!(
+        AlertDraft::from_view(alert)
+            .into_create("UA".parse::<MemberCode>().unwrap(), [0; 16])
+            .is_ok()
+    );
 }
 
 #[test]
@@ -118,17 +208,39 @@ fn indicator_is_actionable_only_if_every_condition_holds() {
         view(&alert).is_actionable(&indicator, WallMs::parse(now).unwrap(), for_exercise)
     };
     let exercise = json!({"exercise": crate::exercise::Exercise::from_name("X").unwrap()});
-    assert!(is_actionable(json!({}), json!({}), false) && is_actionable(exercise.clone(), json!({}), true));
+    assert!(
+        is_actionable(json!({}), json!({}), false)
+            && is_actionable(exercise.clone(), json!({}), true)
+    );
     assert!(!is_actionable(json!({}), json!({}), true));
     let open = json!({"expires": later, "handling": ["pap:green", "chatham-house"]});
-    assert!(is_actionable(open, json!({"valid_from": now, "valid_until": later, "last_seen": now}), false));
-    for indicator in [json!({"to_ids": false}), json!({"valid_from": later}), json!({"valid_until": now})] {
-        assert!(!is_actionable(json!({}), indicator.clone(), false), "{indicator}");
+    assert!(is_actionable(
+        open,
+        json!({"valid_from": now, "valid_until": later, "last_seen": now}),
+        false
+    ));
+    for indicator in [
+        json!({"to_ids": false}),
+        json!({"valid_from": later}),
+        json!({"valid_until": now}),
+    ] {
+        assert!(
+            !is_actionable(json!({}), indicator.clone(), false),
+            "{indicator}"
+        );
     }
-    let handling = ["no-automated-action", "pap:amber", "pap:red"].map(|word| json!({"handling": [word]}));
+    let handling =
+        ["no-automated-action", "pap:amber", "pap:red"].map(|word| json!({"handling": [word]}));
     let ended = ["resolved", "superseded", "cancelled"].map(|word| json!({"status": word}));
-    for alert in handling.into_iter().chain(ended).chain([json!({"expires": now}), exercise]) {
-        assert!(!is_actionable(alert.clone(), json!({"to_ids": true}), false), "{alert}");
+    for alert in handling
+        .into_iter()
+        .chain(ended)
+        .chain([json!({"expires": now}), exercise])
+    {
+        assert!(
+            !is_actionable(alert.clone(), json!({"to_ids": true}), false),
+            "{alert}"
+        );
     }
 }
 
@@ -138,7 +250,11 @@ fn value_text() -> impl Strategy<Value = String> {
         any::<IpAddr>().prop_map(|address| address.to_string()),
         (any::<IpAddr>(), 0..=32).prop_map(|(address, bits)| format!("{address}/{bits}")),
         name,
-        ("(https?|ftp|tcp)://(u:p@)?", name, "(:[0-9]{1,4})?(/[a-zA-Zї.,%]{0,6}){0,3}(\\?a=b\\.c)?")
+        (
+            "(https?|ftp|tcp)://(u:p@)?",
+            name,
+            "(:[0-9]{1,4})?(/[a-zA-Zї.,%]{0,6}){0,3}(\\?a=b\\.c)?"
+        )
             .prop_map(|(scheme, host, rest)| scheme + &host + &rest),
         ("[a-zA-Z+]{1,5}(\\.x)?@", name).prop_map(|(local, host)| local + &host),
         "[0-9a-fA-F]{40}",

@@ -45,9 +45,13 @@ pub fn read_element<T: Element>(json: &str) -> Option<(T, IsNewer)> {
     let (element, newer) = match serde_json::from_str::<T>(json) {
         Ok(element) => (element, IsNewer::No),
         Err(_) => {
-            let mut fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(json).ok()?;
+            let mut fields: serde_json::Map<String, serde_json::Value> =
+                serde_json::from_str(json).ok()?;
             fields.retain(|name, _| T::FIELDS.contains(&name.as_str()));
-            (serde_json::from_value(serde_json::Value::Object(fields)).ok()?, IsNewer::Yes)
+            (
+                serde_json::from_value(serde_json::Value::Object(fields)).ok()?,
+                IsNewer::Yes,
+            )
         }
     };
     element.check().ok()?;
@@ -97,7 +101,11 @@ impl Element for Reference {
 
     fn check(&self) -> CheckResult {
         if self.url.is_none() && self.id.is_none() {
-            return Err(DraftError::new("url", "is missing", "provide a url or an id for the reference"));
+            return Err(DraftError::new(
+                "url",
+                "is missing",
+                "provide a url or an id for the reference",
+            ));
         }
         check::optional(&self.source, |text| check::line("source", text))?;
         check::optional(&self.url, |text| check::url("url", text))?;
@@ -122,11 +130,20 @@ impl Keyed for Reference {
 #[serde(deny_unknown_fields)]
 pub struct Indicator {
     /// Identifier, unique within the alert.
-    #[serde(default, deserialize_with = "non_empty", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "non_empty",
+        skip_serializing_if = "String::is_empty"
+    )]
     #[schemars(with = "Id", !default, !skip_serializing_if)]
     pub iid: String,
     /// Type of the value, such as `domain`, `ipv4-addr` or `sha256`.
-    #[serde(rename = "type", default, deserialize_with = "non_empty", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        rename = "type",
+        default,
+        deserialize_with = "non_empty",
+        skip_serializing_if = "String::is_empty"
+    )]
     #[schemars(with = "Id", !default, !skip_serializing_if)]
     pub kind: String,
     /// Observable value. Required unless `pattern` is given.
@@ -166,7 +183,11 @@ pub struct Indicator {
 /// Deserialises a string for which the empty value stands for an omitted field.
 fn non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let text = String::deserialize(deserializer)?;
-    if text.is_empty() { Err(D::Error::custom("must not be empty")) } else { Ok(text) }
+    if text.is_empty() {
+        Err(D::Error::custom("must not be empty"))
+    } else {
+        Ok(text)
+    }
 }
 
 /// Schema of an [`Indicator`] in a draft or patch, where `iid` and `type` are optional.
@@ -205,10 +226,18 @@ impl Element for Indicator {
         check::id("iid", &self.iid)?;
         check::id("type", &self.kind)?;
         if self.value.is_none() && self.pattern.is_none() {
-            return Err(DraftError::new("value", "is missing", "provide a value or a pattern for the indicator"));
+            return Err(DraftError::new(
+                "value",
+                "is missing",
+                "provide a value or a pattern for the indicator",
+            ));
         }
-        check::optional(&self.value, |text| check::text("value", text, PATTERN_BYTES_MAX))?;
-        check::optional(&self.pattern, |text| check::text("pattern", text, PATTERN_BYTES_MAX))?;
+        check::optional(&self.value, |text| {
+            check::text("value", text, PATTERN_BYTES_MAX)
+        })?;
+        check::optional(&self.pattern, |text| {
+            check::text("pattern", text, PATTERN_BYTES_MAX)
+        })?;
         check::optional(&self.comment, |text| check::line("comment", text))?;
         check_time_order("last_seen", self.first_seen, self.last_seen)?;
         check_time_order("valid_until", self.valid_from, self.valid_until)
@@ -310,7 +339,11 @@ impl SourceState {
     #[must_use]
     pub fn in_ops(ops: &[Op]) -> Option<SourceState> {
         ops.iter().find_map(|op| match op {
-            Op::Add { set, value: Value::Text(json), .. } if set == "source_states" => Some(read_element(json)?.0),
+            Op::Add {
+                set,
+                value: Value::Text(json),
+                ..
+            } if set == "source_states" => Some(read_element(json)?.0),
             _ => None,
         })
     }
@@ -355,16 +388,25 @@ impl Translation {
     #[must_use]
     pub fn source_of(title: &str, body: Option<&str>) -> String {
         // A view adds the prefix to the title of an exercise.
-        let title = title.strip_prefix(crate::exercise::TITLE_PREFIX).unwrap_or(title);
+        let title = title
+            .strip_prefix(crate::exercise::TITLE_PREFIX)
+            .unwrap_or(title);
         hex::encode(
-            &Sha256::new().chain_update(title).chain_update("\n").chain_update(body.unwrap_or_default()).finalize()
-                [..8],
+            &Sha256::new()
+                .chain_update(title)
+                .chain_update("\n")
+                .chain_update(body.unwrap_or_default())
+                .finalize()[..8],
         )
     }
 
     /// Returns the translation as it is stored, bound to the text with the fingerprint `source` unless it names another.
     pub(crate) fn bound_to(self, source: &str) -> Translation {
-        Translation { source: self.source.or_else(|| Some(source.to_owned())), outdated: false, ..self }
+        Translation {
+            source: self.source.or_else(|| Some(source.to_owned())),
+            outdated: false,
+            ..self
+        }
     }
 }
 
@@ -379,7 +421,11 @@ impl Element for Translation {
 }
 
 /// Checks that `until` is not before `from`, if both are given.
-pub(crate) fn check_time_order(field: &str, from: Option<WallMs>, until: Option<WallMs>) -> CheckResult {
+pub(crate) fn check_time_order(
+    field: &str,
+    from: Option<WallMs>,
+    until: Option<WallMs>,
+) -> CheckResult {
     match (from, until) {
         (Some(from), Some(until)) if until < from => Err(DraftError::new(
             field,
@@ -397,8 +443,12 @@ mod tests {
     #[test]
     fn unknown_fields_are_dropped_and_flagged() {
         let json = r#"{"url":"https://a.example","mood":"good"}"#;
-        let (reference, newer) = read_element::<Reference>(json).expect("the known fields are valid");
-        assert_eq!((reference.key().as_str(), newer), ("https://a.example", IsNewer::Yes));
+        let (reference, newer) =
+            read_element::<Reference>(json).expect("the known fields are valid");
+        assert_eq!(
+            (reference.key().as_str(), newer),
+            ("https://a.example", IsNewer::Yes)
+        );
         assert_eq!(read_element::<Reference>(r#"{"source":"x"}"#), None);
         assert_eq!(read_element::<Reference>("[1]"), None);
     }
@@ -408,7 +458,12 @@ mod tests {
         fn assert_fields<T: Element>(json: &str) -> T {
             let element: T = serde_json::from_str(json).expect("a full element");
             let value = serde_json::to_value(&element).expect("serialises");
-            let names: Vec<&str> = value.as_object().expect("an object").keys().map(String::as_str).collect();
+            let names: Vec<&str> = value
+                .as_object()
+                .expect("an object")
+                .keys()
+                .map(String::as_str)
+                .collect();
             let mut fields = T::FIELDS.to_vec();
             fields.sort_unstable();
             assert_eq!(names, fields);
@@ -423,6 +478,8 @@ mod tests {
         assert_fields::<Attachment>(r#"{"sha256":"a","size":1,"mime":"b","name":"c"}"#);
         assert_fields::<TimelineEntry>(r#"{"at":"2026-01-01T00:00:00Z","author":"a","text":"b"}"#);
         assert_fields::<Translation>(r#"{"title":"a","body":"b","source":"c","outdated":true}"#);
-        assert_fields::<SourceState>(r#"{"hash":"a","number":1,"modified_at":"2026-01-01T00:00:00Z"}"#);
+        assert_fields::<SourceState>(
+            r#"{"hash":"a","number":1,"modified_at":"2026-01-01T00:00:00Z"}"#,
+        );
     }
 }

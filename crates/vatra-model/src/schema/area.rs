@@ -59,10 +59,17 @@ impl Keyed for Area {
 /// Fails unless the code has two letters, a hyphen, and one to three letters or digits, in upper case.
 pub fn check_code(text: &str) -> CheckResult {
     let is_valid = text.split_once('-').is_some_and(|(country, part)| {
-        let is_plain = part.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
+        let is_plain = part
+            .bytes()
+            .all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
         check::country("", country).is_ok() && (1..=3).contains(&part.len()) && is_plain
     });
-    require(is_valid, text, "an ISO 3166-2 code", "use an upper-case code such as UA-63")
+    require(
+        is_valid,
+        text,
+        "an ISO 3166-2 code",
+        "use an upper-case code such as UA-63",
+    )
 }
 
 /// Validates a polygon.
@@ -72,7 +79,8 @@ pub fn check_code(text: &str) -> CheckResult {
 pub fn check_polygon(text: &str) -> CheckResult {
     check::text("", text, SHAPE_BYTES_MAX)?;
     let points: Option<Vec<_>> = text.split(' ').map(point).collect();
-    let is_valid = points.is_some_and(|points| points.len() >= 4 && points.first() == points.last());
+    let is_valid =
+        points.is_some_and(|points| points.len() >= 4 && points.first() == points.last());
     let remedy = "write four or more latitude,longitude points, separated by single spaces, and end with the first";
     require(is_valid, text, "a closed polygon", remedy)
 }
@@ -84,16 +92,26 @@ pub fn check_polygon(text: &str) -> CheckResult {
 pub fn check_circle(text: &str) -> CheckResult {
     check::text("", text, SHAPE_BYTES_MAX)?;
     let is_valid = text.split_once(' ').is_some_and(|(centre, radius)| {
-        point(centre).is_some() && decimal(radius).is_some_and(|km| (0.0..=RADIUS_KM_MAX).contains(&km))
+        point(centre).is_some()
+            && decimal(radius).is_some_and(|km| (0.0..=RADIUS_KM_MAX).contains(&km))
     });
-    require(is_valid, text, "a circle", "write latitude,longitude and the radius in kilometres, such as 50.0,36.2 15")
+    require(
+        is_valid,
+        text,
+        "a circle",
+        "write latitude,longitude and the radius in kilometres, such as 50.0,36.2 15",
+    )
 }
 
 fn require(is_valid: bool, text: &str, expected: &str, remedy: &str) -> CheckResult {
     if is_valid {
         return Ok(());
     }
-    Err(DraftError::new("", format!("is not {expected}: {:?}", check::truncated(text)), remedy))
+    Err(DraftError::new(
+        "",
+        format!("is not {expected}: {:?}", check::truncated(text)),
+        remedy,
+    ))
 }
 
 fn point(text: &str) -> Option<(f64, f64)> {
@@ -104,7 +122,10 @@ fn point(text: &str) -> Option<(f64, f64)> {
 
 /// Parses a number without an exponent. `f64` alone would also accept `NaN` and `inf`.
 fn decimal(text: &str) -> Option<f64> {
-    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.".contains(&byte)))
+    text.parse().ok().filter(|_| {
+        text.bytes()
+            .all(|byte| byte.is_ascii_digit() || b"+-.".contains(&byte))
+    })
 }
 
 #[cfg(test)]
@@ -128,7 +149,10 @@ mod tests {
             "description": "North", "codes": ["UA-63"], "polygons": ["50,36 50.2,36 50.2,-36.4 50.0,36.0"],
             "circles": ["-50,36 0.0"],
         });
-        assert_eq!(draft(&json!([valid])).map(|draft| json!(draft.areas)), Ok(json!([valid])));
+        assert_eq!(
+            draft(&json!([valid])).map(|draft| json!(draft.areas)),
+            Ok(json!([valid]))
+        );
         let long = format!("{}1,1", "1,1 ".repeat(SHAPE_BYTES_MAX / 4));
         for (field, value) in [
             ("codes", "UA"),
@@ -150,6 +174,9 @@ mod tests {
     #[test]
     fn draft_without_areas_does_not_hash_the_field() {
         let text = write_element(&draft(&json!([])).unwrap());
-        assert!(!text.contains("areas") && !text.contains("update_only"), "{text}");
+        assert!(
+            !text.contains("areas") && !text.contains("update_only"),
+            "{text}"
+        );
     }
 }

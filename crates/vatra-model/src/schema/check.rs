@@ -2,7 +2,9 @@
 
 use thiserror::Error;
 
-use crate::schema::{ELEMENTS_MAX, ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, URL_BYTES_MAX};
+use crate::schema::{
+    ELEMENTS_MAX, ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, URL_BYTES_MAX,
+};
 
 /// Validation error in a draft or patch. Nothing was written, and the client must correct the named field.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -19,8 +21,16 @@ pub struct DraftError {
 impl DraftError {
     /// Creates an error for `field`.
     #[must_use]
-    pub fn new(field: impl Into<String>, problem: impl Into<String>, remedy: impl Into<String>) -> DraftError {
-        DraftError { field: field.into(), problem: problem.into(), remedy: remedy.into() }
+    pub fn new(
+        field: impl Into<String>,
+        problem: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> DraftError {
+        DraftError {
+            field: field.into(),
+            problem: problem.into(),
+            remedy: remedy.into(),
+        }
     }
 
     /// Prefixes the field path with the path of the enclosing value.
@@ -45,8 +55,11 @@ pub(crate) fn truncated(text: &str) -> String {
 fn has_control(text: &str, layout_allowed: bool) -> bool {
     // Pre-filter on bytes: the C1 controls, U+0080 to U+009F, start with 0xC2 in UTF-8. Unlike `any`, `fold` does not
     // short-circuit, so the compiler can vectorise it.
-    text.bytes().fold(false, |found, byte| found | (byte < 0x20) | (byte == 0x7f) | (byte == 0xc2))
-        && text.chars().any(|c| c.is_control() && !(layout_allowed && matches!(c, '\n' | '\r' | '\t')))
+    text.bytes().fold(false, |found, byte| {
+        found | (byte < 0x20) | (byte == 0x7f) | (byte == 0xc2)
+    }) && text
+        .chars()
+        .any(|c| c.is_control() && !(layout_allowed && matches!(c, '\n' | '\r' | '\t')))
 }
 
 /// Validates a single line: not blank, no control characters, and at most [`LINE_CHARS_MAX`] characters.
@@ -55,13 +68,21 @@ pub fn line(field: &str, text: &str) -> CheckResult {
         return Err(DraftError::new(field, "is empty", "provide a value"));
     }
     // A character takes at least one byte, so short strings do not need to be counted.
-    let chars = if text.len() <= LINE_CHARS_MAX { 0 } else { text.chars().count() };
+    let chars = if text.len() <= LINE_CHARS_MAX {
+        0
+    } else {
+        text.chars().count()
+    };
     if chars > LINE_CHARS_MAX {
         let problem = format!("has {chars} characters, but the maximum is {LINE_CHARS_MAX}");
         return Err(DraftError::new(field, problem, "shorten it"));
     }
     if has_control(text, false) {
-        return Err(DraftError::new(field, "contains a line break or control character", "remove it"));
+        return Err(DraftError::new(
+            field,
+            "contains a line break or control character",
+            "remove it",
+        ));
     }
     Ok(())
 }
@@ -70,10 +91,18 @@ pub fn line(field: &str, text: &str) -> CheckResult {
 pub fn text(field: &str, text: &str, bytes_max: usize) -> CheckResult {
     if text.len() > bytes_max {
         let problem = format!("has {} bytes, but the maximum is {bytes_max}", text.len());
-        return Err(DraftError::new(field, problem, "shorten it or attach it as a file"));
+        return Err(DraftError::new(
+            field,
+            problem,
+            "shorten it or attach it as a file",
+        ));
     }
     if has_control(text, true) {
-        return Err(DraftError::new(field, "contains a control character", "remove it"));
+        return Err(DraftError::new(
+            field,
+            "contains a control character",
+            "remove it",
+        ));
     }
     Ok(())
 }
@@ -91,13 +120,22 @@ pub fn id(field: &str, text: &str) -> CheckResult {
 /// Validates a URL: a scheme, at most [`URL_BYTES_MAX`] bytes, and no whitespace or control characters.
 pub fn url(field: &str, text: &str) -> CheckResult {
     token(field, text, URL_BYTES_MAX)?;
-    let scheme = text.split_once(':').map(|(scheme, _)| scheme).unwrap_or_default();
+    let scheme = text
+        .split_once(':')
+        .map(|(scheme, _)| scheme)
+        .unwrap_or_default();
     let has_scheme = !scheme.is_empty()
         && scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-        && scheme.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
+        && scheme
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.'));
     if !has_scheme {
         let problem = format!("has no scheme: {:?}", truncated(text));
-        return Err(DraftError::new(field, problem, "use an absolute URL such as https://example.org/a"));
+        return Err(DraftError::new(
+            field,
+            problem,
+            "use an absolute URL such as https://example.org/a",
+        ));
     }
     Ok(())
 }
@@ -113,7 +151,11 @@ pub fn token(field: &str, text: &str, bytes_max: usize) -> CheckResult {
 
 fn no_spaces(field: &str, text: &str) -> CheckResult {
     if text.chars().any(|c| c.is_control() || c.is_whitespace()) {
-        return Err(DraftError::new(field, "contains a space or control character", "remove it"));
+        return Err(DraftError::new(
+            field,
+            "contains a space or control character",
+            "remove it",
+        ));
     }
     Ok(())
 }
@@ -124,13 +166,19 @@ pub fn language(field: &str, text: &str) -> CheckResult {
         && text.split('-').enumerate().all(|(index, part)| {
             let letters = part.bytes().all(|b| b.is_ascii_alphanumeric());
             let length = if index == 0 { 2..=8 } else { 1..=8 };
-            letters && length.contains(&part.len()) && (index > 0 || part.bytes().all(|b| b.is_ascii_alphabetic()))
+            letters
+                && length.contains(&part.len())
+                && (index > 0 || part.bytes().all(|b| b.is_ascii_alphabetic()))
         });
     if is_well_formed {
         return Ok(());
     }
     let problem = format!("is not a language tag: {:?}", truncated(text));
-    Err(DraftError::new(field, problem, "use a BCP 47 tag such as en or sr-Latn"))
+    Err(DraftError::new(
+        field,
+        problem,
+        "use a BCP 47 tag such as en or sr-Latn",
+    ))
 }
 
 /// Validates the syntax of a country code: two letters A-Z (ISO 3166-1 alpha-2, or `EU`).
@@ -139,7 +187,11 @@ pub fn country(field: &str, text: &str) -> CheckResult {
         return Ok(());
     }
     let problem = format!("is not a country code: {:?}", truncated(text));
-    Err(DraftError::new(field, problem, "use an upper-case two-letter ISO 3166-1 code, or EU"))
+    Err(DraftError::new(
+        field,
+        problem,
+        "use an upper-case two-letter ISO 3166-1 code, or EU",
+    ))
 }
 
 /// Validates a classification code such as `availability:outage` (RSIT and other taxonomies).
@@ -153,12 +205,24 @@ pub fn hexadecimal(field: &str, text: &str, chars: usize) -> CheckResult {
     if text.len() == chars && text.bytes().all(hex) {
         return Ok(());
     }
-    let problem = format!("is not {chars} characters of 0-9 and a-f: {:?}", truncated(text));
-    Err(DraftError::new(field, problem, "write the hash in lower-case hexadecimal"))
+    let problem = format!(
+        "is not {chars} characters of 0-9 and a-f: {:?}",
+        truncated(text)
+    );
+    Err(DraftError::new(
+        field,
+        problem,
+        "write the hash in lower-case hexadecimal",
+    ))
 }
 
 /// Checks that a number is in the range `min..=max`.
-pub fn number<T: PartialOrd + std::fmt::Display>(field: &str, number: &T, min: &T, max: &T) -> CheckResult {
+pub fn number<T: PartialOrd + std::fmt::Display>(
+    field: &str,
+    number: &T,
+    min: &T,
+    max: &T,
+) -> CheckResult {
     if number >= min && number <= max {
         return Ok(());
     }
@@ -172,7 +236,11 @@ pub fn count(field: &str, found: usize, count_max: usize) -> CheckResult {
         return Ok(());
     }
     let problem = format!("has {found} elements, but the maximum is {count_max}");
-    Err(DraftError::new(field, problem, "shorten the list or attach it as a file"))
+    Err(DraftError::new(
+        field,
+        problem,
+        "shorten the list or attach it as a file",
+    ))
 }
 
 /// Validates each element of a list of at most [`ELEMENTS_MAX`] elements.
@@ -181,7 +249,12 @@ pub fn each<T>(field: &str, items: &[T], check: impl Fn(&T) -> CheckResult) -> C
 }
 
 /// Validates each element of a list of at most `count_max` elements.
-pub fn each_up_to<T>(field: &str, items: &[T], count_max: usize, check: impl Fn(&T) -> CheckResult) -> CheckResult {
+pub fn each_up_to<T>(
+    field: &str,
+    items: &[T],
+    count_max: usize,
+    check: impl Fn(&T) -> CheckResult,
+) -> CheckResult {
     count(field, items.len(), count_max)?;
     for (index, item) in items.iter().enumerate() {
         check(item).map_err(|error| error.within(&format!("{field}[{index}]")))?;
@@ -205,7 +278,10 @@ mod tests {
     fn line_limit_counts_characters_and_rejects_controls() {
         assert_eq!(line("title", &"ї".repeat(256)), Ok(()));
         let error = line("title", &"ї".repeat(257)).expect_err("one too many");
-        assert_eq!(error.to_string(), "title: has 257 characters, but the maximum is 256; shorten it");
+        assert_eq!(
+            error.to_string(),
+            "title: has 257 characters, but the maximum is 256; shorten it"
+        );
         for bad in ["", "  ", "a\nb", "a\u{0}b", "a\u{7f}b", "a\u{9b}b"] {
             assert!(line("title", bad).is_err(), "{bad:?} was accepted");
         }
@@ -215,7 +291,12 @@ mod tests {
 
     #[test]
     fn language_url_and_country_syntax_is_validated() {
-        for (good, bad) in [("uk", "u"), ("sr-Latn", "sr_Latn"), ("en-US", "en us"), ("de-1996", "12")] {
+        for (good, bad) in [
+            ("uk", "u"),
+            ("sr-Latn", "sr_Latn"),
+            ("en-US", "en us"),
+            ("de-1996", "12"),
+        ] {
             assert_eq!(language("lang", good), Ok(()));
             assert!(language("lang", bad).is_err(), "{bad}");
         }
@@ -229,8 +310,12 @@ mod tests {
 
     #[test]
     fn error_contains_full_field_path() {
-        let error = each("references", &["https://a", "b"], |text| url("url", text)).expect_err("no scheme");
+        let error = each("references", &["https://a", "b"], |text| url("url", text))
+            .expect_err("no scheme");
         assert_eq!(error.field, "references[1].url");
-        assert_eq!(error.within("records[3]").field, "records[3].references[1].url");
+        assert_eq!(
+            error.within("records[3]").field,
+            "records[3].references[1].url"
+        );
     }
 }

@@ -42,7 +42,11 @@ impl Element for Phone {
         let allowed = |b: u8| b.is_ascii_digit() || b" +-()./*#,".contains(&b);
         if digits < 3 || self.number.len() > PHONE_CHARS_MAX || !self.number.bytes().all(allowed) {
             let problem = format!("is not a phone number of at most {PHONE_CHARS_MAX} characters");
-            return Err(DraftError::new("number", problem, "use a format such as +380 44 281 88 25"));
+            return Err(DraftError::new(
+                "number",
+                problem,
+                "use a format such as +380 44 281 88 25",
+            ));
         }
         check::optional(&self.tz, |text| check::id("tz", text))?;
         check::optional(&self.comment, |text| check::line("comment", text))
@@ -55,7 +59,9 @@ impl Keyed for Phone {
     }
 
     fn normalize_key(text: &str) -> String {
-        text.chars().filter(|c| c.is_ascii_digit() || matches!(c, '+' | '*' | '#')).collect()
+        text.chars()
+            .filter(|c| c.is_ascii_digit() || matches!(c, '+' | '*' | '#'))
+            .collect()
     }
 }
 
@@ -82,7 +88,11 @@ impl Element for Email {
         check::token("address", &self.address, EMAIL_BYTES_MAX)?;
         match self.address.rsplit_once('@') {
             Some((local, domain)) if !local.is_empty() && !domain.is_empty() => Ok(()),
-            _ => Err(DraftError::new("address", "is not an email address", "use a format such as duty@cert.example")),
+            _ => Err(DraftError::new(
+                "address",
+                "is not an email address",
+                "use a format such as duty@cert.example",
+            )),
         }
     }
 }
@@ -152,7 +162,11 @@ impl Element for ContactKey {
 
 impl Keyed for ContactKey {
     fn key(&self) -> String {
-        let fingerprint: String = self.fingerprint.chars().filter(|c| !c.is_whitespace()).collect();
+        let fingerprint: String = self
+            .fingerprint
+            .chars()
+            .filter(|c| !c.is_whitespace())
+            .collect();
         format!("{}:{fingerprint}", self.kind)
     }
 }
@@ -177,7 +191,11 @@ impl Element for Hours {
 
     fn check(&self) -> CheckResult {
         if self.days.is_empty() {
-            return Err(DraftError::new("days", "is empty", "specify at least one day"));
+            return Err(DraftError::new(
+                "days",
+                "is empty",
+                "specify at least one day",
+            ));
         }
         check::count("days", self.days.len(), Day::ALL.len())?;
         time_of_day("from", &self.from)?;
@@ -187,14 +205,25 @@ impl Element for Hours {
 
 fn time_of_day(field: &str, text: &str) -> CheckResult {
     let parts = match text.as_bytes() {
-        [a @ b'0'..=b'2', b @ b'0'..=b'9', b':', c @ b'0'..=b'5', d @ b'0'..=b'9'] => {
-            Some((u32::from(a - b'0') * 10 + u32::from(b - b'0'), u32::from(c - b'0') * 10 + u32::from(d - b'0')))
-        }
+        [
+            a @ b'0'..=b'2',
+            b @ b'0'..=b'9',
+            b':',
+            c @ b'0'..=b'5',
+            d @ b'0'..=b'9',
+        ] => Some((
+            u32::from(a - b'0') * 10 + u32::from(b - b'0'),
+            u32::from(c - b'0') * 10 + u32::from(d - b'0'),
+        )),
         _ => None,
     };
     match parts {
         Some((0..=23, _) | (24, 0)) => Ok(()),
-        _ => Err(DraftError::new(field, "is not a time of day", "use HH:MM, from 00:00 to 24:00")),
+        _ => Err(DraftError::new(
+            field,
+            "is not a time of day",
+            "use HH:MM, from 00:00 to 24:00",
+        )),
     }
 }
 
@@ -263,8 +292,14 @@ mod tests {
 
     #[test]
     fn phone_key_ignores_separators_and_number_is_validated() {
-        let phone = |number: &str| Phone { number: number.into(), ..Phone::default() };
-        assert_eq!(phone("+380 44 281-88-25").key(), phone("+380442818825").key());
+        let phone = |number: &str| Phone {
+            number: number.into(),
+            ..Phone::default()
+        };
+        assert_eq!(
+            phone("+380 44 281-88-25").key(),
+            phone("+380442818825").key()
+        );
         assert_eq!(phone("+380 44").check(), Ok(()));
         for bad in ["", "12", "call me", "+380\n44"] {
             assert!(phone(bad).check().is_err(), "{bad:?}");
@@ -273,11 +308,19 @@ mod tests {
 
     #[test]
     fn time_of_day_and_period_count_are_validated() {
-        let hours = |to: &str| Hours { days: vec![Day::Monday], from: "08:00".into(), to: to.into() };
+        let hours = |to: &str| Hours {
+            days: vec![Day::Monday],
+            from: "08:00".into(),
+            to: to.into(),
+        };
         assert_eq!(hours("24:00").check(), Ok(()));
         for bad in ["24:01", "25:00", "8:00", "08:60", "0800", ""] {
             assert!(hours(bad).check().is_err(), "{bad:?}");
         }
-        assert!(WeekHours(vec![hours("17:00"); HOURS_MAX + 1]).check().is_err());
+        assert!(
+            WeekHours(vec![hours("17:00"); HOURS_MAX + 1])
+                .check()
+                .is_err()
+        );
     }
 }

@@ -536,8 +536,16 @@ mod tests {
         for sector in Sector::ALL {
             assert_eq!(sector.as_str().parse(), Ok(*sector));
         }
-        let result = "loud".parse::<Severity>().map_err(|result| result.to_string());
-        assert_eq!(result, Err("must be one of unknown, minor, moderate, severe, extreme, not \"loud\"".to_string()));
+        let result = "loud"
+            .parse::<Severity>()
+            .map_err(|result| result.to_string());
+        assert_eq!(
+            result,
+            Err(
+                "must be one of unknown, minor, moderate, severe, extreme, not \"loud\""
+                    .to_string()
+            )
+        );
     }
 
     #[test]

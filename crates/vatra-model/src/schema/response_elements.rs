@@ -197,13 +197,25 @@ impl Sighting {
     /// Returns whether the sighting reports malicious activity, as opposed to its absence or a false positive.
     #[must_use]
     pub fn is_positive(&self) -> bool {
-        !matches!(self.kind, Some(SightingKind::NotSeen | SightingKind::FalsePositive)) && self.count != Some(0)
+        !matches!(
+            self.kind,
+            Some(SightingKind::NotSeen | SightingKind::FalsePositive)
+        ) && self.count != Some(0)
     }
 }
 
 impl Element for Sighting {
-    const FIELDS: &'static [&'static str] =
-        &["id", "of", "kind", "first_seen", "last_seen", "count", "where", "source", "replaces"];
+    const FIELDS: &'static [&'static str] = &[
+        "id",
+        "of",
+        "kind",
+        "first_seen",
+        "last_seen",
+        "count",
+        "where",
+        "source",
+        "replaces",
+    ];
 
     fn check(&self) -> CheckResult {
         check::id("id", &self.id)?;
@@ -215,7 +227,11 @@ impl Element for Sighting {
             check::number("count", count, &0, &SIGHTING_COUNT_MAX)?;
         }
         if self.kind == Some(SightingKind::NotSeen) && self.count.is_some_and(|count| count > 0) {
-            return Err(DraftError::new("count", "must be 0 when kind is not-seen", "set it to 0 or omit it"));
+            return Err(DraftError::new(
+                "count",
+                "must be 0 when kind is not-seen",
+                "set it to 0 or omit it",
+            ));
         }
         check_time_order("last_seen", self.first_seen, self.last_seen)
     }

@@ -9,7 +9,9 @@ use std::marker::PhantomData;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use crate::schema::contact_elements::{EMAIL_BYTES_MAX, PHONE_CHARS_MAX};
-use crate::schema::{ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, NOTE_BYTES_MAX, URL_BYTES_MAX};
+use crate::schema::{
+    ID_CHARS_MAX, LANGUAGE_CHARS_MAX, LINE_CHARS_MAX, NOTE_BYTES_MAX, URL_BYTES_MAX,
+};
 
 /// Implements `JsonSchema` with a schema that is inlined wherever the type is used.
 macro_rules! inline_schema {

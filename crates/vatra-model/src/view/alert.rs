@@ -13,15 +13,21 @@ use crate::exercise::Exercise;
 use crate::file::StoredFile;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::part::{PartName, PartRef, part_id};
-use crate::schema::alert_elements::{Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation};
+use crate::schema::alert_elements::{
+    Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation,
+};
 use crate::schema::area::Area;
 use crate::schema::enums::{
-    Action, Agreement, AlertKind, AlertStatus, Assessment, Assistance, Certainty, Handling, Sector, Severity, Tlp,
-    Urgency,
+    Action, Agreement, AlertKind, AlertStatus, Assessment, Assistance, Certainty, Handling, Sector,
+    Severity, Tlp, Urgency,
 };
-use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Comment, Impact, Sighting};
+use crate::schema::response_elements::{
+    Acknowledgement, Advisory, Answered, Comment, Impact, Sighting,
+};
 use crate::time::WallMs;
-use crate::view::{Conflicts, EndReason, OwnerStatus, PartView, WallUs, add_record_tag, version_tag};
+use crate::view::{
+    Conflicts, EndReason, OwnerStatus, PartView, WallUs, add_record_tag, version_tag,
+};
 
 /// An alert, as seen by all its readers. Lists are sorted by key.
 // Field order determines the canonical JSON, and therefore the digest.
@@ -189,7 +195,10 @@ impl AlertView {
     /// Returns the fingerprint of the instruction, or an empty string if there is none.
     #[must_use]
     pub fn instruction_tag(&self) -> String {
-        self.instruction.as_deref().map(AlertView::tag_of).unwrap_or_default()
+        self.instruction
+            .as_deref()
+            .map(AlertView::tag_of)
+            .unwrap_or_default()
     }
 
     /// Returns the fingerprint of an instruction's text: 16 hexadecimal digits.
@@ -199,9 +208,13 @@ impl AlertView {
     }
 
     /// Returns the uploads that hold the content of `attachment`. There is none if the alert only describes the file.
-    pub fn files_of<'a>(&'a self, attachment: &'a Attachment) -> impl Iterator<Item = StoredFile> + 'a {
-        let is_match =
-            |file: &StoredFile| file.size as u64 == attachment.size && hex::encode(file.sha256) == attachment.sha256;
+    pub fn files_of<'a>(
+        &'a self,
+        attachment: &'a Attachment,
+    ) -> impl Iterator<Item = StoredFile> + 'a {
+        let is_match = |file: &StoredFile| {
+            file.size as u64 == attachment.size && hex::encode(file.sha256) == attachment.sha256
+        };
         self.files.iter().copied().filter(is_match)
     }
 
@@ -216,7 +229,9 @@ impl AlertView {
     #[must_use]
     pub fn comments(&self) -> Vec<(MemberCode, &Comment)> {
         let responses = self.responses.iter();
-        let mut all = Vec::from_iter(responses.flat_map(|(member, it)| it.comments.iter().map(|it| (*member, it))));
+        let mut all = Vec::from_iter(
+            responses.flat_map(|(member, it)| it.comments.iter().map(|it| (*member, it))),
+        );
         all.sort_by_key(|(member, comment)| (comment.number, comment.at, *member, &comment.id));
         all
     }
@@ -224,13 +239,18 @@ impl AlertView {
     /// Returns the newest version that was imported from the alert's source.
     #[must_use]
     pub fn newest_source_state(&self) -> Option<&SourceState> {
-        self.source_states.iter().max_by_key(|state| (state.modified_at, state.number, &state.hash))
+        self.source_states
+            .iter()
+            .max_by_key(|state| (state.modified_at, state.number, &state.hash))
     }
 
     /// Returns the parts that are not retired, in the order in which their indicators follow those of the core.
     #[must_use]
     pub fn active_parts(&self) -> Vec<PartRef> {
-        self.all_parts().into_iter().filter(|part| !part.is_retired).collect()
+        self.all_parts()
+            .into_iter()
+            .filter(|part| !part.is_retired)
+            .collect()
     }
 
     /// Returns all parts, including retired ones.
@@ -238,12 +258,28 @@ impl AlertView {
     pub fn all_parts(&self) -> Vec<PartRef> {
         let numbered = |(owner, counts): (&MemberCode, &Vec<Option<u32>>)| {
             let (owner, counts) = (*owner, counts.clone());
-            (1_u16..).zip(counts).map(move |(number, indicators)| (owner, number, indicators))
+            (1_u16..)
+                .zip(counts)
+                .map(move |(number, indicators)| (owner, number, indicators))
         };
         let to_ref = |(owner, number, count): (_, _, Option<u32>)| {
-            let id =
-                part_id(PartName { alert: self.id, file: None, number }, &self.writers, owner, self.audience.clone());
-            PartRef { owner, number, id, indicators: count.unwrap_or(0), is_retired: count.is_none() }
+            let id = part_id(
+                PartName {
+                    alert: self.id,
+                    file: None,
+                    number,
+                },
+                &self.writers,
+                owner,
+                self.audience.clone(),
+            );
+            PartRef {
+                owner,
+                number,
+                id,
+                indicators: count.unwrap_or(0),
+                is_retired: count.is_none(),
+            }
         };
         self.parts.iter().flat_map(numbered).map(to_ref).collect()
     }
@@ -252,18 +288,30 @@ impl AlertView {
     ///
     /// For a part that has not arrived, the count in the core is used.
     pub fn recount(&mut self, parts: &[PartView]) {
-        let stored = self.indicators.iter().chain(parts.iter().flat_map(|part| &part.indicators));
+        let stored = self
+            .indicators
+            .iter()
+            .chain(parts.iter().flat_map(|part| &part.indicators));
         let distinct: BTreeSet<&str> = stored.map(|indicator| indicator.iid.as_str()).collect();
-        let missing = self.active_parts().into_iter().filter(|listed| parts.iter().all(|part| part.id != listed.id));
-        self.indicators_total = distinct.len() as u64 + missing.map(|part| u64::from(part.indicators)).sum::<u64>();
+        let missing = self
+            .active_parts()
+            .into_iter()
+            .filter(|listed| parts.iter().all(|part| part.id != listed.id));
+        self.indicators_total =
+            distinct.len() as u64 + missing.map(|part| u64::from(part.indicators)).sum::<u64>();
     }
 
     /// Appends the indicators of the locally stored `parts` to those of the core, keeping the first of any duplicates.
     pub fn inline_parts(&mut self, parts: Vec<PartView>) {
         self.recount(&parts);
-        let mut seen: BTreeSet<String> = self.indicators.iter().map(|indicator| indicator.iid.clone()).collect();
+        let mut seen: BTreeSet<String> = self
+            .indicators
+            .iter()
+            .map(|indicator| indicator.iid.clone())
+            .collect();
         let in_parts = parts.into_iter().flat_map(|part| part.indicators);
-        self.indicators.extend(in_parts.filter(|indicator| seen.insert(indicator.iid.clone())));
+        self.indicators
+            .extend(in_parts.filter(|indicator| seen.insert(indicator.iid.clone())));
     }
 
     /// Returns whether the alert has expired at `now`.
@@ -277,14 +325,24 @@ impl AlertView {
     /// `for_exercise` selects the consumer's realm: exercises if true, and real operations otherwise.
     #[must_use]
     pub fn is_actionable(&self, indicator: &Indicator, now: WallMs, for_exercise: bool) -> bool {
-        self.actionable_period(indicator, for_exercise).is_some_and(|period| period.contains(&now))
+        self.actionable_period(indicator, for_exercise)
+            .is_some_and(|period| period.contains(&now))
     }
 
     /// Returns the period in which [`is_actionable`](Self::is_actionable) holds unless the alert changes, or `None` if
     /// it never does. A period without an end lasts until `WallMs(u64::MAX)`.
     #[must_use]
-    pub fn actionable_period(&self, indicator: &Indicator, for_exercise: bool) -> Option<Range<WallMs>> {
-        let end = indicator.valid_until.into_iter().chain(self.expires).min().unwrap_or(WallMs(u64::MAX));
+    pub fn actionable_period(
+        &self,
+        indicator: &Indicator,
+        for_exercise: bool,
+    ) -> Option<Range<WallMs>> {
+        let end = indicator
+            .valid_until
+            .into_iter()
+            .chain(self.expires)
+            .min()
+            .unwrap_or(WallMs(u64::MAX));
         let period = indicator.valid_from.unwrap_or_default()..end;
         let applies = self.status == AlertStatus::Active && self.exercise.is_some() == for_exercise;
         (applies && !self.is_context(indicator) && !period.is_empty()).then_some(period)
@@ -295,8 +353,12 @@ impl AlertView {
     #[must_use]
     pub fn is_context(&self, indicator: &Indicator) -> bool {
         // An attacker can notice a block, so the Permissible Actions Protocol allows one only from PAP:GREEN.
-        let forbids =
-            |rule: &Handling| matches!(rule, Handling::NoAutomatedAction | Handling::PapAmber | Handling::PapRed);
+        let forbids = |rule: &Handling| {
+            matches!(
+                rule,
+                Handling::NoAutomatedAction | Handling::PapAmber | Handling::PapRed
+            )
+        };
         indicator.to_ids == Some(false) || self.handling.iter().any(forbids)
     }
 
@@ -304,11 +366,15 @@ impl AlertView {
     #[must_use]
     pub fn contents(&self) -> Contents {
         Contents {
-            has_indicators: self.indicators_total > 0 || !self.indicators.is_empty() || !self.parts.is_empty(),
+            has_indicators: self.indicators_total > 0
+                || !self.indicators.is_empty()
+                || !self.parts.is_empty(),
             has_vulnerabilities: !self.vulnerabilities.is_empty(),
             has_instruction: self.instruction.is_some(),
             has_responses: !self.responses.is_empty(),
-            has_annotations: !(self.timeline.is_empty() && self.translations.is_empty() && self.countries.is_empty()),
+            has_annotations: !(self.timeline.is_empty()
+                && self.translations.is_empty()
+                && self.countries.is_empty()),
         }
     }
 }

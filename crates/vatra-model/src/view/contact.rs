@@ -143,7 +143,10 @@ impl ContactView {
         contacts: impl Iterator<Item = &'a ContactView>,
         now: WallMs,
     ) -> Option<std::ops::Range<WallMs>> {
-        let (mut shifts, horizon) = (Vec::from_iter(contacts.flat_map(|it| &it.shifts)), now.plus(COVERAGE_MS));
+        let (mut shifts, horizon) = (
+            Vec::from_iter(contacts.flat_map(|it| &it.shifts)),
+            now.plus(COVERAGE_MS),
+        );
         shifts.sort_by_key(|shift| shift.from);
         let mut covered = now;
         for shift in &shifts {
@@ -158,7 +161,11 @@ impl ContactView {
     /// Returns all shifts that include `now`, with primary shifts first. Overlapping shifts are all returned.
     #[must_use]
     pub fn on_call_at(&self, now: WallMs) -> Vec<&Shift> {
-        let mut shifts: Vec<&Shift> = self.shifts.iter().filter(|s| s.from <= now && now < s.to).collect();
+        let mut shifts: Vec<&Shift> = self
+            .shifts
+            .iter()
+            .filter(|s| s.from <= now && now < s.to)
+            .collect();
         shifts.sort_by_key(|shift| shift.duty.unwrap_or(ShiftDuty::Primary));
         shifts
     }

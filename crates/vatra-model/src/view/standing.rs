@@ -34,12 +34,17 @@ impl View {
     /// record's changes, so it does not affect the digest.
     pub fn apply_charter(&mut self, charter: &Charter, term: u16) {
         let (owner, current) = (self.owner(), charter.current());
-        let status = if current.member(owner).is_some() { OwnerStatus::Observer } else { OwnerStatus::Removed };
+        let status = if current.member(owner).is_some() {
+            OwnerStatus::Observer
+        } else {
+            OwnerStatus::Removed
+        };
         let status = Some(status).filter(|_| !current.is_full_member(owner));
         match self {
             View::Alert(alert) if alert.status == AlertStatus::Active => {
                 if charter.is_orphaned(owner, term, &alert.writers) {
-                    (alert.status, alert.end_reason) = (AlertStatus::Cancelled, Some(EndReason::MemberRemoved));
+                    (alert.status, alert.end_reason) =
+                        (AlertStatus::Cancelled, Some(EndReason::MemberRemoved));
                     alert.was_disputed = std::mem::take(&mut alert.cancel_disputed);
                 } else {
                     alert.owner_status = status;
@@ -47,7 +52,8 @@ impl View {
             }
             View::Contact(contact) if contact.status == ContactStatus::Active => {
                 if charter.is_orphaned(owner, term, &contact.writers) {
-                    (contact.status, contact.end_reason) = (ContactStatus::Left, Some(EndReason::MemberRemoved));
+                    (contact.status, contact.end_reason) =
+                        (ContactStatus::Left, Some(EndReason::MemberRemoved));
                 } else {
                     contact.owner_status = status;
                 }
@@ -61,13 +67,17 @@ impl View {
         match self {
             View::Alert(alert) if alert.end_reason.is_some() || alert.owner_status.is_some() => {
                 let mut alert = alert.clone();
-                (alert.status, alert.end_reason, alert.owner_status) = (AlertStatus::Active, None, None);
+                (alert.status, alert.end_reason, alert.owner_status) =
+                    (AlertStatus::Active, None, None);
                 alert.cancel_disputed |= std::mem::take(&mut alert.was_disputed);
                 Some(View::Alert(alert))
             }
-            View::Contact(contact) if contact.end_reason.is_some() || contact.owner_status.is_some() => {
+            View::Contact(contact)
+                if contact.end_reason.is_some() || contact.owner_status.is_some() =>
+            {
                 let mut contact = contact.clone();
-                (contact.status, contact.end_reason, contact.owner_status) = (ContactStatus::Active, None, None);
+                (contact.status, contact.end_reason, contact.owner_status) =
+                    (ContactStatus::Active, None, None);
                 Some(View::Contact(contact))
             }
             _ => None,

@@ -71,8 +71,16 @@ impl ItemTag {
             _ => None,
         };
         let name = cve.as_deref().or(alert.external_id.as_deref())?;
-        let members: Vec<u8> = [&alert.owner].into_iter().chain(&alert.writers).flat_map(MemberCode::padded).collect();
-        let hash: [u8; 32] = Sha256::new().chain_update(Sha256::digest(members)).chain_update(name).finalize().into();
+        let members: Vec<u8> = [&alert.owner]
+            .into_iter()
+            .chain(&alert.writers)
+            .flat_map(MemberCode::padded)
+            .collect();
+        let hash: [u8; 32] = Sha256::new()
+            .chain_update(Sha256::digest(members))
+            .chain_update(name)
+            .finalize()
+            .into();
         let mut tag = [0; 8];
         tag.copy_from_slice(&hash[..8]);
         Some(ItemTag(tag))
@@ -116,14 +124,21 @@ impl Summary {
             has_conflicts: !alert.conflicts.is_empty(),
             class: Some(alert.class),
             contents: alert.contents(),
-            sectors: alert.sectors.iter().fold(0, |bits, sector| bits | sector.bit()),
+            sectors: alert
+                .sectors
+                .iter()
+                .fold(0, |bits, sector| bits | sector.bit()),
             owner: alert.owner,
             item: ItemTag::of(alert).filter(|_| alert.exercise.is_none()),
             is_exercise: alert.exercise.is_some(),
             is_expired: false,
             text_hash: hash_of((
                 (&alert.external_id, &alert.title, &alert.body),
-                (&alert.instruction, &alert.vulnerabilities, alert.owner_status),
+                (
+                    &alert.instruction,
+                    &alert.vulnerabilities,
+                    alert.owner_status,
+                ),
             )),
             ack_hash: hash_of(acknowledging_members(alert)),
             is_sealed: alert.audience.is_some(),
@@ -157,7 +172,11 @@ impl Summary {
             )),
             ack_hash: 0,
             is_sealed: contact.audience.is_some(),
-            is_exercise: contact.audience.as_ref().and_then(Audience::exercise).is_some(),
+            is_exercise: contact
+                .audience
+                .as_ref()
+                .and_then(Audience::exercise)
+                .is_some(),
         }
     }
 
@@ -180,7 +199,11 @@ impl Summary {
             text_hash: 0,
             ack_hash: 0,
             is_sealed: part.audience.is_some(),
-            is_exercise: part.audience.as_ref().and_then(Audience::exercise).is_some(),
+            is_exercise: part
+                .audience
+                .as_ref()
+                .and_then(Audience::exercise)
+                .is_some(),
         }
     }
 
@@ -189,18 +212,42 @@ impl Summary {
     pub fn to_bytes(&self) -> [u8; SUMMARY_BYTES] {
         let mut bytes = [0; SUMMARY_BYTES];
         bytes[0] = ((self.record_kind as u8) << 4) | self.tlp as u8;
-        bytes[1] = (self.alert_kind.map_or(NO_ALERT_KIND, |kind| kind as u8) << 4) | self.severity as u8;
-        let disputed = if self.cancel_disputed { FLAG_DISPUTED } else { 0 };
-        let conflicts = if self.has_conflicts { FLAG_CONFLICTS } else { 0 };
+        bytes[1] =
+            (self.alert_kind.map_or(NO_ALERT_KIND, |kind| kind as u8) << 4) | self.severity as u8;
+        let disputed = if self.cancel_disputed {
+            FLAG_DISPUTED
+        } else {
+            0
+        };
+        let conflicts = if self.has_conflicts {
+            FLAG_CONFLICTS
+        } else {
+            0
+        };
         let expired = if self.is_expired { FLAG_EXPIRED } else { 0 };
         let sealed = if self.is_sealed { FLAG_SEALED } else { 0 };
         bytes[2] = ((self.status as u8) << 4) | sealed | disputed | conflicts | expired;
-        bytes[3] = self.class.map_or(0, |class| class as u8 + 1) | if self.is_exercise { FLAG_EXERCISE } else { 0 };
-        let Contents { has_indicators, has_vulnerabilities, has_instruction, has_annotations, has_responses } =
-            self.contents;
+        bytes[3] = self.class.map_or(0, |class| class as u8 + 1)
+            | if self.is_exercise { FLAG_EXERCISE } else { 0 };
+        let Contents {
+            has_indicators,
+            has_vulnerabilities,
+            has_instruction,
+            has_annotations,
+            has_responses,
+        } = self.contents;
         bytes[2] |= if has_responses { FLAG_RESPONSES } else { 0 };
-        let contents = [has_indicators, has_vulnerabilities, has_instruction, has_annotations].into_iter();
-        bytes[3] |= contents.zip(CONTENT_FLAGS).map(|(is_set, flag)| u8::from(!is_set) * flag).sum::<u8>();
+        let contents = [
+            has_indicators,
+            has_vulnerabilities,
+            has_instruction,
+            has_annotations,
+        ]
+        .into_iter();
+        bytes[3] |= contents
+            .zip(CONTENT_FLAGS)
+            .map(|(is_set, flag)| u8::from(!is_set) * flag)
+            .sum::<u8>();
         bytes[4..8].copy_from_slice(&self.sectors.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.owner.padded());
         bytes[16..24].copy_from_slice(&self.item.map_or([0; 8], |item| item.0));
@@ -216,17 +263,37 @@ impl Summary {
         let (head, rest) = bytes.split_first_chunk::<16>()?;
         let (item, hashes) = rest.split_first_chunk::<8>()?;
         let (text_hash, ack_hash) = hashes.split_first_chunk()?;
-        let [kind_tlp, alert_severity, status_flags, class, s0, s1, s2, s3, owner @ ..] = *head;
+        let [
+            kind_tlp,
+            alert_severity,
+            status_flags,
+            class,
+            s0,
+            s1,
+            s2,
+            s3,
+            owner @ ..,
+        ] = *head;
         let alert_kind = match alert_severity >> 4 {
             NO_ALERT_KIND => None,
             number => Some(*AlertKind::ALL.get(at(number))?),
         };
         let owner_len = owner.iter().position(|b| *b == 0).unwrap_or(owner.len());
-        let [has_indicators, has_vulnerabilities, has_instruction, has_annotations] =
-            CONTENT_FLAGS.map(|flag| class & flag == 0);
+        let [
+            has_indicators,
+            has_vulnerabilities,
+            has_instruction,
+            has_annotations,
+        ] = CONTENT_FLAGS.map(|flag| class & flag == 0);
         let has_responses = status_flags & FLAG_RESPONSES != 0;
         Some(Summary {
-            contents: Contents { has_indicators, has_vulnerabilities, has_instruction, has_annotations, has_responses },
+            contents: Contents {
+                has_indicators,
+                has_vulnerabilities,
+                has_instruction,
+                has_annotations,
+                has_responses,
+            },
             record_kind: RecordKind::from_u8(kind_tlp >> 4)?,
             tlp: *Tlp::ALL.get(at(kind_tlp & 15))?,
             alert_kind,
@@ -237,7 +304,10 @@ impl Summary {
             is_exercise: class & FLAG_EXERCISE != 0,
             class: (class & CLASS_MASK).checked_sub(1).and_then(Class::from_u8),
             sectors: u32::from_le_bytes([s0, s1, s2, s3]),
-            owner: std::str::from_utf8(&owner[..owner_len]).ok()?.parse().ok()?,
+            owner: std::str::from_utf8(&owner[..owner_len])
+                .ok()?
+                .parse()
+                .ok()?,
             item: Some(*item).filter(|tag| *tag != [0; 8]).map(ItemTag),
             is_expired: status_flags & FLAG_EXPIRED != 0,
             text_hash: u32::from_le_bytes(*text_hash),
@@ -248,8 +318,10 @@ impl Summary {
 }
 
 fn acknowledging_members(alert: &AlertView) -> Vec<MemberCode> {
-    let acknowledged =
-        alert.responses.iter().filter(|(_, response)| response.acknowledged.is_some() && !response.outdated);
+    let acknowledged = alert
+        .responses
+        .iter()
+        .filter(|(_, response)| response.acknowledged.is_some() && !response.outdated);
     acknowledged.map(|(member, _)| *member).collect()
 }
 
@@ -297,7 +369,12 @@ mod tests {
             is_exercise: false,
         };
         assert_eq!(Summary::from_bytes(&summary.to_bytes()), Some(summary));
-        let contact = Summary { record_kind: RecordKind::Contact, alert_kind: None, item: None, ..summary };
+        let contact = Summary {
+            record_kind: RecordKind::Contact,
+            alert_kind: None,
+            item: None,
+            ..summary
+        };
         assert_eq!(Summary::from_bytes(&contact.to_bytes()), Some(contact));
     }
 

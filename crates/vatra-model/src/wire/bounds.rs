@@ -3,11 +3,13 @@
 use thiserror::Error;
 
 use super::{
-    EntriesFrame, MESSAGE_LOGS_MAX, Message, PULSE_BYTES_MAX, PULSES_MAX, REJECT_REASON_BYTES_MAX, SITE_BYTES_MAX,
+    EntriesFrame, MESSAGE_LOGS_MAX, Message, PULSE_BYTES_MAX, PULSES_MAX, REJECT_REASON_BYTES_MAX,
+    SITE_BYTES_MAX,
 };
 use crate::certificate::CERTIFICATE_BYTES_MAX;
 use crate::limits::{
-    BEACON_BYTES_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, MESSAGE_STRAYS_MAX, SOFTWARE_BYTES_MAX, WANT_STRAYS_MAX,
+    BEACON_BYTES_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, MESSAGE_STRAYS_MAX, SOFTWARE_BYTES_MAX,
+    WANT_STRAYS_MAX,
 };
 use crate::wire::{CHARTER_PART_BYTES_MAX, CharterPart};
 
@@ -31,29 +33,55 @@ impl Message {
     pub fn check(&self) -> Result<(), MessageTooLarge> {
         match self {
             Message::Hello(hello) => {
-                check_limit("certificate bytes", CERTIFICATE_BYTES_MAX, hello.certificate.len())?;
-                check_limit("software version bytes", SOFTWARE_BYTES_MAX, hello.software.len())
+                check_limit(
+                    "certificate bytes",
+                    CERTIFICATE_BYTES_MAX,
+                    hello.certificate.len(),
+                )?;
+                check_limit(
+                    "software version bytes",
+                    SOFTWARE_BYTES_MAX,
+                    hello.software.len(),
+                )
             }
             Message::Charter { bytes } | Message::CharterPart(CharterPart { bytes, .. }) => {
                 check_limit("charter bytes", CHARTER_PART_BYTES_MAX, bytes.len())
             }
-            Message::Frontier(digest) => check_limit("frontier logs", MESSAGE_LOGS_MAX, digest.heads.len()),
-            Message::Beacon(signed) => check_limit("beacon bytes", BEACON_BYTES_MAX, signed.body.len()),
-            Message::Have { heights } => check_limit("announced logs", MESSAGE_LOGS_MAX, heights.len()),
-            Message::Entries(frame) => check_entries(frame),
-            Message::Fork(proof) => {
-                check_limit("certificate bytes", CERTIFICATE_BYTES_MAX, proof.log.certificate.len())
+            Message::Frontier(digest) => {
+                check_limit("frontier logs", MESSAGE_LOGS_MAX, digest.heads.len())
             }
-            Message::StrayList(list) => check_limit("listed strays", MESSAGE_STRAYS_MAX, list.items.len()),
-            Message::WantStrays { items, .. } => check_limit("requested strays", WANT_STRAYS_MAX, items.len()),
+            Message::Beacon(signed) => {
+                check_limit("beacon bytes", BEACON_BYTES_MAX, signed.body.len())
+            }
+            Message::Have { heights } => {
+                check_limit("announced logs", MESSAGE_LOGS_MAX, heights.len())
+            }
+            Message::Entries(frame) => check_entries(frame),
+            Message::Fork(proof) => check_limit(
+                "certificate bytes",
+                CERTIFICATE_BYTES_MAX,
+                proof.log.certificate.len(),
+            ),
+            Message::StrayList(list) => {
+                check_limit("listed strays", MESSAGE_STRAYS_MAX, list.items.len())
+            }
+            Message::WantStrays { items, .. } => {
+                check_limit("requested strays", WANT_STRAYS_MAX, items.len())
+            }
             Message::Pulses { pulses } => {
                 check_limit("pulses", PULSES_MAX, pulses.len())?;
-                pulses.iter().try_for_each(|pulse| check_limit("bytes in one pulse", PULSE_BYTES_MAX, pulse.body.len()))
+                pulses.iter().try_for_each(|pulse| {
+                    check_limit("bytes in one pulse", PULSE_BYTES_MAX, pulse.body.len())
+                })
             }
-            Message::Rejected { reason } => {
-                check_limit("rejection reason bytes", REJECT_REASON_BYTES_MAX, reason.len())
+            Message::Rejected { reason } => check_limit(
+                "rejection reason bytes",
+                REJECT_REASON_BYTES_MAX,
+                reason.len(),
+            ),
+            Message::Site { bytes } => {
+                check_limit("site message bytes", SITE_BYTES_MAX, bytes.len())
             }
-            Message::Site { bytes } => check_limit("site message bytes", SITE_BYTES_MAX, bytes.len()),
             Message::WantCharter { .. }
             | Message::WantCharterPart { .. }
             | Message::Resume { .. }
@@ -69,22 +97,40 @@ impl Message {
 fn check_entries(frame: &EntriesFrame) -> Result<(), MessageTooLarge> {
     check_limit("log descriptors", MESSAGE_LOGS_MAX, frame.logs.len())?;
     for log in &frame.logs {
-        check_limit("certificate bytes", CERTIFICATE_BYTES_MAX, log.certificate.len())?;
+        check_limit(
+            "certificate bytes",
+            CERTIFICATE_BYTES_MAX,
+            log.certificate.len(),
+        )?;
     }
     // Limit runs separately, because empty runs cost the receiver work but do not count as entries.
     check_limit("runs", FRAME_ENTRIES_MAX, frame.runs.len())?;
-    check_limit("entries", FRAME_ENTRIES_MAX, frame.runs.iter().map(|run| run.entries.len()).sum())?;
+    check_limit(
+        "entries",
+        FRAME_ENTRIES_MAX,
+        frame.runs.iter().map(|run| run.entries.len()).sum(),
+    )?;
     let entries = frame.runs.iter().flat_map(|run| &run.entries);
-    check_limit("changes in one entry", ENTRY_CHANGES_MAX, entries.map(|entry| entry.changes.len()).max().unwrap_or(0))
+    check_limit(
+        "changes in one entry",
+        ENTRY_CHANGES_MAX,
+        entries.map(|entry| entry.changes.len()).max().unwrap_or(0),
+    )
 }
 
 fn check_limit(what: &'static str, limit: usize, found: usize) -> Result<(), MessageTooLarge> {
-    if found <= limit { Ok(()) } else { Err(MessageTooLarge { what, limit, found }) }
+    if found <= limit {
+        Ok(())
+    } else {
+        Err(MessageTooLarge { what, limit, found })
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{FrontierDigest, Hello, LogDescriptor, Run, RunEntry, SignedBeacon, StrayList, WireSlot};
+    use super::super::{
+        FrontierDigest, Hello, LogDescriptor, Run, RunEntry, SignedBeacon, StrayList, WireSlot,
+    };
     use super::*;
     use crate::entry::HEADER_LEN;
     use crate::fork::{ForkProof, SignedHeader};
@@ -106,8 +152,17 @@ mod tests {
         })
     }
 
-    fn frame(logs: usize, certificate: usize, runs: usize, entries: usize, changes: usize) -> Message {
-        let log = LogDescriptor { certificate: vec![0; certificate].into(), incarnation: Incarnation(1) };
+    fn frame(
+        logs: usize,
+        certificate: usize,
+        runs: usize,
+        entries: usize,
+        changes: usize,
+    ) -> Message {
+        let log = LogDescriptor {
+            certificate: vec![0; certificate].into(),
+            incarnation: Incarnation(1),
+        };
         let entry = RunEntry {
             hlc: 0,
             class: 0,
@@ -117,51 +172,132 @@ mod tests {
             changes: vec![WireSlot::Erased([0; 32]); changes],
             changes_len: None,
         };
-        let run = Run { log: LogId([0; 16]), first: 0, prev: EntryHash::ZERO, entries: vec![entry; entries] };
-        Message::Entries(EntriesFrame { request: None, logs: vec![log; logs], runs: vec![run; runs] })
+        let run = Run {
+            log: LogId([0; 16]),
+            first: 0,
+            prev: EntryHash::ZERO,
+            entries: vec![entry; entries],
+        };
+        Message::Entries(EntriesFrame {
+            request: None,
+            logs: vec![log; logs],
+            runs: vec![run; runs],
+        })
     }
 
     #[test]
     fn limits_accept_maximum_and_reject_one_more() {
         let log = LogId([0; 16]);
         let frontier = move |logs| {
-            Message::Frontier(FrontierDigest { complete: true, heads: vec![(log, 1, EntryHash::ZERO); logs] })
+            Message::Frontier(FrontierDigest {
+                complete: true,
+                heads: vec![(log, 1, EntryHash::ZERO); logs],
+            })
         };
-        let have = move |logs| Message::Have { heights: vec![(log, 1); logs] };
-        let beacon = |bytes| Message::Beacon(SignedBeacon { body: vec![0; bytes], signature: [0; 64] });
-        let charter = |bytes| Message::Charter { bytes: vec![0; bytes] };
+        let have = move |logs| Message::Have {
+            heights: vec![(log, 1); logs],
+        };
+        let beacon = |bytes| {
+            Message::Beacon(SignedBeacon {
+                body: vec![0; bytes],
+                signature: [0; 64],
+            })
+        };
+        let charter = |bytes| Message::Charter {
+            bytes: vec![0; bytes],
+        };
         let fork = |certificate| {
             let incarnation = Incarnation(1);
-            let log = LogDescriptor { certificate: vec![0; certificate].into(), incarnation };
-            let signed = SignedHeader { header: [0; HEADER_LEN], signature: [0; 64] };
-            Message::Fork(Box::new(ForkProof { log, first: signed, second: signed }))
+            let log = LogDescriptor {
+                certificate: vec![0; certificate].into(),
+                incarnation,
+            };
+            let signed = SignedHeader {
+                header: [0; HEADER_LEN],
+                signature: [0; 64],
+            };
+            Message::Fork(Box::new(ForkProof {
+                log,
+                first: signed,
+                second: signed,
+            }))
         };
         let list = move |strays| {
             let (trunk, head, items) = (None, EntryHash::ZERO, vec![(1, EntryHash::ZERO); strays]);
-            Message::StrayList(StrayList { log, fork_point: 0, trunk, head, complete: true, items })
+            Message::StrayList(StrayList {
+                log,
+                fork_point: 0,
+                trunk,
+                head,
+                complete: true,
+                items,
+            })
         };
-        let strays = move |strays| Message::WantStrays { request: 1, log, items: vec![(1, EntryHash::ZERO); strays] };
+        let strays = move |strays| Message::WantStrays {
+            request: 1,
+            log,
+            items: vec![(1, EntryHash::ZERO); strays],
+        };
         type Case = (&'static str, usize, Box<dyn Fn(usize) -> Message>);
         let cases: Vec<Case> = vec![
-            ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(|n| hello(n, 0))),
-            ("software version bytes", SOFTWARE_BYTES_MAX, Box::new(|n| hello(0, n))),
+            (
+                "certificate bytes",
+                CERTIFICATE_BYTES_MAX,
+                Box::new(|n| hello(n, 0)),
+            ),
+            (
+                "software version bytes",
+                SOFTWARE_BYTES_MAX,
+                Box::new(|n| hello(0, n)),
+            ),
             ("charter bytes", CHARTER_PART_BYTES_MAX, Box::new(charter)),
             ("frontier logs", MESSAGE_LOGS_MAX, Box::new(frontier)),
             ("beacon bytes", BEACON_BYTES_MAX, Box::new(beacon)),
             ("announced logs", MESSAGE_LOGS_MAX, Box::new(have)),
-            ("log descriptors", MESSAGE_LOGS_MAX, Box::new(|n| frame(n, 0, 0, 0, 0))),
-            ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(|n| frame(1, n, 0, 0, 0))),
+            (
+                "log descriptors",
+                MESSAGE_LOGS_MAX,
+                Box::new(|n| frame(n, 0, 0, 0, 0)),
+            ),
+            (
+                "certificate bytes",
+                CERTIFICATE_BYTES_MAX,
+                Box::new(|n| frame(1, n, 0, 0, 0)),
+            ),
             ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(fork)),
-            ("site message bytes", SITE_BYTES_MAX, Box::new(|n| Message::Site { bytes: vec![0; n] })),
+            (
+                "site message bytes",
+                SITE_BYTES_MAX,
+                Box::new(|n| Message::Site { bytes: vec![0; n] }),
+            ),
             ("listed strays", MESSAGE_STRAYS_MAX, Box::new(list)),
             ("requested strays", WANT_STRAYS_MAX, Box::new(strays)),
-            ("runs", FRAME_ENTRIES_MAX, Box::new(|n| frame(0, 0, n, 0, 0))),
-            ("entries", FRAME_ENTRIES_MAX, Box::new(|n| frame(0, 0, 1, n, 0))),
-            ("changes in one entry", ENTRY_CHANGES_MAX, Box::new(|n| frame(0, 0, 1, 1, n))),
+            (
+                "runs",
+                FRAME_ENTRIES_MAX,
+                Box::new(|n| frame(0, 0, n, 0, 0)),
+            ),
+            (
+                "entries",
+                FRAME_ENTRIES_MAX,
+                Box::new(|n| frame(0, 0, 1, n, 0)),
+            ),
+            (
+                "changes in one entry",
+                ENTRY_CHANGES_MAX,
+                Box::new(|n| frame(0, 0, 1, 1, n)),
+            ),
         ];
         for (what, limit, message) in cases {
             assert_eq!(message(limit).check(), Ok(()), "{what}");
-            assert_eq!(message(limit + 1).check(), Err(MessageTooLarge { what, limit, found: limit + 1 }));
+            assert_eq!(
+                message(limit + 1).check(),
+                Err(MessageTooLarge {
+                    what,
+                    limit,
+                    found: limit + 1
+                })
+            );
         }
     }
 }

@@ -65,7 +65,10 @@ impl SignedPulse {
     /// Returns a [`DecodeError`] if the body is shorter than a key.
     pub fn node(&self) -> Result<NodeKey, DecodeError> {
         let key = self.body.first_chunk().copied().map(NodeKey);
-        key.ok_or_else(|| DecodeError { what: "a pulse", reason: "the node key is truncated".into() })
+        key.ok_or_else(|| DecodeError {
+            what: "a pulse",
+            reason: "the node key is truncated".into(),
+        })
     }
 
     /// Verifies the node's signature.
@@ -101,8 +104,14 @@ mod tests {
         let key = Public::new(&secret.node_key().0).expect("valid key");
         assert_eq!(signed.node(), Ok(pulse.node));
         assert_eq!((signed.pulse(), signed.verify(&key)), (Ok(pulse), Ok(())));
-        let beacon = SignedBeacon { body: signed.body.clone(), signature: signed.signature };
-        assert!(beacon.verify(&key).is_err(), "a pulse must not verify as a beacon");
+        let beacon = SignedBeacon {
+            body: signed.body.clone(),
+            signature: signed.signature,
+        };
+        assert!(
+            beacon.verify(&key).is_err(),
+            "a pulse must not verify as a beacon"
+        );
         let mut other = signed;
         other.body[0] ^= 1;
         assert!(other.verify(&key).is_err());

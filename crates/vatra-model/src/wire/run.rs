@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 
 use crate::class::Class;
-use crate::entry::{CheckedEntry, CompressedChanges, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot};
+use crate::entry::{
+    CheckedEntry, CompressedChanges, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot,
+};
 use crate::ids::{EntryHash, Incarnation, LogId, Realm, Seq};
 use crate::keys::{Public, SignatureBytes};
 use crate::time::Hlc;
@@ -76,9 +78,16 @@ pub enum WireSlot {
 impl EntriesFrame {
     /// Replaces the changes of `entry` with `compressed`, which must be their compressed form.
     pub fn use_compressed(&mut self, entry: &Entry, compressed: &CompressedChanges) {
-        let entries = self.runs.iter_mut().filter(|run| run.log == entry.header.log).flat_map(|run| &mut run.entries);
+        let entries = self
+            .runs
+            .iter_mut()
+            .filter(|run| run.log == entry.header.log)
+            .flat_map(|run| &mut run.entries);
         for sent in entries.filter(|sent| sent.signature == entry.signature) {
-            sent.changes = vec![WireSlot::Compressed(entry.header.change_count, compressed.clone())];
+            sent.changes = vec![WireSlot::Compressed(
+                entry.header.change_count,
+                compressed.clone(),
+            )];
         }
     }
 }
@@ -97,7 +106,12 @@ impl Run {
     #[must_use]
     pub fn from_first(entry: &Entry) -> Run {
         let EntryHeader { log, seq, prev, .. } = entry.header;
-        Run { log, first: seq.0, prev, entries: vec![RunEntry::of(entry)] }
+        Run {
+            log,
+            first: seq.0,
+            prev,
+            entries: vec![RunEntry::of(entry)],
+        }
     }
 
     /// Appends an entry, which must directly follow the last one.
@@ -111,19 +125,37 @@ impl Run {
     ///
     /// # Errors
     /// Returns the sequence number of the first invalid entry, and the reason.
-    pub fn check(self, origin: &Public, budget_bytes: &mut usize) -> Result<Vec<Arc<CheckedEntry>>, (Seq, EntryError)> {
-        let mut position = RunPosition { log: self.log, seq: Seq(self.first), prev: self.prev };
+    pub fn check(
+        self,
+        origin: &Public,
+        budget_bytes: &mut usize,
+    ) -> Result<Vec<Arc<CheckedEntry>>, (Seq, EntryError)> {
+        let mut position = RunPosition {
+            log: self.log,
+            seq: Seq(self.first),
+            prev: self.prev,
+        };
         let mut entries: Vec<Arc<CheckedEntry>> = Vec::with_capacity(self.entries.len());
         for run_entry in self.entries {
             if let Some(last) = entries.last() {
-                position = position.after(last.hash()).map_err(|source| (position.seq, source))?;
+                position = position
+                    .after(last.hash())
+                    .map_err(|source| (position.seq, source))?;
             }
             let reject = |source: EntryError| (position.seq, source);
             let (entry, compressed) = run_entry.rebuild(position, budget_bytes).map_err(reject)?;
-            entries.push(Arc::new(entry.check_header(origin).map_err(reject)?.decoded_from(compressed)));
+            entries.push(Arc::new(
+                entry
+                    .check_header(origin)
+                    .map_err(reject)?
+                    .decoded_from(compressed),
+            ));
         }
         if !entries.is_empty() {
-            position.seq.next().ok_or((position.seq, EntryError::Length))?;
+            position
+                .seq
+                .next()
+                .ok_or((position.seq, EntryError::Length))?;
         }
         Ok(entries)
     }
@@ -139,7 +171,11 @@ struct RunPosition {
 
 impl RunPosition {
     fn after(self, prev: EntryHash) -> Result<RunPosition, EntryError> {
-        Ok(RunPosition { seq: self.seq.next().ok_or(EntryError::Length)?, prev, ..self })
+        Ok(RunPosition {
+            seq: self.seq.next().ok_or(EntryError::Length)?,
+            prev,
+            ..self
+        })
     }
 }
 
@@ -173,15 +209,45 @@ impl RunEntry {
             WireSlot::Compressed(..) => Err(EntryError::Compression),
         };
         let (changes, compressed) = match &self.changes[..] {
-            [WireSlot::Compressed(count, value)] => (value.decode_changes(*count, budget_bytes)?, Some(value.clone())),
-            _ => (self.changes.into_iter().map(slot).collect::<Result<_, _>>()?, None),
+            [WireSlot::Compressed(count, value)] => (
+                value.decode_changes(*count, budget_bytes)?,
+                Some(value.clone()),
+            ),
+            _ => (
+                self.changes
+                    .into_iter()
+                    .map(slot)
+                    .collect::<Result<_, _>>()?,
+                None,
+            ),
         };
-        let (realm, key) = self.sealed.map_or((Realm::OPS, None), |(realm, key)| (realm, Some(key)));
+        let (realm, key) = self
+            .sealed
+            .map_or((Realm::OPS, None), |(realm, key)| (realm, Some(key)));
         let (hlc, expires_hours) = (Hlc(self.hlc), self.expires_hours);
-        let draft = EntryDraft { realm, log, seq, prev, hlc, class, expires_hours, key };
+        let draft = EntryDraft {
+            realm,
+            log,
+            seq,
+            prev,
+            hlc,
+            class,
+            expires_hours,
+            key,
+        };
         let header = draft.header_for(&changes);
-        let header = EntryHeader { changes_len: self.changes_len.unwrap_or(header.changes_len), ..header };
-        Ok((Entry { header, signature: self.signature, changes }, compressed))
+        let header = EntryHeader {
+            changes_len: self.changes_len.unwrap_or(header.changes_len),
+            ..header
+        };
+        Ok((
+            Entry {
+                header,
+                signature: self.signature,
+                changes,
+            },
+            compressed,
+        ))
     }
 }
 
@@ -218,11 +284,21 @@ mod tests {
 
     #[test]
     fn entries_frame_matches_golden_file() {
-        let entries = chain(&[vec![b"first".to_vec()], vec![b"second".to_vec(), b"third".to_vec()]]);
+        let entries = chain(&[
+            vec![b"first".to_vec()],
+            vec![b"second".to_vec(), b"third".to_vec()],
+        ]);
         let run = Run::of(&entries.iter().collect::<Vec<_>>()).expect("two entries");
-        let message = Message::Entries(EntriesFrame { request: Some(7), logs: vec![], runs: vec![run] });
+        let message = Message::Entries(EntriesFrame {
+            request: Some(7),
+            logs: vec![],
+            runs: vec![run],
+        });
         let bytes = codec::encode(&message);
-        assert_eq!(hex::encode(&bytes), include_str!("../../tests/golden/entries-frame-v2.hex").trim());
+        assert_eq!(
+            hex::encode(&bytes),
+            include_str!("../../tests/golden/entries-frame-v2.hex").trim()
+        );
         assert_eq!(codec::decode::<Message>(&bytes, "a message"), Ok(message));
     }
 
@@ -240,7 +316,15 @@ mod tests {
             6 => entry.changes[0] = WireSlot::Erased([7; 32]),
             7 => run.prev.0[0] ^= 1,
             8 => run.first += 1,
-            9 => entry.sealed = Some((Realm::OPS, KeyRef { id: crate::KeyId([1; 16]), announced: Seq(1) })),
+            9 => {
+                entry.sealed = Some((
+                    Realm::OPS,
+                    KeyRef {
+                        id: crate::KeyId([1; 16]),
+                        announced: Seq(1),
+                    },
+                ))
+            }
             _ => run.log.0[0] ^= 1,
         }
         run
@@ -249,7 +333,10 @@ mod tests {
     #[test]
     fn tampered_run_is_rejected() {
         let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("valid key");
-        let entries = chain(&[vec![b"first".to_vec()], vec![b"second".to_vec(), b"third".to_vec()]]);
+        let entries = chain(&[
+            vec![b"first".to_vec()],
+            vec![b"second".to_vec(), b"third".to_vec()],
+        ]);
         let run = Run::of(&entries.iter().collect::<Vec<_>>()).expect("two entries");
         for case in 0..=10 {
             let result = tampered(&run, case).check(&key, &mut 0);
@@ -261,26 +348,55 @@ mod tests {
     #[test]
     fn compressed_changes_are_verified_bounded_and_kept() {
         let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("valid key");
-        let entries = chain(&[vec![vec![1; 20_000], b"secret".to_vec()], vec![vec![2; 20_000], b"secret".to_vec()]]);
+        let entries = chain(&[
+            vec![vec![1; 20_000], b"secret".to_vec()],
+            vec![vec![2; 20_000], b"secret".to_vec()],
+        ]);
         let (encoded, mut packer) = (entries[0].encode_changes(), crate::pack::Packer::new());
         let check = |compressed: &CompressedChanges, mut budget_bytes: usize| {
-            let mut frame = EntriesFrame { request: None, logs: vec![], runs: vec![Run::from_first(&entries[0])] };
+            let mut frame = EntriesFrame {
+                request: None,
+                logs: vec![],
+                runs: vec![Run::from_first(&entries[0])],
+            };
             frame.use_compressed(&entries[0], compressed);
-            let run: Run = codec::decode(&codec::encode(&frame.runs[0]), "a run").expect("valid encoding");
-            run.check(&key, &mut budget_bytes).map(|mut entries| entries.remove(0)).map_err(|(_, error)| error)
+            let run: Run =
+                codec::decode(&codec::encode(&frame.runs[0]), "a run").expect("valid encoding");
+            run.check(&key, &mut budget_bytes)
+                .map(|mut entries| entries.remove(0))
+                .map_err(|(_, error)| error)
         };
-        let foreign = [&[1], &zstd::bulk::compress(&encoded, -5).expect("valid level")[..]].concat();
+        let foreign = [
+            &[1],
+            &zstd::bulk::compress(&encoded, -5).expect("valid level")[..],
+        ]
+        .concat();
         let compressed = CompressedChanges::from_packed(&foreign).expect("large and compressible");
         let received = check(&compressed, encoded.len()).expect("valid entry");
-        assert_eq!((received.entry(), received.compressed_changes()), (&entries[0], Some(&compressed)));
-        assert_eq!(check(&compressed, encoded.len() - 1), Err(EntryError::Compression));
+        assert_eq!(
+            (received.entry(), received.compressed_changes()),
+            (&entries[0], Some(&compressed))
+        );
+        assert_eq!(
+            check(&compressed, encoded.len() - 1),
+            Err(EntryError::Compression)
+        );
         let other = CompressedChanges::of(&entries[1]).expect("large and compressible");
-        assert!(matches!(check(&other, usize::MAX), Err(EntryError::Verify(_))));
+        assert!(matches!(
+            check(&other, usize::MAX),
+            Err(EntryError::Verify(_))
+        ));
         let skippable_frame = [0x50, 0x2a, 0x4d, 0x18, 0, 0, 0, 0];
-        assert_eq!(CompressedChanges::from_packed(&[&foreign[..], &skippable_frame].concat()), None);
+        assert_eq!(
+            CompressedChanges::from_packed(&[&foreign[..], &skippable_frame].concat()),
+            None
+        );
 
         let erased = received.without(|index| index == 1);
-        let stored = packer.unpack(erased.compressed_changes().expect("still large").as_bytes(), usize::MAX);
+        let stored = packer.unpack(
+            erased.compressed_changes().expect("still large").as_bytes(),
+            usize::MAX,
+        );
         assert_eq!(
             stored,
             Ok(erased.entry().encode_changes()),
@@ -294,22 +410,53 @@ mod tests {
         let public = Public::new(&secret.node_key().0).expect("valid key");
         let (exercise, id) = (Realm([9; 8]), crate::KeyId([1; 16]));
         let run = |realm, announced: Option<u64>| {
-            let key = announced.map(|seq| KeyRef { id, announced: Seq(seq) });
+            let key = announced.map(|seq| KeyRef {
+                id,
+                announced: Seq(seq),
+            });
             let (log, prev, class) = (LogId([3; 16]), EntryHash([1; 32]), Class::Bulk);
-            let draft = EntryDraft { realm, log, seq: Seq(5), prev, hlc: Hlc(1), class, expires_hours: 0, key };
-            Run::from_first(Entry::sign(&draft, vec![vec![1]], &secret).expect("small").entry())
+            let draft = EntryDraft {
+                realm,
+                log,
+                seq: Seq(5),
+                prev,
+                hlc: Hlc(1),
+                class,
+                expires_hours: 0,
+                key,
+            };
+            Run::from_first(
+                Entry::sign(&draft, vec![vec![1]], &secret)
+                    .expect("small")
+                    .entry(),
+            )
         };
         assert!(
             run(exercise, Some(1)).check(&public, &mut 0).is_ok()
                 && run(exercise, Some(5)).check(&public, &mut 0).is_ok()
         );
-        assert!(run(exercise, None).check(&public, &mut 0).is_err(), "an exercise entry must be sealed");
+        assert!(
+            run(exercise, None).check(&public, &mut 0).is_err(),
+            "an exercise entry must be sealed"
+        );
         for announced in [0, 6] {
-            assert_eq!(run(Realm::OPS, Some(announced)).check(&public, &mut 0), Err((Seq(5), EntryError::Key)));
+            assert_eq!(
+                run(Realm::OPS, Some(announced)).check(&public, &mut 0),
+                Err((Seq(5), EntryError::Key))
+            );
         }
         let mut moved = run(exercise, Some(1));
-        moved.entries[0].sealed = Some((Realm::OPS, KeyRef { id, announced: Seq(1) }));
-        assert!(moved.check(&public, &mut 0).is_err(), "an exercise entry must not verify as a real one");
+        moved.entries[0].sealed = Some((
+            Realm::OPS,
+            KeyRef {
+                id,
+                announced: Seq(1),
+            },
+        ));
+        assert!(
+            moved.check(&public, &mut 0).is_err(),
+            "an exercise entry must not verify as a real one"
+        );
     }
 
     proptest! {

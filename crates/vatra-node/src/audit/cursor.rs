@@ -30,8 +30,13 @@ impl Cursor {
     /// Loads the cursor that `reader` saved at `path`. If there is none or it is unreadable, returns the default, which
     /// repeats lines instead of skipping them.
     pub(crate) fn load(path: &Path, reader: &str) -> Cursor {
-        let saved = fs::read(path).ok().and_then(|bytes| serde_json::from_slice::<Saved>(&bytes).ok());
-        saved.filter(|saved| saved.reader == reader).map(|saved| saved.cursor).unwrap_or_default()
+        let saved = fs::read(path)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice::<Saved>(&bytes).ok());
+        saved
+            .filter(|saved| saved.reader == reader)
+            .map(|saved| saved.cursor)
+            .unwrap_or_default()
     }
 
     /// Replaces the file at `path` atomically. A power failure can leave the previous cursor in place.
@@ -39,7 +44,10 @@ impl Cursor {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         let temporary = path.with_extension("new");
         let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec(&Saved { reader: reader.to_owned(), cursor: self.clone() })?)?;
+        file.write_all(&serde_json::to_vec(&Saved {
+            reader: reader.to_owned(),
+            cursor: self.clone(),
+        })?)?;
         file.sync_data()?;
         fs::rename(temporary, path)
     }
@@ -48,22 +56,41 @@ impl Cursor {
     ///
     /// If the cursor's line no longer exists, for example after a power failure, reading restarts at the beginning of
     /// its file, or of the log if that file is gone. Corrupt lines are skipped; they break the chain at the receiver.
-    pub(crate) fn read_after(&self, dir: &Path, limit: usize) -> io::Result<Vec<(AuditLine, Cursor)>> {
+    pub(crate) fn read_after(
+        &self,
+        dir: &Path,
+        limit: usize,
+    ) -> io::Result<Vec<(AuditLine, Cursor)>> {
         let (files, mut lines, mut bytes) = (super::files(dir)?, Vec::new(), Vec::new());
-        let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        for path in &files[files.iter().position(|path| name(path) == self.file).unwrap_or(0)..] {
+        let name = |path: &Path| {
+            path.file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned()
+        };
+        for path in &files[files
+            .iter()
+            .position(|path| name(path) == self.file)
+            .unwrap_or(0)..]
+        {
             let (file, mut reader, mut offset) = (name(path), BufReader::new(File::open(path)?), 0);
             if file == self.file {
                 reader.seek(SeekFrom::Start(self.offset))?;
                 let length = read_line(&mut reader, &mut bytes)?;
                 match serde_json::from_slice::<AuditLine>(&bytes) {
-                    Ok(line) if length > 0 && line.hash == self.hash => offset = self.offset + length,
+                    Ok(line) if length > 0 && line.hash == self.hash => {
+                        offset = self.offset + length
+                    }
                     _ => reader.rewind()?,
                 }
             }
             while let length @ 1.. = read_line(&mut reader, &mut bytes)? {
                 if let Ok(line) = serde_json::from_slice::<AuditLine>(&bytes) {
-                    let cursor = Cursor { file: file.clone(), offset, hash: line.hash.clone() };
+                    let cursor = Cursor {
+                        file: file.clone(),
+                        offset,
+                        hash: line.hash.clone(),
+                    };
                     lines.push((line, cursor));
                 }
                 if lines.len() == limit {
@@ -80,5 +107,9 @@ impl Cursor {
 fn read_line(reader: &mut impl BufRead, bytes: &mut Vec<u8>) -> io::Result<u64> {
     bytes.clear();
     let length = reader.read_until(b'\n', bytes)?;
-    Ok(if bytes.ends_with(b"\n") { length as u64 } else { 0 })
+    Ok(if bytes.ends_with(b"\n") {
+        length as u64
+    } else {
+        0
+    })
 }

@@ -63,30 +63,57 @@ struct Account {
 }
 
 impl Account {
-    fn omit(&mut self, action: &str, outcome: &'static str, reason: Omission, source: Option<IpAddr>, count: u64) {
-        *self.omitted.entry((action.to_owned(), outcome, reason)).or_default() += count;
+    fn omit(
+        &mut self,
+        action: &str,
+        outcome: &'static str,
+        reason: Omission,
+        source: Option<IpAddr>,
+        count: u64,
+    ) {
+        *self
+            .omitted
+            .entry((action.to_owned(), outcome, reason))
+            .or_default() += count;
         self.omitted_from = source;
         self.is_limited |= reason != Omission::Repeated;
     }
 
     /// Returns a summary of the omitted events if one is due. The delay between summaries doubles, so that a flood
     /// causes about ten of them per window.
-    fn summary(&mut self, actor: impl FnOnce() -> String, now: Now, is_final: bool) -> Option<Entry> {
-        let is_due = self.summarised.is_none_or(|(at, delay)| now.instant >= at + delay);
+    fn summary(
+        &mut self,
+        actor: impl FnOnce() -> String,
+        now: Now,
+        is_final: bool,
+    ) -> Option<Entry> {
+        let is_due = self
+            .summarised
+            .is_none_or(|(at, delay)| now.instant >= at + delay);
         if self.omitted.is_empty() || !(is_due || is_final) {
             return None;
         }
-        self.summarised = Some((now.instant, self.summarised.map_or(Duration::from_secs(1), |(_, delay)| delay * 2)));
-        let subjects = std::mem::take(&mut self.omitted).into_iter().map(|((action, outcome, reason), count)| {
-            let reason = match reason {
-                Omission::Repeated => "repeated",
-                Omission::OverBudget => "over budget",
-                Omission::QueueFull => "queue full",
-            };
-            format!("{count} {action} {outcome} ({reason})")
-        });
+        self.summarised = Some((
+            now.instant,
+            self.summarised
+                .map_or(Duration::from_secs(1), |(_, delay)| delay * 2),
+        ));
+        let subjects = std::mem::take(&mut self.omitted).into_iter().map(
+            |((action, outcome, reason), count)| {
+                let reason = match reason {
+                    Omission::Repeated => "repeated",
+                    Omission::OverBudget => "over budget",
+                    Omission::QueueFull => "queue full",
+                };
+                format!("{count} {action} {outcome} ({reason})")
+            },
+        );
         let event = AuditEvent::done(actor(), super::OMIT_EVENTS, subjects.collect());
-        Some(Entry { at: now.wall, source: self.omitted_from, event })
+        Some(Entry {
+            at: now.wall,
+            source: self.omitted_from,
+            event,
+        })
     }
 }
 
@@ -108,8 +135,17 @@ struct Batch {
 impl Batch {
     /// Adds an entry. Only lists of record ids are merged, because other subjects belong together.
     fn push(&mut self, entry: Entry) {
-        let AuditEvent { actor, action, outcome, subjects } = &entry.event;
-        if !subjects.is_empty() && subjects.iter().all(|subject| subject.parse::<RecordId>().is_ok()) {
+        let AuditEvent {
+            actor,
+            action,
+            outcome,
+            subjects,
+        } = &entry.event;
+        if !subjects.is_empty()
+            && subjects
+                .iter()
+                .all(|subject| subject.parse::<RecordId>().is_ok())
+        {
             let key = (actor.clone(), action.clone(), *outcome, entry.source);
             let index = *self.open.entry(key).or_insert(self.entries.len());
             if let Some(open) = self.entries.get_mut(index) {
@@ -158,21 +194,29 @@ impl Queue {
         let Entry { source, event, .. } = &entry;
         let is_anonymous = event.actor == ANONYMOUS;
         let network = source.filter(|_| is_anonymous).map(network_of);
-        let mut key = AccountKey { actor: event.actor.clone(), class, network };
+        let mut key = AccountKey {
+            actor: event.actor.clone(),
+            class,
+            network,
+        };
         if network.is_some() && !self.accounts.contains_key(&key) {
             key.network = network.filter(|_| self.networks < NETWORKS_MAX);
             self.networks += usize::from(key.network.is_some());
         }
         let account = self.accounts.entry(key).or_default();
         // These cannot be repeated without effect, and each occurrence can disclose a record to a different reader.
-        let is_unique = event.outcome == "done" && matches!(&*event.action, "changeLabel" | "deliver" | "publishAlert");
+        let is_unique = event.outcome == "done"
+            && matches!(&*event.action, "changeLabel" | "deliver" | "publishAlert");
         let repeats = if is_unique {
             1
         } else {
             if account.repeats.len() >= FINGERPRINTS_MAX {
                 account.repeats.clear();
             }
-            let repeats = account.repeats.entry(self.fingerprints.hash_one((source, event))).or_default();
+            let repeats = account
+                .repeats
+                .entry(self.fingerprints.hash_one((source, event)))
+                .or_default();
             *repeats = repeats.saturating_add(1);
             *repeats
         };
@@ -188,7 +232,12 @@ impl Queue {
         } else if account.queued_bytes >= QUEUED_BYTES_MAX {
             Omission::QueueFull
         } else {
-            let bytes = LINE_BYTES + event.subjects.iter().map(|subject| subject.len() + 3).sum::<usize>();
+            let bytes = LINE_BYTES
+                + event
+                    .subjects
+                    .iter()
+                    .map(|subject| subject.len() + 3)
+                    .sum::<usize>();
             account.spent_bytes += bytes;
             account.queued_bytes += bytes;
             return self.batch.push(entry);
@@ -203,10 +252,14 @@ impl Queue {
 
     /// Queues the summaries that are due, or all of them if `is_final`.
     pub(super) fn summarise(&mut self, now: Now, is_final: bool) {
-        let summaries =
-            self.accounts.iter_mut().filter_map(|(key, account)| account.summary(|| key.actor.clone(), now, is_final));
+        let summaries = self
+            .accounts
+            .iter_mut()
+            .filter_map(|(key, account)| account.summary(|| key.actor.clone(), now, is_final));
         self.batch.entries.extend(summaries);
-        self.trackers.iter_mut().for_each(|tracker| tracker.summarise(now, is_final, &mut self.batch));
+        self.trackers
+            .iter_mut()
+            .for_each(|tracker| tracker.summarise(now, is_final, &mut self.batch));
     }
 
     /// Removes and returns the queued entries, and starts a new window if the current one has ended.
@@ -217,16 +270,26 @@ impl Queue {
         self.summarise(now, has_ended);
         if has_ended {
             (self.accounts, self.networks, self.window_started) = (HashMap::new(), 0, now.instant);
-            self.trackers.iter_mut().for_each(|tracker| tracker.start_window(now.instant));
+            self.trackers
+                .iter_mut()
+                .for_each(|tracker| tracker.start_window(now.instant));
         }
-        self.accounts.values_mut().for_each(|account| account.queued_bytes = 0);
+        self.accounts
+            .values_mut()
+            .for_each(|account| account.queued_bytes = 0);
         std::mem::take(&mut self.batch).entries
     }
 
     /// Returns the actors that have reached a bound in this window, sorted by name.
     pub(super) fn limited_actors(&self) -> Vec<String> {
-        let limited = self.accounts.iter().filter(|(_, account)| account.is_limited).map(|(key, _)| key.actor.clone());
-        let mut actors = Vec::from_iter(limited.chain(self.trackers.iter().flat_map(ReadTracker::limited_actors)));
+        let limited = self
+            .accounts
+            .iter()
+            .filter(|(_, account)| account.is_limited)
+            .map(|(key, _)| key.actor.clone());
+        let mut actors = Vec::from_iter(
+            limited.chain(self.trackers.iter().flat_map(ReadTracker::limited_actors)),
+        );
         actors.sort();
         actors.dedup();
         actors

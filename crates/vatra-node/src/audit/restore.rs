@@ -39,14 +39,44 @@ pub(crate) fn restore(dir: &Path, backup: &Path, now: WallMs) -> io::Result<bool
         return Ok(false);
     }
     let (mut appender, mut batch) = (Appender::new(backup.to_owned()), Vec::new());
-    for_each_line(dir, |AuditLine { at, by: actor, act: action, outcome, subjects, from, hash, .. }| {
-        let outcome = ["done", "partly", "failed", "forbidden"].into_iter().find(|known| *known == outcome);
-        let event = AuditEvent { actor, action, outcome: outcome.unwrap_or("unknown"), subjects };
-        batch.extend((!archived.contains(&hash)).then_some(Entry { at, source: from, event }));
-        if batch.len() < BATCH_LINES { Ok(()) } else { appender.append(&std::mem::take(&mut batch), now, false) }
-    })?;
+    for_each_line(
+        dir,
+        |AuditLine {
+             at,
+             by: actor,
+             act: action,
+             outcome,
+             subjects,
+             from,
+             hash,
+             ..
+         }| {
+            let outcome = ["done", "partly", "failed", "forbidden"]
+                .into_iter()
+                .find(|known| *known == outcome);
+            let event = AuditEvent {
+                actor,
+                action,
+                outcome: outcome.unwrap_or("unknown"),
+                subjects,
+            };
+            batch.extend((!archived.contains(&hash)).then_some(Entry {
+                at,
+                source: from,
+                event,
+            }));
+            if batch.len() < BATCH_LINES {
+                Ok(())
+            } else {
+                appender.append(&std::mem::take(&mut batch), now, false)
+            }
+        },
+    )?;
     appender.append(&batch, now, true)?;
-    let (log, aside) = (dir.join("audit"), dir.join(format!("audit.before-restore-{}", now.0)));
+    let (log, aside) = (
+        dir.join("audit"),
+        dir.join(format!("audit.before-restore-{}", now.0)),
+    );
     let has_log = log.try_exists()?;
     if has_log {
         fs::rename(&log, &aside)?;
@@ -65,5 +95,9 @@ fn for_each_line(dir: &Path, mut each: impl FnMut(AuditLine) -> io::Result<()>) 
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         files => files?,
     };
-    files.iter().try_for_each(|file| read(file, |bytes| serde_json::from_slice(bytes).map_or(Ok(()), &mut each)))
+    files.iter().try_for_each(|file| {
+        read(file, |bytes| {
+            serde_json::from_slice(bytes).map_or(Ok(()), &mut each)
+        })
+    })
 }

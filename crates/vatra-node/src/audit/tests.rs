@@ -6,13 +6,26 @@ const LATER: WallMs = WallMs(RETENTION_MS + 1);
 
 /// Returns an appender that starts a new file after every three lines.
 fn appender(dir: &TempDir) -> Appender {
-    Appender { file_bytes: 600, ..Appender::new(dir.path().to_owned()) }
+    Appender {
+        file_bytes: 600,
+        ..Appender::new(dir.path().to_owned())
+    }
 }
 
 fn add(appender: &mut Appender, at: WallMs, count: usize) {
     for _ in 0..count {
         let event = AuditEvent::done("node".into(), "start", Vec::new());
-        appender.append(&[Entry { at, source: None, event }], at, false).unwrap();
+        appender
+            .append(
+                &[Entry {
+                    at,
+                    source: None,
+                    event,
+                }],
+                at,
+                false,
+            )
+            .unwrap();
     }
 }
 
@@ -31,8 +44,13 @@ fn verify(dir: &TempDir, now: WallMs) -> Verdict {
 #[test]
 fn hash_chain_survives_concurrent_writers_and_torn_lines() {
     let dir = tempfile::tempdir().unwrap();
-    std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(|| add(&mut appender(&dir), WallMs(1), 40)))));
-    open(files(dir.path()).unwrap().last().unwrap()).unwrap().write_all(b"{\"n\":16").unwrap();
+    std::thread::scope(|scope| {
+        (0..4).for_each(|_| drop(scope.spawn(|| add(&mut appender(&dir), WallMs(1), 40))))
+    });
+    open(files(dir.path()).unwrap().last().unwrap())
+        .unwrap()
+        .write_all(b"{\"n\":16")
+        .unwrap();
     add(&mut appender(&dir), WallMs(1), 1);
     let Verdict { last, faults, .. } = verify(&dir, WallMs(1));
     assert_eq!((last.unwrap().n, faults), (161, Vec::new()));
@@ -46,13 +64,22 @@ fn rotation_deletes_only_lines_older_than_retention_period() {
     add(&mut appender, WallMs(RETENTION_MS), 150);
     assert_eq!(verify(&dir, LATER).first.unwrap().n, 1);
     assert!(appender.excess_files > 0);
-    assert_eq!(appender.excess_files, files(dir.path()).unwrap().len() - FILES_MAX);
+    assert_eq!(
+        appender.excess_files,
+        files(dir.path()).unwrap().len() - FILES_MAX
+    );
 
     add(&mut appender, LATER, 1);
     let Verdict { first, faults, .. } = verify(&dir, LATER);
-    assert!(faults.is_empty() && (2..=30).contains(&first.unwrap().n), "{faults:?}");
+    assert!(
+        faults.is_empty() && (2..=30).contains(&first.unwrap().n),
+        "{faults:?}"
+    );
     add(&mut appender, LATER.plus(RETENTION_MS), 1);
-    assert_eq!((files(dir.path()).unwrap().len(), appender.excess_files), (FILES_MAX, 0));
+    assert_eq!(
+        (files(dir.path()).unwrap().len(), appender.excess_files),
+        (FILES_MAX, 0)
+    );
     assert!(verify(&dir, LATER.plus(RETENTION_MS)).faults.is_empty());
 
     fs::remove_file(&files(dir.path()).unwrap()[0]).unwrap();
@@ -65,7 +92,13 @@ fn forged_rotation_does_not_cover_recent_lines() {
     add(&mut appender(&dir), WallMs(1), 9);
     fs::remove_file(&files(dir.path()).unwrap()[0]).unwrap();
     let subjects = verify(&dir, LATER).first.unwrap().rotation_subjects();
-    append(dir.path(), LATER, &[AuditEvent::done("node".into(), ROTATE, subjects)], false).unwrap();
+    append(
+        dir.path(),
+        LATER,
+        &[AuditEvent::done("node".into(), ROTATE, subjects)],
+        false,
+    )
+    .unwrap();
     assert!(verify(&dir, WallMs(RETENTION_MS)).faults[0].contains("not by rotation"));
 }
 
@@ -75,7 +108,12 @@ fn running_writer_exposes_removed_tail() {
         let dir = tempfile::tempdir().unwrap();
         let mut appender = appender(&dir);
         add(&mut appender, WallMs(1), 9);
-        files(dir.path()).unwrap().iter().rev().take(removed_files).for_each(|file| fs::remove_file(file).unwrap());
+        files(dir.path())
+            .unwrap()
+            .iter()
+            .rev()
+            .take(removed_files)
+            .for_each(|file| fs::remove_file(file).unwrap());
         add(&mut appender, WallMs(1), 1);
         assert_eq!(verify(&dir, WallMs(1)).faults.len(), 1);
     }
@@ -88,7 +126,9 @@ fn cursor_crosses_files_and_repeats_lines_after_truncation() {
     let (path, mut numbers) = (dir.path().join("cursors/siem.json"), Vec::new());
     loop {
         let lines = Cursor::load(&path, "a").read_after(dir.path(), 2).unwrap();
-        let Some((_, cursor)) = lines.last() else { break };
+        let Some((_, cursor)) = lines.last() else {
+            break;
+        };
         cursor.save(&path, "a").unwrap();
         numbers.extend(lines.iter().map(|(line, _)| line.n));
     }
@@ -96,8 +136,16 @@ fn cursor_crosses_files_and_repeats_lines_after_truncation() {
     assert_eq!(Cursor::load(&path, "another receiver"), Cursor::default());
 
     // A power failure loses the last file's lines, and other lines take their numbers.
-    open(files(dir.path()).unwrap().last().unwrap()).unwrap().set_len(0).unwrap();
+    open(files(dir.path()).unwrap().last().unwrap())
+        .unwrap()
+        .set_len(0)
+        .unwrap();
     add(&mut appender(&dir), WallMs(2), 3);
-    let lines = Cursor::load(&path, "a").read_after(dir.path(), 100).unwrap();
-    assert_eq!(Vec::from_iter(lines.iter().map(|(line, _)| line.at)), [WallMs(2); 3]);
+    let lines = Cursor::load(&path, "a")
+        .read_after(dir.path(), 100)
+        .unwrap();
+    assert_eq!(
+        Vec::from_iter(lines.iter().map(|(line, _)| line.at)),
+        [WallMs(2); 3]
+    );
 }

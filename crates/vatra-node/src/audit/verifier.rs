@@ -34,7 +34,10 @@ impl Verifier {
     /// Creates a verifier. If `head` is given, a line with that hash must be in the log.
     #[must_use]
     pub fn new(head: Option<String>) -> Verifier {
-        Verifier { head, ..Verifier::default() }
+        Verifier {
+            head,
+            ..Verifier::default()
+        }
     }
 
     /// Checks the next line.
@@ -44,13 +47,15 @@ impl Verifier {
                 self.faults.extend(line.chain_error(self.last.as_ref()));
                 self.head.take_if(|head| *head == line.hash);
                 let first = self.first.get_or_insert_with(|| line.clone());
-                self.is_rotated |=
-                    line.by == "node" && line.act == ROTATE && line.subjects == first.rotation_subjects();
+                self.is_rotated |= line.by == "node"
+                    && line.act == ROTATE
+                    && line.subjects == first.rotation_subjects();
                 self.last = Some(line);
             }
             Err(_) => {
                 let previous = self.last.as_ref().map_or(0, |last| last.n);
-                self.faults.push(format!("cannot parse the line after line {previous}"));
+                self.faults
+                    .push(format!("cannot parse the line after line {previous}"));
             }
         }
         self.faults.truncate(FAULTS_MAX);
@@ -59,16 +64,31 @@ impl Verifier {
     /// Returns the verdict at the time `now`.
     #[must_use]
     pub fn finish(self, now: WallMs) -> Verdict {
-        let Verifier { head, first, last, is_rotated, mut faults } = self;
+        let Verifier {
+            head,
+            first,
+            last,
+            is_rotated,
+            mut faults,
+        } = self;
         match &first {
             None => faults.push("the audit log has no readable lines".to_owned()),
             Some(first) if first.n == 1 => {}
             // Write access to the directory also permits appending a `rotateLog` line. The time of the first line cannot be
             // forged, because a recorded head covers it.
             Some(first) if is_rotated && first.at.plus(RETENTION_MS) <= now => {}
-            Some(first) => faults.push(format!("the lines before line {} were removed, but not by rotation", first.n)),
+            Some(first) => faults.push(format!(
+                "the lines before line {} were removed, but not by rotation",
+                first.n
+            )),
         }
-        faults.extend(head.map(|head| format!("no line has the hash {head}: the log was truncated or rewritten")));
-        Verdict { first, last, faults }
+        faults.extend(head.map(|head| {
+            format!("no line has the hash {head}: the log was truncated or rewritten")
+        }));
+        Verdict {
+            first,
+            last,
+            faults,
+        }
     }
 }

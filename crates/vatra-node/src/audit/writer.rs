@@ -54,10 +54,21 @@ pub(crate) struct AuditWriter {
 impl AuditWriter {
     pub(crate) fn start(dir: PathBuf) -> std::io::Result<AuditWriter> {
         let queue = Queue::new(Instant::now());
-        let state = Arc::new(Mutex::new(State { queue, flush_waiters: Vec::new(), error: None, excess_files: 0 }));
+        let state = Arc::new(Mutex::new(State {
+            queue,
+            flush_waiters: Vec::new(),
+            error: None,
+            excess_files: 0,
+        }));
         let weak = Arc::downgrade(&state);
-        let thread = thread::Builder::new().name("vatra-audit".into()).spawn(move || run(Appender::new(dir), &weak))?;
-        Ok(AuditWriter { state, sink_failures: Mutex::default(), thread: thread.thread().clone() })
+        let thread = thread::Builder::new()
+            .name("vatra-audit".into())
+            .spawn(move || run(Appender::new(dir), &weak))?;
+        Ok(AuditWriter {
+            state,
+            sink_failures: Mutex::default(),
+            thread: thread.thread().clone(),
+        })
     }
 
     /// Queues an event. If the current task is handling an API request, the event carries the client's address.
@@ -66,14 +77,29 @@ impl AuditWriter {
         self.record_request(event, class, request_source());
     }
 
-    pub(crate) fn record_request(&self, event: AuditEvent, class: AuditClass, source: Option<IpAddr>) {
-        self.state.lock().queue.push(Entry { at: wall(), source, event }, class);
+    pub(crate) fn record_request(
+        &self,
+        event: AuditEvent,
+        class: AuditClass,
+        source: Option<IpAddr>,
+    ) {
+        self.state.lock().queue.push(
+            Entry {
+                at: wall(),
+                source,
+                event,
+            },
+            class,
+        );
     }
 
     pub(crate) fn record_reads(&self, reads: Reads<'_>) {
         let now = now();
         for records in reads.records.chunks(RECORDS_PER_LOCK) {
-            self.state.lock().queue.push_reads(Reads { records, ..reads }, now);
+            self.state
+                .lock()
+                .queue
+                .push_reads(Reads { records, ..reads }, now);
         }
     }
 
@@ -83,8 +109,17 @@ impl AuditWriter {
     }
 
     pub(crate) fn health(&self) -> AuditHealth {
-        let State { queue, error, excess_files, .. } = &*self.state.lock();
-        AuditHealth { error: error.clone(), limited_actors: queue.limited_actors(), excess_files: *excess_files }
+        let State {
+            queue,
+            error,
+            excess_files,
+            ..
+        } = &*self.state.lock();
+        AuditHealth {
+            error: error.clone(),
+            limited_actors: queue.limited_actors(),
+            excess_files: *excess_files,
+        }
     }
 
     /// Returns the failure that is blocking each audit sink on this node, by sink name.
@@ -113,10 +148,15 @@ fn run(mut appender: Appender, state: &Weak<Mutex<State>>) {
         let mut flush_waiters = Vec::new();
         if batch.is_empty() {
             let mut state = state.lock();
-            (batch, flush_waiters) = (state.queue.take(now()), std::mem::take(&mut state.flush_waiters));
+            (batch, flush_waiters) = (
+                state.queue.take(now()),
+                std::mem::take(&mut state.flush_waiters),
+            );
         }
         if !batch.is_empty() || !flush_waiters.is_empty() {
-            let error = appender.append(&batch, wall(), !flush_waiters.is_empty()).err();
+            let error = appender
+                .append(&batch, wall(), !flush_waiters.is_empty())
+                .err();
             if error.is_none() {
                 batch = Vec::new();
             }
@@ -124,13 +164,21 @@ fn run(mut appender: Appender, state: &Weak<Mutex<State>>) {
             if let (Some(error), None) = (&error, &state.error) {
                 tracing::error!(%error, "failed to write audit log; retrying");
             }
-            (state.error, state.excess_files) = (error.map(|error| error.to_string()), appender.excess_files);
+            (state.error, state.excess_files) =
+                (error.map(|error| error.to_string()), appender.excess_files);
         }
         drop((flush_waiters, state));
-        thread::park_timeout(if batch.is_empty() { BATCH_INTERVAL } else { RETRY_DELAY });
+        thread::park_timeout(if batch.is_empty() {
+            BATCH_INTERVAL
+        } else {
+            RETRY_DELAY
+        });
     }
 }
 
 fn now() -> Now {
-    Now { instant: Instant::now(), wall: wall() }
+    Now {
+        instant: Instant::now(),
+        wall: wall(),
+    }
 }

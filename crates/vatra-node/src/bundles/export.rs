@@ -30,9 +30,16 @@ use crate::runtime::clock::wall;
 /// Number of bytes to buffer before a chunk is sent to the client.
 const CHUNK_BYTES: usize = 128 * 1024;
 /// Limits for one read from the store.
-const PAGE: PageLimits = PageLimits { rows_max: 1024, bytes_max: 1 << 20 };
+const PAGE: PageLimits = PageLimits {
+    rows_max: 1024,
+    bytes_max: 1 << 20,
+};
 /// Classes in the order in which they are written, so that the beginning of a file contains the urgent entries.
-const PASSES: [&[Class]; 3] = [&[Class::Flash], &[Class::Priority], &[Class::Routine, Class::Bulk]];
+const PASSES: [&[Class]; 3] = [
+    &[Class::Flash],
+    &[Class::Priority],
+    &[Class::Routine, Class::Bulk],
+];
 
 /// The entries that the receiver is assumed to have already.
 enum Baseline {
@@ -56,7 +63,10 @@ pub(crate) struct ExportPlan {
 impl ExportPlan {
     /// Returns the sequence numbers that the bundle contains of each log.
     pub(crate) fn ranges(&self) -> BTreeMap<LogId, Range<u64>> {
-        self.logs.iter().map(|log| (log.id, log.from..log.to)).collect()
+        self.logs
+            .iter()
+            .map(|log| (log.id, log.from..log.to))
+            .collect()
     }
 }
 
@@ -78,7 +88,8 @@ impl PlannedLog {
     /// Returns whether the packed entry `bytes` has one of `classes` and is not cut off by a revocation.
     fn includes(&self, bytes: &[u8], classes: &[Class]) -> anyhow::Result<bool> {
         let (header, hash) = unpack_header(bytes)?;
-        Ok(classes.contains(&header.class) && self.end.is_none_or(|end| end.covers(header.seq, hash)))
+        Ok(classes.contains(&header.class)
+            && self.end.is_none_or(|end| end.covers(header.seq, hash)))
     }
 }
 
@@ -98,27 +109,48 @@ impl Bundles {
         let mut ranges = Vec::new();
         for id in &inventory.logs {
             // An empty log has no descriptor in the store.
-            let Some(descriptor) = self.shared.views.origins.descriptor(id) else { continue };
+            let Some(descriptor) = self.shared.views.origins.descriptor(id) else {
+                continue;
+            };
             let head = inventory.frontier.head(id);
             let end = self.shared.views.origins.end_of(id);
             let end_seq = end.map_or(u64::MAX, |end| end.height());
             let fork = forks.remove(id).filter(|fork| fork.seq < end_seq);
             let fork_seq = fork.as_ref().map_or(u64::MAX, |fork| fork.seq);
-            let (from, to) =
-                export_range(reader, *id, head, fork_seq, &baseline).map_err(|error| store_read_error(&error))?;
+            let (from, to) = export_range(reader, *id, head, fork_seq, &baseline)
+                .map_err(|error| store_read_error(&error))?;
             let to = to.min(end_seq);
-            let is_in_sync =
-                matches!(&baseline, Baseline::Frontier(theirs) if theirs.head(id) == head && head != Head::EMPTY);
+            let is_in_sync = matches!(&baseline, Baseline::Frontier(theirs) if theirs.head(id) == head && head != Head::EMPTY);
             let fork = fork.filter(|_| !is_in_sync).map(|fork| fork.proof);
-            ranges.push(LogRange { log: *id, from, height: head.height, head: head.head });
-            logs.push(PlannedLog { id: *id, descriptor, from: from.min(to), to, fork, end });
+            ranges.push(LogRange {
+                log: *id,
+                from,
+                height: head.height,
+                head: head.head,
+            });
+            logs.push(PlannedLog {
+                id: *id,
+                descriptor,
+                from: from.min(to),
+                to,
+                fork,
+                end,
+            });
         }
         if logs.len() > vatra_bundle::BUNDLE_LOGS_MAX {
             // Take turns between members, so that the logs of one cannot displace those of the others.
             logs.retain(|log| log.from < log.to || log.fork.is_some());
             let mut turns: BTreeMap<_, usize> = BTreeMap::new();
             logs.sort_by_cached_key(|log| {
-                let turn = turns.entry(self.shared.views.origins.get(&log.id).map(|origin| origin.member)).or_default();
+                let turn = turns
+                    .entry(
+                        self.shared
+                            .views
+                            .origins
+                            .get(&log.id)
+                            .map(|origin| origin.member),
+                    )
+                    .or_default();
                 std::mem::replace(turn, *turn + 1)
             });
             logs.truncate(vatra_bundle::BUNDLE_LOGS_MAX);
@@ -139,10 +171,19 @@ impl Bundles {
             logs: ranges,
         };
         let entries_max = logs.iter().map(|log| log.to.saturating_sub(log.from)).sum();
-        Ok(ExportPlan { manifest, charter, logs, entries_max })
+        Ok(ExportPlan {
+            manifest,
+            charter,
+            logs,
+            entries_max,
+        })
     }
 
-    fn member_inventory(&self, trust: &Trust, member: MemberCode) -> Result<LogInventory, ServiceError> {
+    fn member_inventory(
+        &self,
+        trust: &Trust,
+        member: MemberCode,
+    ) -> Result<LogInventory, ServiceError> {
         if trust.charter().current().member(member).is_none() {
             let detail = format!("{member} is not a member of this federation");
             return Err(ServiceError::new(ServiceErrorKind::NotFound, detail).with_field("for"));
@@ -153,19 +194,31 @@ impl Bundles {
     /// Verifies a receipt or frontier file and returns its frontier. The signer must be another admitted node of this
     /// federation.
     fn verified_frontier(&self, trust: &Trust, bytes: &Bytes) -> Result<Frontier, ServiceError> {
-        let invalid = |detail: String| ServiceError::new(ServiceErrorKind::Invalid, detail).with_field("since");
+        let invalid = |detail: String| {
+            ServiceError::new(ServiceErrorKind::Invalid, detail).with_field("since")
+        };
         let signed = SignedReceipt::open(bytes).map_err(|error| {
-            invalid(error.to_string())
-                .with_remedy("pass a file written by `vatra bundle frontier` or `vatra bundle import`")
+            invalid(error.to_string()).with_remedy(
+                "pass a file written by `vatra bundle frontier` or `vatra bundle import`",
+            )
         })?;
         let receipt = signed.receipt();
         if receipt.founding != trust.charter().founding_hash() {
-            return Err(invalid(format!("the {} belongs to a different federation", receipt.name())));
+            return Err(invalid(format!(
+                "the {} belongs to a different federation",
+                receipt.name()
+            )));
         }
-        trust.charter().admit(signed.certificate()).map_err(|error| {
-            invalid(format!("the node that signed the {} is not admitted: {error}", receipt.name()))
+        trust
+            .charter()
+            .admit(signed.certificate())
+            .map_err(|error| {
+                invalid(format!(
+                    "the node that signed the {} is not admitted: {error}",
+                    receipt.name()
+                ))
                 .with_remedy(signer_remedy(&error))
-        })?;
+            })?;
         if signed.certificate().certificate().key == self.certificate.certificate().key {
             let detail = format!(
                 "the {} was signed by this node, so it does not show which entries the receiver is missing",
@@ -181,13 +234,18 @@ impl Bundles {
 
     /// Streams a planned bundle to `chunks` until the bundle is complete or the receiver is dropped.
     pub(crate) fn export(&self, plan: &ExportPlan, chunks: mpsc::Sender<BundleChunk>) {
-        let out = ChunkWriter { chunks: chunks.clone(), buffer: BytesMut::new() };
+        let out = ChunkWriter {
+            chunks: chunks.clone(),
+            buffer: BytesMut::new(),
+        };
         match self.write(plan, out) {
             Ok(entries) => {
                 self.shared.metrics.bundles_exported.inc();
                 tracing::info!(entries, "exported bundle");
             }
-            Err(error) if is_broken_pipe(&error) => tracing::info!("bundle export cancelled by client"),
+            Err(error) if is_broken_pipe(&error) => {
+                tracing::info!("bundle export cancelled by client")
+            }
             Err(error) => {
                 // Sending the error aborts the HTTP response. The partial file has no trailer and is therefore not a
                 // valid bundle.
@@ -200,13 +258,25 @@ impl Bundles {
         let reader = &self.shared.views.reader;
         let mut writer = BundleWriter::begin(out, &self.secret, &plan.manifest, &plan.charter)?;
         let mut packer = Packer::new();
-        let proofs: Vec<ForkProof> = plan.logs.iter().filter_map(|log| log.fork.clone()).collect();
+        let proofs: Vec<ForkProof> = plan
+            .logs
+            .iter()
+            .filter_map(|log| log.fork.clone())
+            .collect();
         writer.add_fork_proofs(&proofs)?;
         // Write erasure and pruning statements first. Without them, the importer rejects entries whose changes have
         // been removed.
         let (views, mut statement_signatures) = (&self.shared.views, BTreeSet::new());
-        for by in views.origins.erasure_ledger().iter().flat_map(|(_, dropped)| dropped.statements()) {
-            let log = plan.logs.iter().find(|log| log.id == by.log && by.seq.0 >= log.from);
+        for by in views
+            .origins
+            .erasure_ledger()
+            .iter()
+            .flat_map(|(_, dropped)| dropped.statements())
+        {
+            let log = plan
+                .logs
+                .iter()
+                .find(|log| log.id == by.log && by.seq.0 >= log.from);
             if let (Some(log), Some(found)) = (log, views.valid_entry(&reader.snapshot()?, by))
                 && statement_signatures.insert(found.entry.signature)
             {
@@ -270,7 +340,9 @@ fn write_strays(
     add: &mut impl FnMut(Entry) -> Result<(), WriteError>,
 ) -> anyhow::Result<()> {
     for stray in strays::listed(reader, log.id)? {
-        let Some(bytes) = strays::stray_bytes(reader, log.id, Seq(stray.seq), stray.hash)? else { continue };
+        let Some(bytes) = strays::stray_bytes(reader, log.id, Seq(stray.seq), stray.hash)? else {
+            continue;
+        };
         if log.includes(&bytes, classes)? {
             add(unpack_entry(packer, &bytes)?)?;
         }
@@ -290,10 +362,19 @@ fn export_range(
     baseline: &Baseline,
 ) -> anyhow::Result<(u64, u64)> {
     let newest = reader.entries_reverse(log, Seq(0), Seq(u64::MAX), PageLimits::rows(1))?;
-    let to = newest.last.and_then(Seq::next).map_or(0, |next| next.0).max(head.height);
+    let to = newest
+        .last
+        .and_then(Seq::next)
+        .map_or(0, |next| next.0)
+        .max(head.height);
     let from = match baseline {
         Baseline::Empty => 0,
-        Baseline::Member(inventory) => inventory.member_heights.get(&log).copied().unwrap_or(0).min(fork_seq),
+        Baseline::Member(inventory) => inventory
+            .member_heights
+            .get(&log)
+            .copied()
+            .unwrap_or(0)
+            .min(fork_seq),
         Baseline::Frontier(theirs) => {
             let theirs = theirs.head(&log);
             match theirs.height {
@@ -312,9 +393,14 @@ fn export_range(
 
 /// Returns whether the local copy of `log` contains the head `theirs`.
 fn contains_head(reader: &Reader, log: LogId, theirs: Head) -> anyhow::Result<bool> {
-    let Some(last) = theirs.height.checked_sub(1) else { return Ok(true) };
-    let Some(bytes) = reader.entry(log, Seq(last))? else { return Ok(false) };
-    let (_, hash) = unpack_header(&bytes).context("failed to decode the last entry that the receipt refers to")?;
+    let Some(last) = theirs.height.checked_sub(1) else {
+        return Ok(true);
+    };
+    let Some(bytes) = reader.entry(log, Seq(last))? else {
+        return Ok(false);
+    };
+    let (_, hash) = unpack_header(&bytes)
+        .context("failed to decode the last entry that the receipt refers to")?;
     Ok(hash == theirs.head)
 }
 
@@ -338,11 +424,16 @@ impl Write for ChunkWriter {
             return Ok(());
         }
         let chunk = self.buffer.split().freeze();
-        self.chunks.blocking_send(Ok(chunk)).map_err(|_| io::Error::from(ErrorKind::BrokenPipe))
+        self.chunks
+            .blocking_send(Ok(chunk))
+            .map_err(|_| io::Error::from(ErrorKind::BrokenPipe))
     }
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    let kinds = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
+    let kinds = error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .map(io::Error::kind);
     kinds.into_iter().any(|kind| kind == ErrorKind::BrokenPipe)
 }

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use vatra_api::{BundleProgressSender, BundleUpload};
 use vatra_api_types::{
-    BundleCreator, BundleImportProgress, BundleImportResult, BundleRejection, BundleStage, ServiceError,
-    ServiceErrorKind,
+    BundleCreator, BundleImportProgress, BundleImportResult, BundleRejection, BundleStage,
+    ServiceError, ServiceErrorKind,
 };
-use vatra_bundle::{BundleId, BundleItem, BundleReader, Chunk, ImportCounts, ReadError, ReadLimits};
+use vatra_bundle::{
+    BundleId, BundleItem, BundleReader, Chunk, ImportCounts, ReadError, ReadLimits,
+};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::{CheckedEntry, ForkProof, LogId, WallMs};
@@ -105,14 +107,17 @@ impl Bundles {
         progress: &BundleProgressSender,
     ) -> Result<BundleImportResult, ServiceError> {
         let Ok(_permit) = self.import_slot.try_acquire() else {
-            let busy = ServiceError::new(ServiceErrorKind::Busy, "another bundle is being imported");
+            let busy =
+                ServiceError::new(ServiceErrorKind::Busy, "another bundle is being imported");
             return Err(busy.with_remedy("retry when that import has finished"));
         };
         let result = self.import_exclusive(&mut upload, progress);
         match &result {
             Ok(intake) => {
                 self.shared.metrics.bundles_imported.inc();
-                self.shared.metrics.count_bundle_entries(intake.new, intake.held, intake.refused);
+                self.shared
+                    .metrics
+                    .count_bundle_entries(intake.new, intake.held, intake.refused);
             }
             Err(_) => {
                 self.shared.metrics.bundles_rejected.inc();
@@ -131,12 +136,20 @@ impl Bundles {
         }
         let bytes_max = self.config.borrow().limits.bundle_bytes();
         let spool = Spool::receive(&self.spool, bytes_max, upload, progress)?;
-        let limits = ReadLimits { inflated_bytes_max: bytes_max.saturating_mul(INFLATION_MAX) };
+        let limits = ReadLimits {
+            inflated_bytes_max: bytes_max.saturating_mul(INFLATION_MAX),
+        };
         let verified = self.verify(&spool, limits, progress)?;
         if let Some(bytes) = &verified.newer_charter {
             // Submit the charter before the entries, which may come from members that only the newer charter lists.
-            let item = DriverInput::Replica(Input::Charter { bytes: bytes.clone() });
-            let weight = Weight { changes: 1, bytes: bytes.len(), source: Source::of(verified.exporter.key) };
+            let item = DriverInput::Replica(Input::Charter {
+                bytes: bytes.clone(),
+            });
+            let weight = Weight {
+                changes: 1,
+                bytes: bytes.len(),
+                source: Source::of(verified.exporter.key),
+            };
             if !self.shared.mailbox.post(Urgency::Control, weight, item) {
                 return Err(shutdown_error());
             }
@@ -144,7 +157,12 @@ impl Bundles {
         let tally = self.apply(&spool, &verified, progress)?;
         let (new, rejected) = (tally.new, tally.rejected_count());
         let held = verified.entries.saturating_sub(new + rejected);
-        let receipt = self.receipt(Some(ImportCounts { bundle: verified.id, new, duplicate: held, rejected }))?;
+        let receipt = self.receipt(Some(ImportCounts {
+            bundle: verified.id,
+            new,
+            duplicate: held,
+            rejected,
+        }))?;
         for (reason, (count, example)) in &tally.rejected {
             tracing::warn!(bundle = %verified.id, reason, count, example, "rejected entries from bundle");
         }
@@ -165,7 +183,11 @@ impl Bundles {
             reasons: tally
                 .rejected
                 .into_iter()
-                .map(|(reason, (entries, example))| BundleRejection { reason: reason.to_owned(), entries, example })
+                .map(|(reason, (entries, example))| BundleRejection {
+                    reason: reason.to_owned(),
+                    entries,
+                    example,
+                })
                 .collect(),
             receipt,
         })
@@ -179,12 +201,22 @@ impl Bundles {
         progress: &BundleProgressSender,
     ) -> Result<VerifiedBundle, ServiceError> {
         let trust = self.trust();
-        let input = self.read_spool(spool).map_err(|error| verification_error(&ReadError::Io(error)))?;
-        let mut reader =
-            BundleReader::open(input, Some(trust.charter()), limits).map_err(|error| verification_error(&error))?;
+        let input = self
+            .read_spool(spool)
+            .map_err(|error| verification_error(&ReadError::Io(error)))?;
+        let mut reader = BundleReader::open(input, Some(trust.charter()), limits)
+            .map_err(|error| verification_error(&error))?;
         let (stage, total) = (BundleStage::Check, spool.bytes());
-        while reader.next_item().map_err(|error| verification_error(&error))?.is_some() {
-            progress.send_replace(Some(BundleImportProgress { stage, done: reader.bytes_read(), total }));
+        while reader
+            .next_item()
+            .map_err(|error| verification_error(&error))?
+            .is_some()
+        {
+            progress.send_replace(Some(BundleImportProgress {
+                stage,
+                done: reader.bytes_read(),
+                total,
+            }));
         }
         Ok(VerifiedBundle {
             id: reader.id(),
@@ -214,11 +246,17 @@ impl Bundles {
             let pass = self.apply_pass(spool, verified, progress)?;
             new += pass.new;
             if !pass.needs_another_pass() {
-                return Ok(Tally { new, ..pass.finalize() });
+                return Ok(Tally {
+                    new,
+                    ..pass.finalize()
+                });
             }
         }
         let last = self.apply_pass(spool, verified, progress)?;
-        Ok(Tally { new: new + last.new, ..last.finalize() })
+        Ok(Tally {
+            new: new + last.new,
+            ..last.finalize()
+        })
     }
 
     fn apply_pass(
@@ -227,7 +265,9 @@ impl Bundles {
         verified: &VerifiedBundle,
         progress: &BundleProgressSender,
     ) -> Result<Tally, ServiceError> {
-        let input = self.read_spool(spool).map_err(|error| spool_corrupt_error(&ReadError::Io(error)))?;
+        let input = self
+            .read_spool(spool)
+            .map_err(|error| spool_corrupt_error(&ReadError::Io(error)))?;
         let mut reader = BundleReader::open(input, Some(&verified.charter), verified.limits)
             .map_err(|error| spool_corrupt_error(&error))?;
         let mut pass = ImportPass {
@@ -239,14 +279,21 @@ impl Bundles {
             tally: Tally::default(),
         };
         let (stage, total) = (BundleStage::Apply, spool.bytes());
-        while let Some(part) = reader.next_item().map_err(|error| spool_corrupt_error(&error))? {
+        while let Some(part) = reader
+            .next_item()
+            .map_err(|error| spool_corrupt_error(&error))?
+        {
             match part {
                 BundleItem::Entries(chunk) => pass.submit_chunk(chunk)?,
                 BundleItem::Forks(proofs) => pass.submit_fork_proofs(proofs)?,
                 // Optional sections that this version does not recognise are skipped.
                 BundleItem::Optional { .. } => {}
             }
-            progress.send_replace(Some(BundleImportProgress { stage, done: reader.bytes_read(), total }));
+            progress.send_replace(Some(BundleImportProgress {
+                stage,
+                done: reader.bytes_read(),
+                total,
+            }));
         }
         pass.finish()
     }
@@ -268,7 +315,10 @@ impl ImportPass<'_> {
     fn submit_chunk(&mut self, chunk: Chunk) -> Result<(), ServiceError> {
         for log in chunk.logs {
             let checked = self.trust.check_log(log.descriptor);
-            self.logs.insert(log.id, checked.map_err(|reject| (reject_reason(&reject), reject.to_string())));
+            self.logs.insert(
+                log.id,
+                checked.map_err(|reject| (reject_reason(&reject), reject.to_string())),
+            );
         }
         let mut batch = ImportBatch::default();
         for entry in chunk.entries {
@@ -294,10 +344,20 @@ impl ImportPass<'_> {
         for proof in proofs {
             // The reader has already verified the proof. If this version does not store the log, it does not need the
             // proof either.
-            let Ok((log, fork)) = self.trust.check_fork(proof) else { continue };
-            let item = DriverInput::Replica(Input::Fork { log: Box::new(log), fork: Box::new(fork) });
+            let Ok((log, fork)) = self.trust.check_fork(proof) else {
+                continue;
+            };
+            let item = DriverInput::Replica(Input::Fork {
+                log: Box::new(log),
+                fork: Box::new(fork),
+            });
             let weight = Weight::small(self.source);
-            if !self.bundles.shared.mailbox.post(Urgency::Control, weight, item) {
+            if !self
+                .bundles
+                .shared
+                .mailbox
+                .post(Urgency::Control, weight, item)
+            {
                 return Err(shutdown_error());
             }
         }
@@ -310,7 +370,12 @@ impl ImportPass<'_> {
         while self.in_flight.len() >= BATCHES_IN_FLIGHT_MAX {
             self.wait_for_oldest()?;
         }
-        let ImportBatch { entries, bytes, changes, is_urgent } = batch;
+        let ImportBatch {
+            entries,
+            bytes,
+            changes,
+            is_urgent,
+        } = batch;
         let mut logs: BTreeMap<LogId, CheckedLog> = BTreeMap::new();
         for log in entries.iter().map(|entry| entry.header().log) {
             if let (false, Some(Ok(checked))) = (logs.contains_key(&log), self.logs.get(&log)) {
@@ -318,9 +383,21 @@ impl ImportPass<'_> {
             }
         }
         let (reply, result) = oneshot::channel();
-        let item = DriverInput::Import { logs: logs.into_values().collect(), entries, reply };
-        let urgency = if is_urgent { Urgency::Urgent } else { Urgency::Bulk };
-        let weight = Weight { changes, bytes, source: self.source };
+        let item = DriverInput::Import {
+            logs: logs.into_values().collect(),
+            entries,
+            reply,
+        };
+        let urgency = if is_urgent {
+            Urgency::Urgent
+        } else {
+            Urgency::Bulk
+        };
+        let weight = Weight {
+            changes,
+            bytes,
+            source: self.source,
+        };
         if !self.bundles.shared.mailbox.post(urgency, weight, item) {
             return Err(shutdown_error());
         }
@@ -329,11 +406,17 @@ impl ImportPass<'_> {
     }
 
     fn wait_for_oldest(&mut self) -> Result<(), ServiceError> {
-        let Some(first) = self.in_flight.pop_front() else { return Ok(()) };
+        let Some(first) = self.in_flight.pop_front() else {
+            return Ok(());
+        };
         let result = first.blocking_recv().map_err(|_| shutdown_error())?;
         if !result.is_stored {
             let health = self.bundles.shared.views.reader.health();
-            let reason = if let Health::ReadOnly { reason, .. } = health { reason } else { ReadOnlyReason::Io };
+            let reason = if let Health::ReadOnly { reason, .. } = health {
+                reason
+            } else {
+                ReadOnlyReason::Io
+            };
             return Err(read_only_error(reason));
         }
         self.tally.add(result);
@@ -385,7 +468,9 @@ fn verification_error(error: &ReadError) -> ServiceError {
             ServiceErrorKind::Invalid,
             format!("failed to decrypt the bundle: {error}; nothing was changed"),
         )
-        .with_remedy("import it on a node that has the receiver's sealing key, or copy the file again");
+        .with_remedy(
+            "import it on a node that has the receiver's sealing key, or copy the file again",
+        );
     }
     let kind = match error {
         ReadError::Io(_) => ServiceErrorKind::Fault,
@@ -408,6 +493,11 @@ fn read_only_error(reason: ReadOnlyReason) -> ServiceError {
         ReadOnlyReason::Full => ServiceErrorKind::StoreFull,
         _ => ServiceErrorKind::Unavailable,
     };
-    ServiceError::new(kind, format!("the store is read-only ({reason}); entries imported so far are kept"))
-        .with_remedy("import again once the store is writable; entries that were already imported are skipped")
+    ServiceError::new(
+        kind,
+        format!("the store is read-only ({reason}); entries imported so far are kept"),
+    )
+    .with_remedy(
+        "import again once the store is writable; entries that were already imported are skipped",
+    )
 }

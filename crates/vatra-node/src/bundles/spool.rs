@@ -45,7 +45,10 @@ impl Spool {
                 next_check = spool.bytes + SPACE_CHECK_INTERVAL_BYTES;
                 check_space(path)?;
             }
-            spool.file.write_all(&chunk).map_err(|error| spool_write_error(&anyhow::Error::new(error)))?;
+            spool
+                .file
+                .write_all(&chunk)
+                .map_err(|error| spool_write_error(&anyhow::Error::new(error)))?;
             progress.send_replace(Some(BundleImportProgress {
                 stage: BundleStage::Receive,
                 done: spool.bytes,
@@ -64,8 +67,14 @@ impl Spool {
         }
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(0o600);
-        let file = options.open(path).with_context(|| path.display().to_string())?;
-        Ok(Spool { path: path.to_owned(), file, bytes: 0 })
+        let file = options
+            .open(path)
+            .with_context(|| path.display().to_string())?;
+        Ok(Spool {
+            path: path.to_owned(),
+            file,
+            bytes: 0,
+        })
     }
 
     /// Returns the size of the bundle in bytes.
@@ -76,7 +85,11 @@ impl Spool {
     /// Returns a reader positioned at the start of the bundle.
     ///
     /// A sealed bundle is decrypted with one of `keys`; `founding` is the federation's founding hash.
-    pub(super) fn reader(&self, keys: &SealingKeys, founding: &[u8; 32]) -> io::Result<Box<dyn io::Read>> {
+    pub(super) fn reader(
+        &self,
+        keys: &SealingKeys,
+        founding: &[u8; 32],
+    ) -> io::Result<Box<dyn io::Read>> {
         let mut file = self.file.try_clone()?;
         file.rewind()?;
         let mut file = BufReader::with_capacity(64 * 1024, file);
@@ -114,8 +127,19 @@ fn check_space(path: &Path) -> Result<(), ServiceError> {
 }
 
 fn spool_write_error(error: &anyhow::Error) -> ServiceError {
-    let reason = error.downcast_ref().map_or(ReadOnlyReason::Io, ReadOnlyReason::from_io);
-    let kind = if reason == ReadOnlyReason::Full { ServiceErrorKind::StoreFull } else { ServiceErrorKind::Unavailable };
-    ServiceError::new(kind, format!("failed to write the bundle to a temporary file: {error:#}"))
-        .with_remedy("make sure that the node directory is writable and has enough free space for the bundle")
+    let reason = error
+        .downcast_ref()
+        .map_or(ReadOnlyReason::Io, ReadOnlyReason::from_io);
+    let kind = if reason == ReadOnlyReason::Full {
+        ServiceErrorKind::StoreFull
+    } else {
+        ServiceErrorKind::Unavailable
+    };
+    ServiceError::new(
+        kind,
+        format!("failed to write the bundle to a temporary file: {error:#}"),
+    )
+    .with_remedy(
+        "make sure that the node directory is writable and has enough free space for the bundle",
+    )
 }

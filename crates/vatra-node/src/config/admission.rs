@@ -27,7 +27,14 @@ impl NotAdmitted {
     /// Fails if the key is revoked, the member is unknown, or the certificate is not signed by the member's root key.
     pub fn check(charter: &Charter, certificate: &SignedCertificate) -> Result<(), NotAdmitted> {
         let (epoch, member) = (charter.current().epoch, certificate.certificate().member);
-        charter.admit(certificate).map(|_| ()).map_err(|reason| NotAdmitted { epoch, member, reason })
+        charter
+            .admit(certificate)
+            .map(|_| ())
+            .map_err(|reason| NotAdmitted {
+                epoch,
+                member,
+                reason,
+            })
     }
 
     /// Returns instructions for the operator.

@@ -1,6 +1,9 @@
 //! The age keys of backups (<https://age-encryption.org/v1>): those derived from the node's keys, and the operator's.
 
-#![expect(deprecated, reason = "the age in Debian 12 and 13 creates only classic keys")]
+#![expect(
+    deprecated,
+    reason = "the age in Debian 12 and 13 creates only classic keys"
+)]
 
 use std::path::Path;
 
@@ -36,9 +39,15 @@ impl BackupRecipients {
                 *self = BackupRecipients::Classic(vec![first]);
             }
             (_, Err(_), Err(_)) => {
-                return Err("expected a public key that starts with age1, as `age-keygen` prints it");
+                return Err(
+                    "expected a public key that starts with age1, as `age-keygen` prints it",
+                );
             }
-            _ => return Err("post-quantum recipients (age1pq1) cannot be combined with other recipients"),
+            _ => {
+                return Err(
+                    "post-quantum recipients (age1pq1) cannot be combined with other recipients",
+                );
+            }
         }
         Ok(())
     }
@@ -51,7 +60,11 @@ impl BackupRecipients {
     /// Returns these recipients, and one of the same kind for the node `key`.
     pub(crate) fn with_node(&self, key: &Key) -> Vec<Box<dyn Recipient>> {
         fn boxed<R: Recipient + Clone + 'static>(list: &[R], own: R) -> Vec<Box<dyn Recipient>> {
-            list.iter().cloned().chain([own]).map(|recipient| Box::new(recipient) as _).collect()
+            list.iter()
+                .cloned()
+                .chain([own])
+                .map(|recipient| Box::new(recipient) as _)
+                .collect()
         }
         let (post_quantum, classic) = derive(&local_secret(key));
         match self {
@@ -63,16 +76,36 @@ impl BackupRecipients {
 
 /// Returns the identities that decrypt the backups of the node in `dir`, including those made before a key rotation.
 pub(crate) fn node_identities(dir: &Path, key: &Key) -> Vec<Box<dyn Identity>> {
-    let both = |(post_quantum, classic)| [Box::new(post_quantum) as Box<dyn Identity>, Box::new(classic)];
-    local_secrets(dir, key).iter().map(|(_, secret)| derive(secret)).flat_map(both).collect()
+    let both = |(post_quantum, classic)| {
+        [
+            Box::new(post_quantum) as Box<dyn Identity>,
+            Box::new(classic),
+        ]
+    };
+    local_secrets(dir, key)
+        .iter()
+        .map(|(_, secret)| derive(secret))
+        .flat_map(both)
+        .collect()
 }
 
 fn derive(secret: &[u8; 32]) -> (pq::Identity, x25519::Identity) {
     // The age crate constructs identities only from their text form.
     let text = |prefix: &str| {
-        let seed = Sha256::new().chain_update("vatra backup v1 ").chain_update(prefix).chain_update(secret).finalize();
-        bech32::encode_upper::<Bech32>(Hrp::parse_unchecked(prefix), &seed).expect("32 bytes fit a Bech32 string")
+        let seed = Sha256::new()
+            .chain_update("vatra backup v1 ")
+            .chain_update(prefix)
+            .chain_update(secret)
+            .finalize();
+        bech32::encode_upper::<Bech32>(Hrp::parse_unchecked(prefix), &seed)
+            .expect("32 bytes fit a Bech32 string")
     };
-    let (post_quantum, classic) = (text("AGE-SECRET-KEY-PQ-").parse(), text("AGE-SECRET-KEY-").parse());
-    (post_quantum.expect("any seed is a valid identity"), classic.expect("any seed is a valid identity"))
+    let (post_quantum, classic) = (
+        text("AGE-SECRET-KEY-PQ-").parse(),
+        text("AGE-SECRET-KEY-").parse(),
+    );
+    (
+        post_quantum.expect("any seed is a valid identity"),
+        classic.expect("any seed is a valid identity"),
+    )
 }

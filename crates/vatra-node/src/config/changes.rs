@@ -19,8 +19,14 @@ impl NodeConfig {
         let on_restart = [
             ("node.certificate", self.certificate == newer.certificate),
             ("mesh.listen", self.mesh.listen == newer.mesh.listen),
-            ("mesh.announce_lan", self.mesh.announces_lan == newer.mesh.announces_lan),
-            ("mesh (fallback settings)", self.mesh.fallback == newer.mesh.fallback),
+            (
+                "mesh.announce_lan",
+                self.mesh.announces_lan == newer.mesh.announces_lan,
+            ),
+            (
+                "mesh (fallback settings)",
+                self.mesh.fallback == newer.mesh.fallback,
+            ),
             ("api.listen", self.api.listen == newer.api.listen),
             ("api.tls", self.api.tls == newer.api.tls),
             ("store", self.store == newer.store),
@@ -31,22 +37,39 @@ impl NodeConfig {
             ("mesh.peers", self.mesh.peers == newer.mesh.peers),
             ("api.token", self.api.tokens == newer.api.tokens),
             ("api.oidc", self.api.oidc == newer.api.oidc),
-            ("api.session_hours", self.api.session_hours == newer.api.session_hours),
+            (
+                "api.session_hours",
+                self.api.session_hours == newer.api.session_hours,
+            ),
             ("api.origins", self.api.origins == newer.api.origins),
             (
                 "limits.origin_entries_per_second",
                 limits.origin_entries_per_second == newer_limits.origin_entries_per_second,
             ),
-            ("limits.subscribers", limits.subscribers == newer_limits.subscribers),
-            ("limits.bundle_mib", limits.bundle_mib == newer_limits.bundle_mib),
+            (
+                "limits.subscribers",
+                limits.subscribers == newer_limits.subscribers,
+            ),
+            (
+                "limits.bundle_mib",
+                limits.bundle_mib == newer_limits.bundle_mib,
+            ),
             ("attention", self.attention == newer.attention),
-            ("sealing", (&self.sealing, self.is_relay_only) == (&newer.sealing, newer.is_relay_only)),
-            ("sinks.allow", self.allowed_destinations == newer.allowed_destinations),
+            (
+                "sealing",
+                (&self.sealing, self.is_relay_only) == (&newer.sealing, newer.is_relay_only),
+            ),
+            (
+                "sinks.allow",
+                self.allowed_destinations == newer.allowed_destinations,
+            ),
             ("blocklists.allow", self.allowlist == newer.allowlist),
             ("log.level", self.log_level == newer.log_level),
         ];
         let changed = |needs_restart: bool| {
-            move |(key, is_same): (&'static str, bool)| (!is_same).then_some(Change { key, needs_restart })
+            move |(key, is_same): (&'static str, bool)| {
+                (!is_same).then_some(Change { key, needs_restart })
+            }
         };
         on_reload
             .into_iter()
@@ -64,10 +87,20 @@ impl NodeConfig {
             site: self.site.clone(),
             key: self.key.clone(),
             certificate: self.certificate.clone(),
-            mesh: MeshConfig { peers: newer.mesh.peers, ..self.mesh.clone() },
+            mesh: MeshConfig {
+                peers: newer.mesh.peers,
+                ..self.mesh.clone()
+            },
             store: self.store.clone(),
-            api: ApiConfig { listen: self.api.listen, tls: self.api.tls.clone(), ..newer.api },
-            limits: LimitsConfig { links: self.limits.links, ..newer.limits },
+            api: ApiConfig {
+                listen: self.api.listen,
+                tls: self.api.tls.clone(),
+                ..newer.api
+            },
+            limits: LimitsConfig {
+                links: self.limits.links,
+                ..newer.limits
+            },
             charter: newer.charter,
             charter_file: newer.charter_file,
             peers: newer.peers,

@@ -8,7 +8,9 @@ use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
-use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, NodeCertificate, SignedCertificate, check_name};
+use vatra_model::certificate::{
+    CERTIFICATE_BYTES_MAX, NodeCertificate, SignedCertificate, check_name,
+};
 use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_transport::DialAddress;
 
@@ -16,8 +18,8 @@ use vatra_store::replace_file;
 
 use crate::config::keys::{Key, KeyKind, Purpose, write_new};
 use crate::config::{
-    ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, EngineKind, FileKind, KEY_FILE, NodeConfig, PeerSource,
-    decode_certificate, read_charter, read_file,
+    ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, EngineKind, FileKind, KEY_FILE,
+    NodeConfig, PeerSource, decode_certificate, read_charter, read_file,
 };
 use crate::site::ledger_file;
 pub use crate::site::ledger_file::mark_new_member;
@@ -54,7 +56,13 @@ impl NodePlan {
     /// Creates the node directory and returns the node's certificate, signed by `root`.
     ///
     /// Writes nothing if any of the node's files already exists.
-    pub fn create(&self, dir: &Path, member: MemberCode, root: &Key, now: WallMs) -> anyhow::Result<SignedCertificate> {
+    pub fn create(
+        &self,
+        dir: &Path,
+        member: MemberCode,
+        root: &Key,
+        now: WallMs,
+    ) -> anyhow::Result<SignedCertificate> {
         self.check(dir)?;
         let key = Key::random(KeyKind::Node, self.purpose)?;
         let certificate = NodeCertificate {
@@ -67,33 +75,56 @@ impl NodePlan {
             serial: now.0,
         };
         let certificate = certificate.sign(&root.secret())?;
-        self.install(dir, &key, &certificate, now).map(|()| certificate)
+        self.install(dir, &key, &certificate, now)
+            .map(|()| certificate)
     }
 
     /// Like [`NodePlan::create`], for a `key` that has been certified already.
-    pub fn install(&self, dir: &Path, key: &Key, certificate: &SignedCertificate, now: WallMs) -> anyhow::Result<()> {
+    pub fn install(
+        &self,
+        dir: &Path,
+        key: &Key,
+        certificate: &SignedCertificate,
+        now: WallMs,
+    ) -> anyhow::Result<()> {
         self.check(dir)?;
         let path = |name: &str| dir.join(name);
         create_private_dir(dir)?;
         key.write(&path(KEY_FILE), KeyKind::Node)?;
         let token = random_token()?;
-        write_new(&path(ADMIN_TOKEN_FILE), format!("{token}\n").as_bytes(), 0o600)?;
+        write_new(
+            &path(ADMIN_TOKEN_FILE),
+            format!("{token}\n").as_bytes(),
+            0o600,
+        )?;
         if let Some(charter) = &self.charter {
             write_new(&path(CHARTER_FILE), charter, 0o644)?;
         }
         ledger_file::mark_new_node(dir).with_context(|| dir.display().to_string())?;
-        write_new(&path(CONFIG_FILE), self.config_text(certificate, &token, now).as_bytes(), 0o600)?;
+        write_new(
+            &path(CONFIG_FILE),
+            self.config_text(certificate, &token, now).as_bytes(),
+            0o600,
+        )?;
         Ok(())
     }
 
     /// Validates the plan and checks that none of the node's files exists, without writing anything.
     pub fn check(&self, dir: &Path) -> anyhow::Result<()> {
         let path = |name: &str| dir.join(name);
-        ensure_absent(&[path(CONFIG_FILE), path(KEY_FILE), path(ADMIN_TOKEN_FILE), path(CHARTER_FILE)])?;
+        ensure_absent(&[
+            path(CONFIG_FILE),
+            path(KEY_FILE),
+            path(ADMIN_TOKEN_FILE),
+            path(CHARTER_FILE),
+        ])?;
         check_name("site", &self.site)?;
         check_name("node", &self.node)?;
         for (option, address) in [("--mesh", self.mesh), ("--api", self.api)] {
-            anyhow::ensure!(address.port() != 0, "{option} {address}: the port must not be 0");
+            anyhow::ensure!(
+                address.port() != 0,
+                "{option} {address}: the port must not be 0"
+            );
         }
         anyhow::ensure!(
             self.api.ip().is_loopback() || self.purpose == Purpose::Lab,
@@ -107,7 +138,9 @@ impl NodePlan {
     fn config_text(&self, certificate: &SignedCertificate, token: &str, now: WallMs) -> String {
         let certified = certificate.certificate();
         let lab = match self.purpose {
-            Purpose::Lab => "# LAB NODE: its keys were generated for testing. Do not use it in production.\n",
+            Purpose::Lab => {
+                "# LAB NODE: its keys were generated for testing. Do not use it in production.\n"
+            }
             Purpose::Real => "",
         };
         format!(
@@ -119,7 +152,11 @@ impl NodePlan {
              # The token is in {ADMIN_TOKEN_FILE}. Store it securely elsewhere, then delete that file.\n\
              [[api.token]]\nname = \"admin\"\nsha256 = \"{sha256}\"\nrole = \"admin\"\ntlp = \"red\"\ncreated = \"{now}\"\n\n\
              [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 8\n{sealing}",
-            sealing = if self.relay_only { "\n[sealing]\nrelay_only = true\n" } else { "" },
+            sealing = if self.relay_only {
+                "\n[sealing]\nrelay_only = true\n"
+            } else {
+                ""
+            },
             name = certified.node,
             member = certified.member,
             site = certified.site,
@@ -134,11 +171,20 @@ impl NodePlan {
 }
 
 /// Generates and certifies a new key for a stopped node, and deletes the old key file.
-pub fn replace_key(dir: &Path, config: &NodeConfig, root: &Key, now: WallMs) -> anyhow::Result<SignedCertificate> {
+pub fn replace_key(
+    dir: &Path,
+    config: &NodeConfig,
+    root: &Key,
+    now: WallMs,
+) -> anyhow::Result<SignedCertificate> {
     let key = Key::random(KeyKind::Node, config.key.purpose())?;
     let previous = config.certificate.certificate();
-    let certificate =
-        NodeCertificate { key: NodeKey(key.public()), not_before: now, serial: now.0, ..previous.clone() };
+    let certificate = NodeCertificate {
+        key: NodeKey(key.public()),
+        not_before: now,
+        serial: now.0,
+        ..previous.clone()
+    };
     let certificate = certificate.sign(&root.secret())?;
     let is_routine = !config.charter.is_revoked(config.member, &previous.key);
     install_key(dir, config, &key, &certificate, is_routine).map(|()| certificate)
@@ -159,15 +205,24 @@ pub fn install_key(
     let file = ConfigFile::read(dir)?;
     // Use a new file name, so that one atomic write of `node.toml` switches both the key and the certificate.
     let name = format!("node-{}.key", certificate.certificate().serial);
-    replace_file(&dir.join(&name), key.to_text(KeyKind::Node, None)?.as_bytes())
-        .with_context(|| dir.display().to_string())?;
+    replace_file(
+        &dir.join(&name),
+        key.to_text(KeyKind::Node, None)?.as_bytes(),
+    )
+    .with_context(|| dir.display().to_string())?;
     if is_routine {
         super::retired_keys::add(dir, &config.key).with_context(|| dir.display().to_string())?;
     }
     let text = file.with_key(&BASE64_STANDARD.encode(certificate.encode()), &name);
-    replace_file(&dir.join(CONFIG_FILE), text.as_bytes()).with_context(|| dir.display().to_string())?;
+    replace_file(&dir.join(CONFIG_FILE), text.as_bytes())
+        .with_context(|| dir.display().to_string())?;
     let old = dir.join(file.identity()?.key_file);
-    fs::remove_file(&old).with_context(|| format!("failed to delete the old key {}; delete it manually", old.display()))
+    fs::remove_file(&old).with_context(|| {
+        format!(
+            "failed to delete the old key {}; delete it manually",
+            old.display()
+        )
+    })
 }
 
 /// Generates a random 256-bit API token, encoded as URL-safe base64.
@@ -202,7 +257,10 @@ pub fn add_peers(dir: &Path, peers: &[PeerAddition]) -> anyhow::Result<()> {
             "\n{}\n[[peer]]\ncertificate = \"{}\"\n{}dial = {}\n",
             peer_comment(certified),
             BASE64_STANDARD.encode(peer.certificate.encode()),
-            peer.address.iter().map(|address| format!("address = \"{address}\"\n")).collect::<String>(),
+            peer.address
+                .iter()
+                .map(|address| format!("address = \"{address}\"\n"))
+                .collect::<String>(),
             peer.dial,
         ));
     }
@@ -219,9 +277,12 @@ pub fn add_peer(dir: &Path, peer: PeerAddition) -> anyhow::Result<()> {
     let charter_path: PathBuf = dir.join(identity.charter_file);
     if fs::exists(&charter_path).with_context(|| charter_path.display().to_string())? {
         let charter = read_charter(&charter_path)?;
-        charter
-            .admit(&peer.certificate)
-            .with_context(|| format!("charter epoch {} does not admit the peer", charter.current().epoch))?;
+        charter.admit(&peer.certificate).with_context(|| {
+            format!(
+                "charter epoch {} does not admit the peer",
+                charter.current().epoch
+            )
+        })?;
     }
     let certificate = BASE64_STANDARD.encode(peer.certificate.encode());
     let key = peer.certificate.certificate().key;
@@ -232,15 +293,27 @@ pub fn add_peer(dir: &Path, peer: PeerAddition) -> anyhow::Result<()> {
 }
 
 /// Sets the address and dial flag of an existing peer.
-pub fn set_peer(dir: &Path, key: NodeKey, address: Option<&DialAddress>, dial: bool) -> anyhow::Result<()> {
+pub fn set_peer(
+    dir: &Path,
+    key: NodeKey,
+    address: Option<&DialAddress>,
+    dial: bool,
+) -> anyhow::Result<()> {
     let _lock = lock_files(dir)?;
     let file = ConfigFile::read(dir)?;
     let own = file.identity()?.certificate.certificate().key;
     let peers = file.peers(own)?;
-    let certificate = peers.iter().map(|peer| &peer.certificate).find(|signed| signed.certificate().key == key);
+    let certificate = peers
+        .iter()
+        .map(|peer| &peer.certificate)
+        .find(|signed| signed.certificate().key == key);
     let certificate = certificate.map(|signed| BASE64_STANDARD.encode(signed.encode()));
     let text = certificate.and_then(|text| file.with_peer_changed(key, &text, address, dial));
-    write_peers(dir, text.context("the peer was removed by another command")?, own)
+    write_peers(
+        dir,
+        text.context("the peer was removed by another command")?,
+        own,
+    )
 }
 
 /// Removes a peer from `node.toml`, preserving the rest of the file.
@@ -248,10 +321,16 @@ pub fn remove_peer(dir: &Path, peer: &NodeCertificate) -> anyhow::Result<()> {
     let _lock = lock_files(dir)?;
     let file = ConfigFile::read(dir)?;
     let own = file.identity()?.certificate.certificate().key;
-    let text = file.without_peer(peer.key, &peer_comment(peer)).with_context(|| {
-        let path = dir.join(CONFIG_FILE);
-        format!("{} has no separate [[peer]] table for {}; remove the peer manually", path.display(), peer.node)
-    })?;
+    let text = file
+        .without_peer(peer.key, &peer_comment(peer))
+        .with_context(|| {
+            let path = dir.join(CONFIG_FILE);
+            format!(
+                "{} has no separate [[peer]] table for {}; remove the peer manually",
+                path.display(),
+                peer.node
+            )
+        })?;
     write_peers(dir, text, own)
 }
 
@@ -288,16 +367,21 @@ pub fn read_certificate(path: &Path) -> anyhow::Result<SignedCertificate> {
         return Err(error.into());
     }
     let message = "not a certificate file; use the output of `vatra node show` on the other node";
-    let text = String::from_utf8(bytes).map_err(|_| anyhow::anyhow!("{}: {message}", file_name()))?;
-    let lines: Vec<&str> =
-        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    let text =
+        String::from_utf8(bytes).map_err(|_| anyhow::anyhow!("{}: {message}", file_name()))?;
+    let lines: Vec<&str> = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .collect();
     let [line] = lines[..] else {
         anyhow::bail!(
             "{}: {message} (expected one line of base64, encoding at most {CERTIFICATE_BYTES_MAX} bytes)",
             file_name()
         );
     };
-    decode_certificate(line).map_err(|problem| anyhow::anyhow!("{}: {message} ({problem})", file_name()))
+    decode_certificate(line)
+        .map_err(|problem| anyhow::anyhow!("{}: {message} ({problem})", file_name()))
 }
 
 /// Creates a directory and its parents, accessible only to the owner. An existing directory is left unchanged.
@@ -308,8 +392,14 @@ pub fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
 /// Fails if any of `paths` exists. Call this before writing any of them.
 pub fn ensure_absent(paths: &[PathBuf]) -> anyhow::Result<()> {
     for path in paths {
-        let exists = path.try_exists().with_context(|| path.display().to_string())?;
-        anyhow::ensure!(!exists, "{} already exists; nothing was written", path.display());
+        let exists = path
+            .try_exists()
+            .with_context(|| path.display().to_string())?;
+        anyhow::ensure!(
+            !exists,
+            "{} already exists; nothing was written",
+            path.display()
+        );
     }
     Ok(())
 }
@@ -322,7 +412,10 @@ pub fn lock_files(dir: &Path) -> anyhow::Result<File> {
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(fs::TryLockError::WouldBlock) => {
-            anyhow::bail!("another command is modifying {}; retry when it has finished", dir_name())
+            anyhow::bail!(
+                "another command is modifying {}; retry when it has finished",
+                dir_name()
+            )
         }
         Err(fs::TryLockError::Error(error)) => Err(error).with_context(dir_name),
     }

@@ -87,24 +87,43 @@ impl ConfigError {
         let location = SourceLocation::of(text, start);
         let message = error.message().replace('\n', " ");
         // Replace the parser's type names with the TOML syntax that the operator must write.
-        let message = message.replace("expected a boolean", "expected true or false, without quotes");
+        let message = message.replace(
+            "expected a boolean",
+            "expected true or false, without quotes",
+        );
         let message = message.replace("expected a string", "expected a quoted string");
         // A proxy's URL may contain a password.
         let value = location.value.as_ref().filter(|value| !value.contains('@'));
-        let value = value.filter(|_| location.key.as_ref().is_none_or(|key| !key.ends_with("proxy")));
+        let value = value.filter(|_| {
+            location
+                .key
+                .as_ref()
+                .is_none_or(|key| !key.ends_with("proxy"))
+        });
         let description = match (&location.key, value) {
-            (Some(key), Some(value)) if !message.starts_with("unknown field") => format!("{key} = {value}: {message}"),
+            (Some(key), Some(value)) if !message.starts_with("unknown field") => {
+                format!("{key} = {value}: {message}")
+            }
             (Some(key), _) => format!("{key}: {message}"),
             (None, _) if location.section.is_empty() => message,
             (None, _) => format!("[{}]: {message}", location.section),
         };
-        ConfigError::Parse { file, line: location.line, message: description }
+        ConfigError::Parse {
+            file,
+            line: location.line,
+            message: description,
+        }
     }
 }
 
 /// Shortens a value to one line of printable text, for use in an error message.
 pub(super) fn abbreviate(value: &str) -> String {
-    let mut text: String = value.trim().chars().take(VALUE_CHARS_SHOWN_MAX).map(printable).collect();
+    let mut text: String = value
+        .trim()
+        .chars()
+        .take(VALUE_CHARS_SHOWN_MAX)
+        .map(printable)
+        .collect();
     if value.trim().chars().count() > VALUE_CHARS_SHOWN_MAX {
         text.push('…');
     }
@@ -112,12 +131,20 @@ pub(super) fn abbreviate(value: &str) -> String {
 }
 
 fn printable(character: char) -> char {
-    if character.is_control() { ' ' } else { character }
+    if character.is_control() {
+        ' '
+    } else {
+        character
+    }
 }
 
 /// Returns the one-based line number of a byte offset.
 pub(super) fn line_of(text: &str, offset: usize) -> usize {
-    1 + text.bytes().take(offset).filter(|&byte| byte == b'\n').count()
+    1 + text
+        .bytes()
+        .take(offset)
+        .filter(|&byte| byte == b'\n')
+        .count()
 }
 
 /// Line, section, key and value at a byte offset in a configuration file.
@@ -136,11 +163,22 @@ impl SourceLocation {
         for row in text.lines().take(line) {
             current = row.trim();
             if current.starts_with('[') {
-                section = current.trim_matches(|c| c == '[' || c == ']').trim().to_owned();
+                section = current
+                    .trim_matches(|c| c == '[' || c == ']')
+                    .trim()
+                    .to_owned();
             }
         }
-        let pair = current.split_once('=').filter(|_| !current.starts_with(['[', '#']));
-        let path = |key: &str| if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
+        let pair = current
+            .split_once('=')
+            .filter(|_| !current.starts_with(['[', '#']));
+        let path = |key: &str| {
+            if section.is_empty() {
+                key.to_owned()
+            } else {
+                format!("{section}.{key}")
+            }
+        };
         SourceLocation {
             line,
             key: pair.map(|(key, _)| path(key.trim())),

@@ -22,15 +22,16 @@ use super::source::Source;
 use super::tokens::add_tokens;
 use super::values::{EngineKind, LogLevel, PeerSource};
 use super::{
-    ApiConfig, CHARTER_FILE, CONFIG_FILE, FallbackSettings, KEY_FILE, LimitsConfig, MeshConfig, PeerConfig,
-    ProxySetting, StoreConfig, TlsConfig, TokenConfig,
+    ApiConfig, CHARTER_FILE, CONFIG_FILE, FallbackSettings, KEY_FILE, LimitsConfig, MeshConfig,
+    PeerConfig, ProxySetting, StoreConfig, TlsConfig, TokenConfig,
 };
 use crate::config::keys::Purpose;
 
 /// Maximum number of configured peers.
 const PEERS_MAX: usize = 256;
 /// Error message for an invalid socket address.
-const EXPECTED_ADDRESS: &str = "expected an IP address and a non-zero port, such as 127.0.0.1:4100 or [::1]:4100";
+const EXPECTED_ADDRESS: &str =
+    "expected an IP address and a non-zero port, such as 127.0.0.1:4100 or [::1]:4100";
 
 /// `node.toml` with a valid structure. Each accessor validates its own values.
 #[derive(Debug)]
@@ -56,15 +57,24 @@ impl ConfigFile {
         let path = dir.join(CONFIG_FILE);
         let source = Source::read(&path).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => ConfigError::NoNode { file: path },
-            _ => ConfigError::Read { file: path, source: error },
+            _ => ConfigError::Read {
+                file: path,
+                source: error,
+            },
         })?;
-        Ok(ConfigFile { raw: source.deserialize()?, source })
+        Ok(ConfigFile {
+            raw: source.deserialize()?,
+            source,
+        })
     }
 
     /// Parses configuration text and checks its structure. `path` is used only in error messages.
     pub fn parse(path: PathBuf, text: String) -> Result<ConfigFile, ConfigError> {
         let source = Source { path, text };
-        Ok(ConfigFile { raw: source.deserialize()?, source })
+        Ok(ConfigFile {
+            raw: source.deserialize()?,
+            source,
+        })
     }
 
     /// Returns the text of the file.
@@ -93,8 +103,19 @@ impl ConfigFile {
             Err(error) => return Err(self.error("node.member", &node.member, error)),
         };
         let key_file = self.file_name("node.key_file", node.key_file.as_ref(), KEY_FILE)?;
-        let charter_file = self.file_name("node.charter_file", node.charter_file.as_ref(), CHARTER_FILE)?;
-        Ok(Identity { name, member, site, key_file, charter_file, certificate })
+        let charter_file = self.file_name(
+            "node.charter_file",
+            node.charter_file.as_ref(),
+            CHARTER_FILE,
+        )?;
+        Ok(Identity {
+            name,
+            member,
+            site,
+            key_file,
+            charter_file,
+            certificate,
+        })
     }
 
     /// Returns the `[mesh]` section, resolving relative paths against `dir`.
@@ -125,7 +146,9 @@ impl ConfigFile {
             },
         };
         let ip = |raw: &Spanned<String>| {
-            raw.get_ref().parse().map_err(|_| self.error("mesh.reverse_proxies", raw, "expected an IP address"))
+            raw.get_ref()
+                .parse()
+                .map_err(|_| self.error("mesh.reverse_proxies", raw, "expected an IP address"))
         };
         let tls = mesh.tls.as_ref().map(|raw| {
             let files = TlsFiles {
@@ -141,7 +164,11 @@ impl ConfigFile {
         Ok(FallbackSettings {
             proxy,
             ca_file: mesh.ca_file.as_ref().map(|file| dir.join(file)),
-            reverse_proxies: mesh.reverse_proxies.iter().map(ip).collect::<Result<_, _>>()?,
+            reverse_proxies: mesh
+                .reverse_proxies
+                .iter()
+                .map(ip)
+                .collect::<Result<_, _>>()?,
             tls: tls.transpose()?,
         })
     }
@@ -164,8 +191,16 @@ impl ConfigFile {
             tls,
             tokens: self.tokens()?,
             origins: origins.collect::<Result<_, _>>()?,
-            oidc: api.oidc.as_ref().map(|raw| super::oidc::read(&self.source, raw, dir).map(Arc::new)).transpose()?,
-            session_hours: self.number("api.session_hours", api.session_hours.as_ref(), schema::SESSION_HOURS)?,
+            oidc: api
+                .oidc
+                .as_ref()
+                .map(|raw| super::oidc::read(&self.source, raw, dir).map(Arc::new))
+                .transpose()?,
+            session_hours: self.number(
+                "api.session_hours",
+                api.session_hours.as_ref(),
+                schema::SESSION_HOURS,
+            )?,
             revoked: Default::default(),
         })
     }
@@ -188,16 +223,28 @@ impl ConfigFile {
             key: path(&raw.key_file),
             client_ca: raw.client_ca_file.as_ref().map(path),
         };
-        Ok(TlsConfig { listen, certificate: Arc::new(Tls::open(files)) })
+        Ok(TlsConfig {
+            listen,
+            certificate: Arc::new(Tls::open(files)),
+        })
     }
 
     /// Validates an origin in the form that browsers send: lower case, with nothing after the host and port.
     fn origin(&self, raw: &Spanned<String>) -> Result<String, ConfigError> {
         let origin = raw.get_ref();
-        let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://")).unwrap_or_default();
-        let is_valid = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b".-:[]".contains(&byte);
+        let host = origin
+            .strip_prefix("https://")
+            .or_else(|| origin.strip_prefix("http://"))
+            .unwrap_or_default();
+        let is_valid = |byte: u8| {
+            byte.is_ascii_lowercase() || byte.is_ascii_digit() || b".-:[]".contains(&byte)
+        };
         if host.is_empty() || !host.bytes().all(is_valid) {
-            return Err(self.error("api.origins", raw, "expected an origin such as https://console.example"));
+            return Err(self.error(
+                "api.origins",
+                raw,
+                "expected an origin such as https://console.example",
+            ));
         }
         Ok(origin.clone())
     }
@@ -215,7 +262,11 @@ impl ConfigFile {
                 EngineKind::parse,
                 EngineKind::NAMES,
             )?,
-            cache_mib: self.number("store.cache_mib", store.cache_mib.as_ref(), schema::CACHE_MIB)?,
+            cache_mib: self.number(
+                "store.cache_mib",
+                store.cache_mib.as_ref(),
+                schema::CACHE_MIB,
+            )?,
         })
     }
 
@@ -227,7 +278,10 @@ impl ConfigFile {
             let key = certificate.certificate().key;
             let problem = if key == own {
                 Some("a node cannot be its own peer".to_owned())
-            } else if peers.iter().any(|peer| peer.certificate.certificate().key == key) {
+            } else if peers
+                .iter()
+                .any(|peer| peer.certificate.certificate().key == key)
+            {
                 Some("another [[peer]] has the same node key".to_owned())
             } else if peers.len() == PEERS_MAX {
                 Some(format!("at most {PEERS_MAX} peers are allowed"))
@@ -238,10 +292,16 @@ impl ConfigFile {
                 return Err(self.error("peer.certificate", &raw.certificate, problem));
             }
             let parse = |text: &Spanned<String>| {
-                text.get_ref().parse().map_err(|error: ParseAddressError| self.error("peer.address", text, error))
+                text.get_ref()
+                    .parse()
+                    .map_err(|error: ParseAddressError| self.error("peer.address", text, error))
             };
             let address = raw.address.as_ref().map(parse).transpose()?;
-            peers.push(PeerConfig { certificate, address, dial: raw.dial.as_ref().is_none_or(|dial| *dial.get_ref()) });
+            peers.push(PeerConfig {
+                certificate,
+                address,
+                dial: raw.dial.as_ref().is_none_or(|dial| *dial.get_ref()),
+            });
         }
         Ok(peers)
     }
@@ -260,7 +320,9 @@ impl ConfigFile {
         let peer = self.raw_peer(key)?;
         let mut changes = vec![(peer.certificate.span(), format!("\"{certificate}\""))];
         match (&peer.address, address) {
-            (Some(existing), Some(address)) => changes.push((existing.span(), format!("\"{address}\""))),
+            (Some(existing), Some(address)) => {
+                changes.push((existing.span(), format!("\"{address}\"")))
+            }
             (None, Some(address)) => changes[0].1.push_str(&format!("\naddress = \"{address}\"")),
             (_, None) => {}
         }
@@ -278,19 +340,26 @@ impl ConfigFile {
         let mut changes = vec![(node.certificate.span(), format!("\"{certificate}\""))];
         match &node.key_file {
             Some(existing) => changes.push((existing.span(), format!("\"{key_file}\""))),
-            None => changes[0].1.push_str(&format!("\nkey_file = \"{key_file}\"")),
+            None => changes[0]
+                .1
+                .push_str(&format!("\nkey_file = \"{key_file}\"")),
         }
         self.source.with_changes(changes)
     }
 
     /// Returns the file's text without peer `key`, or `None` if that peer has no `[[peer]]` table of its own.
     pub fn without_peer(&self, key: NodeKey, comment: &str) -> Option<String> {
-        self.source.without_section("[[peer]]", Some(comment), &self.raw_peer(key)?.certificate.span())
+        self.source.without_section(
+            "[[peer]]",
+            Some(comment),
+            &self.raw_peer(key)?.certificate.span(),
+        )
     }
 
     fn raw_peer(&self, key: NodeKey) -> Option<&RawPeer> {
         let has_key = |raw: &&RawPeer| {
-            decode_certificate(raw.certificate.get_ref()).is_ok_and(|signed| signed.certificate().key == key)
+            decode_certificate(raw.certificate.get_ref())
+                .is_ok_and(|signed| signed.certificate().key == key)
         };
         self.raw.peer.iter().find(has_key)
     }
@@ -301,17 +370,36 @@ impl ConfigFile {
         let rate = limits.origin_entries_per_second.as_ref();
         Ok(LimitsConfig {
             links: self.number("limits.links", limits.links.as_ref(), schema::LINKS)?,
-            origin_entries_per_second: self.number("limits.origin_entries_per_second", rate, schema::ORIGIN_RATE)?,
-            subscribers: self.number("limits.subscribers", limits.subscribers.as_ref(), schema::SUBSCRIBERS)?,
-            bundle_mib: self.number("limits.bundle_mib", limits.bundle_mib.as_ref(), schema::BUNDLE_MIB)?,
+            origin_entries_per_second: self.number(
+                "limits.origin_entries_per_second",
+                rate,
+                schema::ORIGIN_RATE,
+            )?,
+            subscribers: self.number(
+                "limits.subscribers",
+                limits.subscribers.as_ref(),
+                schema::SUBSCRIBERS,
+            )?,
+            bundle_mib: self.number(
+                "limits.bundle_mib",
+                limits.bundle_mib.as_ref(),
+                schema::BUNDLE_MIB,
+            )?,
         })
     }
 
     /// Returns the `[attention]` section.
     pub(super) fn attention(&self) -> Result<super::AttentionConfig, ConfigError> {
-        let schema::RawAttention { flash_deadline_s: flash, priority_deadline_s: priority } = &self.raw.attention;
+        let schema::RawAttention {
+            flash_deadline_s: flash,
+            priority_deadline_s: priority,
+        } = &self.raw.attention;
         Ok(super::AttentionConfig {
-            flash_deadline_s: self.number("attention.flash_deadline_s", flash.as_ref(), schema::FLASH_DEADLINE)?,
+            flash_deadline_s: self.number(
+                "attention.flash_deadline_s",
+                flash.as_ref(),
+                schema::FLASH_DEADLINE,
+            )?,
             priority_deadline_s: self.number(
                 "attention.priority_deadline_s",
                 priority.as_ref(),
@@ -323,16 +411,27 @@ impl ConfigFile {
     /// Returns `sealing.hold`, the members from which sealed records are withheld.
     ///
     /// Unknown codes are rejected, because a typing error would otherwise silently have no effect.
-    pub(super) fn hold(&self, own: MemberCode, charter: &Charter) -> Result<Vec<MemberCode>, ConfigError> {
+    pub(super) fn hold(
+        &self,
+        own: MemberCode,
+        charter: &Charter,
+    ) -> Result<Vec<MemberCode>, ConfigError> {
         let is_other = |code: &MemberCode| {
-            *code != own && charter.epochs().iter().any(|signed| signed.epoch().member(*code).is_some())
+            *code != own
+                && charter
+                    .epochs()
+                    .iter()
+                    .any(|signed| signed.epoch().member(*code).is_some())
         };
-        let member =
-            |raw: &Spanned<String>| {
-                raw.get_ref().parse().ok().filter(is_other).ok_or_else(|| {
-                    self.error("sealing.hold", raw, "expected the code of another member of the federation")
-                })
-            };
+        let member = |raw: &Spanned<String>| {
+            raw.get_ref().parse().ok().filter(is_other).ok_or_else(|| {
+                self.error(
+                    "sealing.hold",
+                    raw,
+                    "expected the code of another member of the federation",
+                )
+            })
+        };
         self.raw.sealing.hold.iter().map(member).collect()
     }
 
@@ -346,7 +445,9 @@ impl ConfigFile {
         let mut recipients = super::BackupRecipients::default();
         for raw in &self.raw.backup.recipients {
             // Do not repeat the value, which may be the secret key by mistake.
-            recipients.add(raw.get_ref()).map_err(|error| self.source.secret_error("backup.recipients", raw, error))?;
+            recipients
+                .add(raw.get_ref())
+                .map_err(|error| self.source.secret_error("backup.recipients", raw, error))?;
         }
         Ok(recipients)
     }
@@ -354,19 +455,36 @@ impl ConfigFile {
     /// Returns the paths of all certificate and key files for TLS, as they are written in the file.
     pub(crate) fn tls_files(&self) -> impl Iterator<Item = &Path> {
         let (api, mesh) = (&self.raw.api, &self.raw.mesh);
-        let of_api = api
+        let of_api = api.tls.iter().flat_map(|tls| {
+            [&tls.certificate_file, &tls.key_file]
+                .into_iter()
+                .chain(&tls.client_ca_file)
+        });
+        let of_mesh = mesh
             .tls
             .iter()
-            .flat_map(|tls| [&tls.certificate_file, &tls.key_file].into_iter().chain(&tls.client_ca_file));
-        let of_mesh = mesh.tls.iter().flat_map(|tls| [&tls.certificate_file, &tls.key_file]).chain(&mesh.ca_file);
-        of_api.map(Spanned::get_ref).chain(of_mesh).chain(api.oidc.iter().flat_map(|oidc| &oidc.ca_file)).map(Path::new)
+            .flat_map(|tls| [&tls.certificate_file, &tls.key_file])
+            .chain(&mesh.ca_file);
+        of_api
+            .map(Spanned::get_ref)
+            .chain(of_mesh)
+            .chain(api.oidc.iter().flat_map(|oidc| &oidc.ca_file))
+            .map(Path::new)
     }
 
     /// Returns `sinks.allow`, if it is set.
     pub(super) fn allowed_destinations(&self) -> Result<Option<Vec<Destination>>, ConfigError> {
-        let parse =
-            |raw: &Spanned<String>| raw.get_ref().parse().map_err(|error| self.error("sinks.allow", raw, error));
-        self.raw.sinks.allow.as_ref().map(|allow| allow.iter().map(parse).collect()).transpose()
+        let parse = |raw: &Spanned<String>| {
+            raw.get_ref()
+                .parse()
+                .map_err(|error| self.error("sinks.allow", raw, error))
+        };
+        self.raw
+            .sinks
+            .allow
+            .as_ref()
+            .map(|allow| allow.iter().map(parse).collect())
+            .transpose()
     }
 
     /// Returns `allow` from the `[blocklists]` section.
@@ -374,7 +492,8 @@ impl ConfigFile {
         let entries = &self.raw.blocklists.allow;
         // Parse each entry on its own first, so that an error names its line.
         for raw in entries {
-            Allowlist::parse([raw.get_ref().as_str()]).map_err(|error| self.error("blocklists.allow", raw, error))?;
+            Allowlist::parse([raw.get_ref().as_str()])
+                .map_err(|error| self.error("blocklists.allow", raw, error))?;
         }
         Ok(Allowlist::parse(entries.iter().map(|raw| raw.get_ref().as_str())).unwrap_or_default())
     }
@@ -404,12 +523,20 @@ impl ConfigFile {
     ) -> Result<String, ConfigError> {
         check_name(field, raw.get_ref()).map_err(|error| self.error(key, raw, error))?;
         if raw.get_ref() != certified {
-            return Err(self.error(key, raw, format!("the certificate is for {field} {certified:?}")));
+            return Err(self.error(
+                key,
+                raw,
+                format!("the certificate is for {field} {certified:?}"),
+            ));
         }
         Ok(raw.get_ref().clone())
     }
 
-    fn certificate(&self, key: &str, raw: &Spanned<String>) -> Result<SignedCertificate, ConfigError> {
+    fn certificate(
+        &self,
+        key: &str,
+        raw: &Spanned<String>,
+    ) -> Result<SignedCertificate, ConfigError> {
         decode_certificate(raw.get_ref()).map_err(|problem| self.error(key, raw, problem))
     }
 
@@ -420,19 +547,32 @@ impl ConfigFile {
         }
     }
 
-    fn file_name(&self, key: &str, raw: Option<&Spanned<String>>, default: &str) -> Result<PathBuf, ConfigError> {
+    fn file_name(
+        &self,
+        key: &str,
+        raw: Option<&Spanned<String>>,
+        default: &str,
+    ) -> Result<PathBuf, ConfigError> {
         match raw {
             None => Ok(PathBuf::from(default)),
-            Some(raw) if raw.get_ref().is_empty() || raw.get_ref().contains('\0') => {
-                Err(self.error(key, raw, "expected a path, either absolute or relative to the node directory"))
-            }
+            Some(raw) if raw.get_ref().is_empty() || raw.get_ref().contains('\0') => Err(self
+                .error(
+                    key,
+                    raw,
+                    "expected a path, either absolute or relative to the node directory",
+                )),
             Some(raw) => Ok(PathBuf::from(raw.get_ref())),
         }
     }
 
     /// Validates an integer in `min..=max`. The value is deserialised untyped, so that a type error can also state the
     /// range.
-    fn number<T>(&self, key: &str, raw: Option<&Spanned<toml::Value>>, bounds: Integer<T>) -> Result<T, ConfigError>
+    fn number<T>(
+        &self,
+        key: &str,
+        raw: Option<&Spanned<toml::Value>>,
+        bounds: Integer<T>,
+    ) -> Result<T, ConfigError>
     where
         T: TryFrom<i64> + PartialOrd + std::fmt::Display,
     {
@@ -441,11 +581,20 @@ impl ConfigFile {
         match raw.get_ref().as_integer().map(T::try_from) {
             Some(Ok(number)) if number >= min && number <= max => Ok(number),
             Some(_) => Err(self.error(key, raw, format!("expected a number from {min} to {max}"))),
-            None => Err(self.error(key, raw, format!("expected an integer from {min} to {max}, without quotes"))),
+            None => Err(self.error(
+                key,
+                raw,
+                format!("expected an integer from {min} to {max}, without quotes"),
+            )),
         }
     }
 
-    fn error<T>(&self, key: &str, raw: &Spanned<T>, allowed: impl std::fmt::Display) -> ConfigError {
+    fn error<T>(
+        &self,
+        key: &str,
+        raw: &Spanned<T>,
+        allowed: impl std::fmt::Display,
+    ) -> ConfigError {
         self.source.error(key, raw, allowed)
     }
 }
@@ -454,8 +603,12 @@ impl ConfigFile {
 pub fn decode_certificate(text: &str) -> Result<SignedCertificate, String> {
     // Bound the input before decoding. A factor of 2 covers base64's four characters per three bytes.
     if text.len() > CERTIFICATE_BYTES_MAX * 2 {
-        return Err(format!("certificate exceeds the limit of {CERTIFICATE_BYTES_MAX} bytes"));
+        return Err(format!(
+            "certificate exceeds the limit of {CERTIFICATE_BYTES_MAX} bytes"
+        ));
     }
-    let bytes = BASE64_STANDARD.decode(text.trim()).map_err(|error| format!("invalid base64: {error}"))?;
+    let bytes = BASE64_STANDARD
+        .decode(text.trim())
+        .map_err(|error| format!("invalid base64: {error}"))?;
     SignedCertificate::decode(&bytes).map_err(|error| error.to_string())
 }

@@ -76,7 +76,9 @@ pub enum KeyError {
     #[error("{path} already exists; nothing was overwritten")]
     Exists { path: PathBuf },
     /// Other users can access the file. The owner must decide whether the key is compromised.
-    #[error("key file {path}: mode {mode:04o} allows access by other users; expected 0600 (run chmod 600 {path})")]
+    #[error(
+        "key file {path}: mode {mode:04o} allows access by other users; expected 0600 (run chmod 600 {path})"
+    )]
     Readable {
         path: PathBuf,
         /// Permission bits of the file.
@@ -135,7 +137,11 @@ impl Key {
     pub fn random(kind: KeyKind, purpose: Purpose) -> Result<Key, KeyError> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed)?;
-        Ok(Key { seed, public: kind.public_of(&seed), purpose })
+        Ok(Key {
+            seed,
+            public: kind.public_of(&seed),
+            purpose,
+        })
     }
 
     /// Writes the key to a new file with mode 0600.
@@ -150,12 +156,18 @@ impl Key {
             Some(passphrase) => {
                 let mut salt = [0; 16];
                 getrandom::fill(&mut salt)?;
-                (passphrase::encrypt(&self.seed, passphrase, &salt), "passphrase = true\n")
+                (
+                    passphrase::encrypt(&self.seed, passphrase, &salt),
+                    "passphrase = true\n",
+                )
             }
         };
         let (note, lab) = match self.purpose {
             Purpose::Real => ("Keep it secret", ""),
-            Purpose::Lab => ("LAB KEY: for testing only, never use it in production", "lab = true\n"),
+            Purpose::Lab => (
+                "LAB KEY: for testing only, never use it in production",
+                "lab = true\n",
+            ),
         };
         Ok(format!(
             "# Vatra {} key. {note}.\nkind = \"{}\"\npublic = \"{}\"\nsecret = \"{}\"\n{encrypted}{lab}",
@@ -184,39 +196,73 @@ impl Key {
         Key::read(path, kind, 0o037, None)
     }
 
-    fn read(path: &Path, kind: KeyKind, forbidden_mode: u32, passphrase: Option<&str>) -> Result<Key, KeyError> {
-        let io = |source| KeyError::Io { path: path.to_owned(), source };
-        let content = |problem: &str| KeyError::Content { path: path.to_owned(), problem: problem.to_owned() };
+    fn read(
+        path: &Path,
+        kind: KeyKind,
+        forbidden_mode: u32,
+        passphrase: Option<&str>,
+    ) -> Result<Key, KeyError> {
+        let io = |source| KeyError::Io {
+            path: path.to_owned(),
+            source,
+        };
+        let content = |problem: &str| KeyError::Content {
+            path: path.to_owned(),
+            problem: problem.to_owned(),
+        };
         let file = File::open(path).map_err(io)?;
         let metadata = file.metadata().map_err(io)?;
         if !metadata.is_file() {
             return Err(content("not a regular file"));
         }
         if metadata.mode() & forbidden_mode != 0 {
-            return Err(KeyError::Readable { path: path.to_owned(), mode: metadata.mode() & 0o7777 });
+            return Err(KeyError::Readable {
+                path: path.to_owned(),
+                mode: metadata.mode() & 0o7777,
+            });
         }
         let mut text = String::new();
-        file.take(KEY_FILE_BYTES_MAX).read_to_string(&mut text).map_err(io)?;
+        file.take(KEY_FILE_BYTES_MAX)
+            .read_to_string(&mut text)
+            .map_err(io)?;
         // Discard the parser's error, because it quotes the offending line, which may contain the secret.
         let parsed: KeyFile = toml::from_str(&text)
             .map_err(|_| content("not a key file: expected the fields kind, public and secret"))?;
         if parsed.kind != kind {
-            let problem = format!("found a {} key, expected a {} key", parsed.kind.as_str(), kind.as_str());
+            let problem = format!(
+                "found a {} key, expected a {} key",
+                parsed.kind.as_str(),
+                kind.as_str()
+            );
             return Err(content(&problem));
         }
         let secret = hex::decode(&parsed.secret).unwrap_or_default();
         let seed = match parsed.passphrase {
             true => passphrase
                 .and_then(|passphrase| passphrase::decrypt(&secret, passphrase))
-                .ok_or_else(|| KeyError::Passphrase { path: path.to_owned() })?,
-            false => secret.try_into().map_err(|_| content("secret must be 64 hexadecimal characters"))?,
+                .ok_or_else(|| KeyError::Passphrase {
+                    path: path.to_owned(),
+                })?,
+            false => secret
+                .try_into()
+                .map_err(|_| content("secret must be 64 hexadecimal characters"))?,
         };
         let public = kind.public_of(&seed);
         if hex::encode(public) != parsed.public {
-            return Err(content("public key does not match the secret: the file is corrupt"));
+            return Err(content(
+                "public key does not match the secret: the file is corrupt",
+            ));
         }
-        let purpose = if parsed.lab { Purpose::Lab } else { Purpose::Real };
-        Ok(Key { seed, public, purpose })
+        let purpose = if parsed.lab {
+            Purpose::Lab
+        } else {
+            Purpose::Real
+        };
+        Ok(Key {
+            seed,
+            public,
+            purpose,
+        })
     }
 
     /// Returns the public key or, for a sealing key, its ID.
@@ -243,29 +289,53 @@ impl Key {
 /// Returns whether the key file at `path` has a passphrase, or `None` if it is not a readable key file.
 pub(crate) fn is_encrypted(path: &Path) -> Option<bool> {
     // Opening a named pipe would block.
-    let bytes = path.is_file().then(|| super::read_file(path, KEY_FILE_BYTES_MAX as usize).ok())??;
-    toml::from_slice::<KeyFile>(&bytes).ok().map(|file| file.passphrase)
+    let bytes = path
+        .is_file()
+        .then(|| super::read_file(path, KEY_FILE_BYTES_MAX as usize).ok())??;
+    toml::from_slice::<KeyFile>(&bytes)
+        .ok()
+        .map(|file| file.passphrase)
 }
 
 /// Returns the readable root key files in `dir`, in its parent, and in the subdirectories of both.
 pub(super) fn root_keys_near(dir: &Path) -> Vec<PathBuf> {
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let bases = || dir.ancestors().take(2);
-    let items = bases().flat_map(|base| base.read_dir().into_iter().flatten().flatten().take(SEARCHED_ITEMS_MAX));
-    let files = items.map(|item| item.path()).chain(bases().map(Path::to_owned)).map(|dir| dir.join(ROOT_FILE));
-    std::collections::BTreeSet::from_iter(files.filter(|file| is_encrypted(file).is_some())).into_iter().collect()
+    let items = bases().flat_map(|base| {
+        base.read_dir()
+            .into_iter()
+            .flatten()
+            .flatten()
+            .take(SEARCHED_ITEMS_MAX)
+    });
+    let files = items
+        .map(|item| item.path())
+        .chain(bases().map(Path::to_owned))
+        .map(|dir| dir.join(ROOT_FILE));
+    std::collections::BTreeSet::from_iter(files.filter(|file| is_encrypted(file).is_some()))
+        .into_iter()
+        .collect()
 }
 
 /// Creates a file with permissions `mode`, writes `bytes` and syncs it. Fails if the file exists.
 pub fn write_new(path: &Path, bytes: &[u8], mode: u32) -> Result<(), KeyError> {
-    let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
+    let opened = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path);
     let written = opened.and_then(|mut file| {
         file.write_all(bytes)?;
         file.sync_all()
     });
     written.map_err(|source| match source.kind() {
-        io::ErrorKind::AlreadyExists => KeyError::Exists { path: path.to_owned() },
-        _ => KeyError::Io { path: path.to_owned(), source },
+        io::ErrorKind::AlreadyExists => KeyError::Exists {
+            path: path.to_owned(),
+        },
+        _ => KeyError::Io {
+            path: path.to_owned(),
+            source,
+        },
     })
 }
 
@@ -283,8 +353,14 @@ mod tests {
             let path = dir.path().join(kind.as_str());
             let created = Key::create(&path, kind, Purpose::Real).unwrap();
             let read = Key::load(&path, kind).unwrap();
-            assert_eq!((created.seed(), created.public()), (read.seed(), read.public()));
-            assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o600);
+            assert_eq!(
+                (created.seed(), created.public()),
+                (read.seed(), read.public())
+            );
+            assert_eq!(
+                fs::metadata(&path).unwrap().permissions().mode() & 0o7777,
+                0o600
+            );
         }
     }
 
@@ -293,8 +369,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
         let created = Key::create(&path, KeyKind::Node, Purpose::Real).unwrap();
-        assert!(matches!(Key::create(&path, KeyKind::Node, Purpose::Real), Err(KeyError::Exists { .. })));
-        assert_eq!(Key::load(&path, KeyKind::Node).unwrap().public(), created.public());
+        assert!(matches!(
+            Key::create(&path, KeyKind::Node, Purpose::Real),
+            Err(KeyError::Exists { .. })
+        ));
+        assert_eq!(
+            Key::load(&path, KeyKind::Node).unwrap().public(),
+            created.public()
+        );
     }
 
     #[test]
@@ -305,7 +387,10 @@ mod tests {
         for mode in [0o640, 0o604, 0o660, 0o644] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             let error = Key::load(&path, KeyKind::Node).unwrap_err().to_string();
-            assert!(error.contains(&format!("mode {mode:04o}")) && error.contains("chmod 600"), "{error}");
+            assert!(
+                error.contains(&format!("mode {mode:04o}")) && error.contains("chmod 600"),
+                "{error}"
+            );
         }
     }
 
@@ -322,8 +407,16 @@ mod tests {
         );
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.starts_with("# Vatra node key. LAB KEY"), "{text}");
-        let secret = text.lines().find(|line| line.starts_with("secret")).unwrap().to_owned();
-        let corrupt = [text.replace("secret = \"", "secret = \"0"), text.replace("secret", "sceret"), String::new()];
+        let secret = text
+            .lines()
+            .find(|line| line.starts_with("secret"))
+            .unwrap()
+            .to_owned();
+        let corrupt = [
+            text.replace("secret = \"", "secret = \"0"),
+            text.replace("secret", "sceret"),
+            String::new(),
+        ];
         for (index, content) in corrupt.iter().enumerate() {
             let path = dir.path().join(format!("{index}.key"));
             write_new(&path, content.as_bytes(), 0o600).unwrap();

@@ -35,7 +35,11 @@ impl FileKind {
     /// Returns an error if `bytes` is recognised as a different kind of file than `self`.
     pub fn mismatch_error(self, path: &Path, bytes: &[u8]) -> Option<ConfigError> {
         let (kind, found) = kind_of(bytes)?;
-        (kind != self).then(|| ConfigError::Kind { file: path.to_owned(), found, expected: self.description() })
+        (kind != self).then(|| ConfigError::Kind {
+            file: path.to_owned(),
+            found,
+            expected: self.description(),
+        })
     }
 
     /// Describes this kind of file and how to obtain it.
@@ -47,7 +51,9 @@ impl FileKind {
             }
             FileKind::Draft => "a charter draft (written by `vatra charter new`)",
             FileKind::Request => "a join request (written by `vatra join request`)",
-            FileKind::Certificate => "a node certificate (printed by `vatra node show` on the other node)",
+            FileKind::Certificate => {
+                "a node certificate (printed by `vatra node show` on the other node)"
+            }
             FileKind::Other => "another kind of file",
         }
     }
@@ -61,18 +67,33 @@ fn kind_of(bytes: &[u8]) -> Option<(FileKind, String)> {
         return Some((FileKind::Other, "a bundle receipt".to_owned()));
     }
     if let Ok(charter) = Charter::decode(bytes) {
-        return Some((FileKind::Charter, format!("a charter (epoch {})", charter.current().epoch)));
+        return Some((
+            FileKind::Charter,
+            format!("a charter (epoch {})", charter.current().epoch),
+        ));
     }
     let text = std::str::from_utf8(bytes).ok()?;
-    let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'))?;
+    let first = text
+        .lines()
+        .map(str::trim)
+        .find(|line| !line.is_empty() && !line.starts_with('#'))?;
     if let Ok(signed) = decode_certificate(first) {
         let node = signed.certificate();
-        return Some((FileKind::Certificate, format!("the certificate of node {} of {}", node.node, node.member)));
+        return Some((
+            FileKind::Certificate,
+            format!("the certificate of node {} of {}", node.node, node.member),
+        ));
     }
     let table: toml::Table = text.parse().ok()?;
     let has = |keys: [&str; 2]| keys.iter().all(|key| table.contains_key(*key));
-    if let (true, Some(epoch)) = (has(["federation", "epoch"]), table.get("epoch").and_then(toml::Value::as_integer)) {
-        return Some((FileKind::Draft, format!("a draft of epoch {epoch} of a charter")));
+    if let (true, Some(epoch)) = (
+        has(["federation", "epoch"]),
+        table.get("epoch").and_then(toml::Value::as_integer),
+    ) {
+        return Some((
+            FileKind::Draft,
+            format!("a draft of epoch {epoch} of a charter"),
+        ));
     }
     let other = |found: &str| Some((FileKind::Other, found.to_owned()));
     if has(["kind", "secret"]) {
@@ -81,5 +102,9 @@ fn kind_of(bytes: &[u8]) -> Option<(FileKind, String)> {
     if has(["code", "root"]) {
         return Some((FileKind::Request, "a join request".to_owned()));
     }
-    if has(["node", "mesh"]) { other("a node configuration") } else { None }
+    if has(["node", "mesh"]) {
+        other("a node configuration")
+    } else {
+        None
+    }
 }

@@ -59,14 +59,26 @@ impl FallbackSettings {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         if let Some(file) = &self.ca_file {
             let context = || format!("mesh.ca_file: {}", file.display());
-            let (added, _) =
-                roots.add_parsable_certificates(CertificateDer::pem_file_iter(file).with_context(context)?.flatten());
-            anyhow::ensure!(added > 0, "{}: expected CA certificates in PEM format", context());
+            let (added, _) = roots.add_parsable_certificates(
+                CertificateDer::pem_file_iter(file)
+                    .with_context(context)?
+                    .flatten(),
+            );
+            anyhow::ensure!(
+                added > 0,
+                "{}: expected CA certificates in PEM format",
+                context()
+            );
         }
-        let tls_listener = self.tls.clone().map(|TlsConfig { listen, certificate }| TlsListener {
-            address: listen,
-            config: Arc::new(move || certificate.server_config()),
-        });
+        let tls_listener = self.tls.clone().map(
+            |TlsConfig {
+                 listen,
+                 certificate,
+             }| TlsListener {
+                address: listen,
+                config: Arc::new(move || certificate.server_config()),
+            },
+        );
         let proxy = match &self.proxy {
             ProxySetting::Environment => proxy_from_environment(),
             ProxySetting::Disabled => None,
@@ -85,9 +97,16 @@ impl FallbackSettings {
 /// other programs.
 fn proxy_from_environment() -> Option<Proxy> {
     let variable = |name: &str| {
-        let values = [name.to_lowercase(), name.to_owned()].into_iter().filter_map(|name| std::env::var(name).ok());
+        let values = [name.to_lowercase(), name.to_owned()]
+            .into_iter()
+            .filter_map(|name| std::env::var(name).ok());
         values.into_iter().find(|value| !value.is_empty())
     };
-    let proxy = Proxy::new(&variable("HTTPS_PROXY")?, &variable("NO_PROXY").unwrap_or_default());
-    proxy.inspect_err(|error| tracing::warn!(%error, "ignoring HTTPS_PROXY; links use no proxy")).ok()
+    let proxy = Proxy::new(
+        &variable("HTTPS_PROXY")?,
+        &variable("NO_PROXY").unwrap_or_default(),
+    );
+    proxy
+        .inspect_err(|error| tracing::warn!(%error, "ignoring HTTPS_PROXY; links use no proxy"))
+        .ok()
 }

@@ -16,9 +16,11 @@ use super::tokens::read_permissions;
 pub(super) fn read(source: &Source, raw: &RawOidc, dir: &Path) -> Result<OidcConfig, ConfigError> {
     let url = |key: &str, raw: &Spanned<String>| match raw.get_ref() {
         url if OidcConfig::is_secure_url(url) && !url.contains(['?', '#']) => Ok(url.clone()),
-        _ => {
-            Err(source.error(key, raw, "expected an https:// URL without a query (http:// only on a loopback address)"))
-        }
+        _ => Err(source.error(
+            key,
+            raw,
+            "expected an https:// URL without a query (http:// only on a loopback address)",
+        )),
     };
     let redirect_url = url("api.oidc.redirect_url", &raw.redirect_url)?;
     if !redirect_url.ends_with('/') {
@@ -26,12 +28,18 @@ pub(super) fn read(source: &Source, raw: &RawOidc, dir: &Path) -> Result<OidcCon
         return Err(source.error("api.oidc.redirect_url", &raw.redirect_url, allowed));
     }
     if raw.group.is_empty() {
-        let allowed = "nobody could sign in; add an [[api.oidc.group]] table with a name and a role";
+        let allowed =
+            "nobody could sign in; add an [[api.oidc.group]] table with a name and a role";
         return Err(source.error("api.oidc.issuer", &raw.issuer, allowed));
     }
     let rule = |group: &RawGroup| {
-        let (role, clearance) = read_permissions(source, "api.oidc.group", &group.role, group.tlp.as_ref())?;
-        Ok(GroupRule { name: group.name.clone(), role: role.into(), clearance })
+        let (role, clearance) =
+            read_permissions(source, "api.oidc.group", &group.role, group.tlp.as_ref())?;
+        Ok(GroupRule {
+            name: group.name.clone(),
+            role: role.into(),
+            clearance,
+        })
     };
     Ok(OidcConfig {
         issuer: url("api.oidc.issuer", &raw.issuer)?,
@@ -40,8 +48,18 @@ pub(super) fn read(source: &Source, raw: &RawOidc, dir: &Path) -> Result<OidcCon
         redirect_url,
         ca_file: raw.ca_file.as_ref().map(|file| dir.join(file)),
         scopes: raw.scopes.clone().unwrap_or_else(|| vec![SCOPE.to_owned()]),
-        name_claim: raw.name_claim.clone().unwrap_or_else(|| NAME_CLAIM.to_owned()),
-        groups_claim: raw.groups_claim.clone().unwrap_or_else(|| GROUPS_CLAIM.to_owned()),
-        groups: raw.group.iter().map(rule).collect::<Result<_, ConfigError>>()?,
+        name_claim: raw
+            .name_claim
+            .clone()
+            .unwrap_or_else(|| NAME_CLAIM.to_owned()),
+        groups_claim: raw
+            .groups_claim
+            .clone()
+            .unwrap_or_else(|| GROUPS_CLAIM.to_owned()),
+        groups: raw
+            .group
+            .iter()
+            .map(rule)
+            .collect::<Result<_, ConfigError>>()?,
     })
 }

@@ -27,7 +27,11 @@ impl<T: Serialize> Integer<T> {
     /// Returns a transform that adds the default and the bounds to the schema of a setting.
     pub(super) fn annotate(self) -> impl Transform {
         move |schema: &mut Schema| {
-            for (name, value) in [("default", &self.default), ("minimum", &self.min), ("maximum", &self.max)] {
+            for (name, value) in [
+                ("default", &self.default),
+                ("minimum", &self.min),
+                ("maximum", &self.max),
+            ] {
                 schema.insert(name.to_owned(), json!(value));
             }
         }
@@ -37,26 +41,50 @@ impl<T: Serialize> Integer<T> {
 fn page() -> String {
     let settings = SchemaSettings::default().with(|settings| settings.inline_subschemas = true);
     let mut out = INTRODUCTION.to_owned();
-    write_tables(&mut out, settings.into_generator().into_root_schema_for::<Raw>().as_value(), "");
+    write_tables(
+        &mut out,
+        settings
+            .into_generator()
+            .into_root_schema_for::<Raw>()
+            .as_value(),
+        "",
+    );
     out
 }
 
 /// Writes a section for each TOML table below `parent`, whose dotted path is `prefix`.
 fn write_tables(out: &mut String, parent: &Value, prefix: &str) {
     for (name, schema) in parent["properties"].as_object().unwrap() {
-        let Some(table) = as_table(schema) else { continue };
-        let header =
-            if schema["type"] == "array" { format!("[[{prefix}{name}]]") } else { format!("[{prefix}{name}]") };
+        let Some(table) = as_table(schema) else {
+            continue;
+        };
+        let header = if schema["type"] == "array" {
+            format!("[[{prefix}{name}]]")
+        } else {
+            format!("[{prefix}{name}]")
+        };
         let _ = writeln!(out, "\n## `{header}`\n\n{}\n", description(table));
         out.push_str("| Key | Values | Default | Description |\n|---|---|---|---|\n");
-        for (key, setting) in table["properties"].as_object().unwrap().iter().filter(|(_, it)| as_table(it).is_none()) {
-            let is_required = table["required"].as_array().is_some_and(|keys| keys.contains(&json!(key)));
+        for (key, setting) in table["properties"]
+            .as_object()
+            .unwrap()
+            .iter()
+            .filter(|(_, it)| as_table(it).is_none())
+        {
+            let is_required = table["required"]
+                .as_array()
+                .is_some_and(|keys| keys.contains(&json!(key)));
             let default = match &setting["default"] {
                 Value::Null if is_required => "required".to_owned(),
                 Value::Null => "none".to_owned(),
                 value => format!("`{value}`"),
             };
-            let _ = writeln!(out, "| `{key}` | {} | {default} | {} |", values(setting), description(setting));
+            let _ = writeln!(
+                out,
+                "| `{key}` | {} | {default} | {} |",
+                values(setting),
+                description(setting)
+            );
         }
         write_tables(out, table, &format!("{prefix}{name}."));
     }
@@ -64,19 +92,32 @@ fn write_tables(out: &mut String, parent: &Value, prefix: &str) {
 
 /// Returns the schema of the table if `schema` describes a table or an array of tables.
 fn as_table(schema: &Value) -> Option<&Value> {
-    [schema, &schema["items"]].into_iter().find(|schema| schema["properties"].is_object())
+    [schema, &schema["items"]]
+        .into_iter()
+        .find(|schema| schema["properties"].is_object())
 }
 
 fn description(schema: &Value) -> String {
-    schema["description"].as_str().expect("every setting has a doc comment").replace('\n', " ")
+    schema["description"]
+        .as_str()
+        .expect("every setting has a doc comment")
+        .replace('\n', " ")
 }
 
 fn values(setting: &Value) -> String {
     if let Some(names) = setting["enum"].as_array() {
-        return names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
+        return names
+            .iter()
+            .map(|name| format!("`{name}`"))
+            .collect::<Vec<_>>()
+            .join(", ");
     }
     // The type of an optional setting is `[TYPE, "null"]`.
-    match setting["type"].as_str().or(setting["type"][0].as_str()).unwrap() {
+    match setting["type"]
+        .as_str()
+        .or(setting["type"][0].as_str())
+        .unwrap()
+    {
         "integer" => format!("{} to {}", setting["minimum"], setting["maximum"]),
         "array" => "array of strings".to_owned(),
         other => other.to_owned(),
@@ -89,5 +130,9 @@ fn generated_reference_is_up_to_date() {
     if env::var_os("VATRA_UPDATE_REFERENCE").is_some() {
         fs::write(&path, page()).unwrap();
     }
-    assert!(fs::read_to_string(&path).unwrap() == page(), "{} is out of date; run `make reference`", path.display());
+    assert!(
+        fs::read_to_string(&path).unwrap() == page(),
+        "{} is out of date; run `make reference`",
+        path.display()
+    );
 }

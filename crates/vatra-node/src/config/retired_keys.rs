@@ -24,12 +24,19 @@ pub(crate) struct OwnKey {
 
 /// Derives a secret that does not reveal the node key, so that it can be kept after the key has been deleted.
 pub(super) fn local_secret(key: &Key) -> [u8; 32] {
-    Sha256::new().chain_update("vatra local secret v1").chain_update(key.seed()).finalize().into()
+    Sha256::new()
+        .chain_update("vatra local secret v1")
+        .chain_update(key.seed())
+        .finalize()
+        .into()
 }
 
 fn read_lines(dir: &Path) -> io::Result<Vec<String>> {
     match read_file(&dir.join(FILE), KEYS_MAX * 256) {
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()),
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes)
+            .lines()
+            .map(str::to_owned)
+            .collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
     }
@@ -38,14 +45,24 @@ fn read_lines(dir: &Path) -> io::Result<Vec<String>> {
 /// Records that `key` is being replaced in a routine rotation.
 pub(super) fn add(dir: &Path, key: &Key) -> io::Result<()> {
     let mut lines = read_lines(dir)?;
-    lines.insert(0, format!("{} {}", hex::encode(key.public()), hex::encode(local_secret(key))));
+    lines.insert(
+        0,
+        format!(
+            "{} {}",
+            hex::encode(key.public()),
+            hex::encode(local_secret(key))
+        ),
+    );
     lines.truncate(KEYS_MAX);
     replace_file(&dir.join(FILE), (lines.join("\n") + "\n").as_bytes())
 }
 
 /// Returns the node's `current` key, followed by its retired keys.
 pub(crate) fn own_keys(dir: &Path, current: &Key) -> Vec<OwnKey> {
-    let own = |(key, secret)| OwnKey { key, settings: SettingsKey::derive(&secret) };
+    let own = |(key, secret)| OwnKey {
+        key,
+        settings: SettingsKey::derive(&secret),
+    };
     local_secrets(dir, current).into_iter().map(own).collect()
 }
 
@@ -57,7 +74,13 @@ pub(crate) fn local_secrets(dir: &Path, current: &Key) -> Vec<(NodeKey, [u8; 32]
     });
     let parse = |line: &String| {
         let (key, secret) = line.split_once(' ')?;
-        Some((key.parse().ok()?, hex::decode(secret).ok()?.try_into().ok()?))
+        Some((
+            key.parse().ok()?,
+            hex::decode(secret).ok()?.try_into().ok()?,
+        ))
     };
-    [(NodeKey(current.public()), local_secret(current))].into_iter().chain(lines.iter().filter_map(parse)).collect()
+    [(NodeKey(current.public()), local_secret(current))]
+        .into_iter()
+        .chain(lines.iter().filter_map(parse))
+        .collect()
 }

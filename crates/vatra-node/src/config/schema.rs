@@ -20,14 +20,46 @@ pub(super) struct Integer<T> {
     pub max: T,
 }
 
-pub(super) const CACHE_MIB: Integer<usize> = Integer { default: 8, min: 8, max: 65_536 };
-pub(super) const LINKS: Integer<usize> = Integer { default: LINKS_MAX, min: 1, max: LINKS_MAX };
-pub(super) const ORIGIN_RATE: Integer<u32> = Integer { default: 200, min: 1, max: 100_000 };
-pub(super) const SUBSCRIBERS: Integer<usize> = Integer { default: 4096, min: 1, max: 4096 };
-pub(super) const BUNDLE_MIB: Integer<u32> = Integer { default: 256, min: 1, max: 65_536 };
-pub(super) const FLASH_DEADLINE: Integer<u32> = Integer { default: 900, min: 1, max: 604_800 };
-pub(super) const PRIORITY_DEADLINE: Integer<u32> = Integer { default: 7200, min: 1, max: 604_800 };
-pub(super) const SESSION_HOURS: Integer<u32> = Integer { default: 16, min: 1, max: 8760 };
+pub(super) const CACHE_MIB: Integer<usize> = Integer {
+    default: 8,
+    min: 8,
+    max: 65_536,
+};
+pub(super) const LINKS: Integer<usize> = Integer {
+    default: LINKS_MAX,
+    min: 1,
+    max: LINKS_MAX,
+};
+pub(super) const ORIGIN_RATE: Integer<u32> = Integer {
+    default: 200,
+    min: 1,
+    max: 100_000,
+};
+pub(super) const SUBSCRIBERS: Integer<usize> = Integer {
+    default: 4096,
+    min: 1,
+    max: 4096,
+};
+pub(super) const BUNDLE_MIB: Integer<u32> = Integer {
+    default: 256,
+    min: 1,
+    max: 65_536,
+};
+pub(super) const FLASH_DEADLINE: Integer<u32> = Integer {
+    default: 900,
+    min: 1,
+    max: 604_800,
+};
+pub(super) const PRIORITY_DEADLINE: Integer<u32> = Integer {
+    default: 7200,
+    min: 1,
+    max: 604_800,
+};
+pub(super) const SESSION_HOURS: Integer<u32> = Integer {
+    default: 16,
+    min: 1,
+    max: 8760,
+};
 pub(super) const SCOPE: &str = "profile";
 pub(super) const NAME_CLAIM: &str = "preferred_username";
 pub(super) const GROUPS_CLAIM: &str = "groups";

@@ -16,7 +16,10 @@ const SEALING: &str = "sealing";
 pub(super) fn load(dir: &Path) -> anyhow::Result<SealingKeys> {
     let mut keys = node_keys(dir)?;
     // See systemd.exec(5), section "Credentials".
-    for path in env::var_os("CREDENTIALS_DIRECTORY").map(|dir| files_in(dir.as_ref())).transpose()?.unwrap_or_default()
+    for path in env::var_os("CREDENTIALS_DIRECTORY")
+        .map(|dir| files_in(dir.as_ref()))
+        .transpose()?
+        .unwrap_or_default()
     {
         keys.push(Key::load_credential(&path, KeyKind::Sealing)?);
     }
@@ -32,14 +35,20 @@ pub fn node_keys(dir: &Path) -> anyhow::Result<Vec<Key>> {
 
 /// Loads every `sealing*.key` file in `dir`, which may be a member's key directory.
 pub fn keys_in(dir: &Path) -> anyhow::Result<Vec<Key>> {
-    files_in(dir)?.iter().map(|path| Ok(Key::load(path, KeyKind::Sealing)?)).collect()
+    files_in(dir)?
+        .iter()
+        .map(|path| Ok(Key::load(path, KeyKind::Sealing)?))
+        .collect()
 }
 
 /// Installs `keys` in the node directory `dir`, skipping those that are already there.
 pub fn add(dir: &Path, keys: &[Key]) -> anyhow::Result<()> {
     for key in keys {
         let installed = node_keys(dir)?;
-        if installed.iter().all(|installed| installed.public() != key.public()) {
+        if installed
+            .iter()
+            .all(|installed| installed.public() != key.public())
+        {
             check_count(dir, installed.len() + 1)?;
             create_private_dir(&dir.join(SEALING))?;
             key.write(&dir.join(SEALING).join(file_name(key)), KeyKind::Sealing)?;
@@ -70,7 +79,9 @@ fn files_in(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
         items => items.with_context(|| dir.display().to_string())?,
     };
     let keys = items.iter().filter(|item| {
-        item.file_name().to_str().is_some_and(|name| name.starts_with(SEALING) && name.ends_with(".key"))
+        item.file_name()
+            .to_str()
+            .is_some_and(|name| name.starts_with(SEALING) && name.ends_with(".key"))
     });
     Ok(keys.map(fs::DirEntry::path).collect())
 }

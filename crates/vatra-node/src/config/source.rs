@@ -25,12 +25,16 @@ impl Source {
     pub(super) fn read(path: &Path) -> io::Result<Source> {
         let text = String::from_utf8(read_file(path, CONFIG_BYTES_MAX)?);
         let text = text.map_err(|error| io::Error::other(error.utf8_error()))?;
-        Ok(Source { path: path.to_owned(), text })
+        Ok(Source {
+            path: path.to_owned(),
+            text,
+        })
     }
 
     /// Deserialises the file. This checks its structure, but not its values.
     pub(super) fn deserialize<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
-        toml::from_str(&self.text).map_err(|error| ConfigError::from_toml(self.path.clone(), &self.text, &error))
+        toml::from_str(&self.text)
+            .map_err(|error| ConfigError::from_toml(self.path.clone(), &self.text, &error))
     }
 
     /// Parses an enum value, or returns `default` if the key is absent. `names` lists the valid values for the error
@@ -47,16 +51,37 @@ impl Source {
         parse(raw.get_ref()).ok_or_else(|| self.error(key, raw, one_of(names)))
     }
 
-    pub(super) fn error<T>(&self, key: &str, raw: &Spanned<T>, allowed: impl Display) -> ConfigError {
-        self.value_error(key, raw.span().start, abbreviate(self.text.get(raw.span()).unwrap_or_default()), allowed)
+    pub(super) fn error<T>(
+        &self,
+        key: &str,
+        raw: &Spanned<T>,
+        allowed: impl Display,
+    ) -> ConfigError {
+        self.value_error(
+            key,
+            raw.span().start,
+            abbreviate(self.text.get(raw.span()).unwrap_or_default()),
+            allowed,
+        )
     }
 
     /// Like [`Source::error`], for a value that may contain a password and must not be repeated.
-    pub(super) fn secret_error<T>(&self, key: &str, raw: &Spanned<T>, allowed: impl Display) -> ConfigError {
+    pub(super) fn secret_error<T>(
+        &self,
+        key: &str,
+        raw: &Spanned<T>,
+        allowed: impl Display,
+    ) -> ConfigError {
         self.value_error(key, raw.span().start, "(hidden)".to_owned(), allowed)
     }
 
-    fn value_error(&self, key: &str, offset: usize, value: String, allowed: impl Display) -> ConfigError {
+    fn value_error(
+        &self,
+        key: &str,
+        offset: usize,
+        value: String,
+        allowed: impl Display,
+    ) -> ConfigError {
         ConfigError::Value {
             file: self.path.clone(),
             line: line_of(&self.text, offset),
@@ -82,7 +107,12 @@ impl Source {
     ///
     /// Removes the lines from the header, such as `[[peer]]`, to the table's last value. Also removes the line above
     /// the header if it equals `comment`, and one preceding blank line.
-    pub(super) fn without_section(&self, header: &str, comment: Option<&str>, value: &Range<usize>) -> Option<String> {
+    pub(super) fn without_section(
+        &self,
+        header: &str,
+        comment: Option<&str>,
+        value: &Range<usize>,
+    ) -> Option<String> {
         let mut lines = Vec::new();
         let mut offset = 0;
         for line in self.text.split_inclusive('\n') {
@@ -90,11 +120,15 @@ impl Source {
             offset += line.len();
         }
         let of_value = lines.iter().rposition(|(start, _)| *start <= value.start)?;
-        let mut first = lines[..=of_value].iter().rposition(|(_, line)| line.starts_with('['))?;
+        let mut first = lines[..=of_value]
+            .iter()
+            .rposition(|(_, line)| line.starts_with('['))?;
         if lines[first].1 != header {
             return None;
         }
-        let next = lines[of_value + 1..].iter().position(|(_, line)| line.starts_with('['));
+        let next = lines[of_value + 1..]
+            .iter()
+            .position(|(_, line)| line.starts_with('['));
         let next = next.map_or(lines.len(), |after| of_value + 1 + after);
         let is_value = |(_, line): &(usize, &str)| !line.is_empty() && !line.starts_with('#');
         let last = first + lines[first..next].iter().rposition(is_value)?;
@@ -103,7 +137,9 @@ impl Source {
                 first -= 1;
             }
         }
-        let end = lines.get(last + 1).map_or(self.text.len(), |(start, _)| *start);
+        let end = lines
+            .get(last + 1)
+            .map_or(self.text.len(), |(start, _)| *start);
         Some([&self.text[..lines[first].0], &self.text[end..]].concat())
     }
 }
@@ -122,12 +158,25 @@ mod tests {
         let section = "\n# b of B\n[[peer]]\ncertificate = \"b\"  # theirs\ndial = true\n";
         let after = "\n# About the next one.\n[[peer]]\ncertificate = \"c\"";
         let text = [before, section, after].concat();
-        let source = Source { path: PathBuf::new(), text: text.clone() };
-        let at = |value: &str| text.find(value).map(|start| start..start + value.len()).unwrap();
-        let without = |value: &str, comment: &str| source.without_section("[[peer]]", Some(comment), &at(value));
+        let source = Source {
+            path: PathBuf::new(),
+            text: text.clone(),
+        };
+        let at = |value: &str| {
+            text.find(value)
+                .map(|start| start..start + value.len())
+                .unwrap()
+        };
+        let without = |value: &str, comment: &str| {
+            source.without_section("[[peer]]", Some(comment), &at(value))
+        };
         assert_eq!(without("\"b\"", "# b of B"), Some([before, after].concat()));
         let kept = [before, section, "\n# About the next one.\n"].concat();
         assert_eq!(without("\"c\"", "# c of C"), Some(kept));
-        assert_eq!(without("\"a\"", ""), None, "value is in a different section");
+        assert_eq!(
+            without("\"a\"", ""),
+            None,
+            "value is in a different section"
+        );
     }
 }

@@ -48,7 +48,10 @@ impl TokensFile {
     pub fn read(dir: &Path) -> Result<TokensFile, ConfigError> {
         let path = dir.join(TOKENS_FILE);
         let source = match Source::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Source { path, text: FILE_COMMENT.to_owned() },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Source {
+                path,
+                text: FILE_COMMENT.to_owned(),
+            },
             read => read.map_err(|source| ConfigError::Read { file: path, source })?,
         };
         TokensFile::parse(source)
@@ -97,21 +100,41 @@ impl TokensFile {
 
     /// Returns the file without the token `name`, or `None` if that token has no `[[api.token]]` table of its own.
     pub fn without(&self, name: &str) -> Option<Result<TokensFile, ConfigError>> {
-        let token = self.raw.api.token.iter().find(|token| token.name.get_ref() == name)?;
-        let text = self.source.without_section(HEADER, None, &token.name.span())?;
-        Some(TokensFile::parse(Source { path: self.source.path.clone(), text }))
+        let token = self
+            .raw
+            .api
+            .token
+            .iter()
+            .find(|token| token.name.get_ref() == name)?;
+        let text = self
+            .source
+            .without_section(HEADER, None, &token.name.span())?;
+        Some(TokensFile::parse(Source {
+            path: self.source.path.clone(),
+            text,
+        }))
     }
 }
 
 /// Validates `raw` and appends it to `tokens`, rejecting duplicate names and more than `TOKENS_MAX` tokens.
-pub(super) fn add_tokens(source: &Source, raw: &[RawToken], tokens: &mut Vec<TokenConfig>) -> Result<(), ConfigError> {
+pub(super) fn add_tokens(
+    source: &Source,
+    raw: &[RawToken],
+    tokens: &mut Vec<TokenConfig>,
+) -> Result<(), ConfigError> {
     for raw in raw {
         let token = read_token(source, raw)?;
         if tokens.iter().any(|other| other.name == token.name) {
-            return Err(source.error("api.token.name", &raw.name, "another token already has this name"));
+            return Err(source.error(
+                "api.token.name",
+                &raw.name,
+                "another token already has this name",
+            ));
         }
         if tokens.len() == TOKENS_MAX {
-            let allowed = format!("a node can have at most {TOKENS_MAX} tokens, including those in {TOKENS_FILE}");
+            let allowed = format!(
+                "a node can have at most {TOKENS_MAX} tokens, including those in {TOKENS_FILE}"
+            );
             return Err(source.error("api.token.name", &raw.name, allowed));
         }
         tokens.push(token);
@@ -120,8 +143,8 @@ pub(super) fn add_tokens(source: &Source, raw: &[RawToken], tokens: &mut Vec<Tok
 }
 
 fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigError> {
-    let name =
-        check_token_name(raw.name.get_ref()).map_err(|allowed| source.error("api.token.name", &raw.name, allowed))?;
+    let name = check_token_name(raw.name.get_ref())
+        .map_err(|allowed| source.error("api.token.name", &raw.name, allowed))?;
     let mut sha256 = [0; 32];
     if hex::decode_to_slice(raw.sha256.get_ref(), &mut sha256).is_err() {
         let allowed = "expected the SHA-256 hash of the token as 64 hexadecimal characters, not the token itself";
@@ -129,11 +152,15 @@ fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigErro
     }
     let (role, tlp) = read_permissions(source, "api.token", &raw.role, raw.tlp.as_ref())?;
     let time = |key: &str, raw: Option<&Spanned<String>>| {
-        let invalid = |raw| source.error(key, raw, "expected a time such as \"2027-06-30T00:00:00Z\"");
-        raw.map(|raw| WallMs::parse(raw.get_ref()).ok_or_else(|| invalid(raw))).transpose()
+        let invalid =
+            |raw| source.error(key, raw, "expected a time such as \"2027-06-30T00:00:00Z\"");
+        raw.map(|raw| WallMs::parse(raw.get_ref()).ok_or_else(|| invalid(raw)))
+            .transpose()
     };
-    let (created, expires) =
-        (time("api.token.created", raw.created.as_ref())?, time("api.token.expires", raw.expires.as_ref())?);
+    let (created, expires) = (
+        time("api.token.created", raw.created.as_ref())?,
+        time("api.token.expires", raw.expires.as_ref())?,
+    );
     Ok(TokenConfig {
         name,
         sha256,
@@ -156,16 +183,23 @@ pub(super) fn read_permissions(
     let invalid = || source.error(&format!("{table}.role"), role, one_of(TokenRole::NAMES));
     let role = TokenRole::parse(role.get_ref()).ok_or_else(invalid)?;
     let labels: Vec<&str> = Tlp::ALL.iter().map(|label| label.as_str()).collect();
-    Ok((role, source.enum_value(&format!("{table}.tlp"), tlp, Tlp::Green, Tlp::find, &labels)?))
+    Ok((
+        role,
+        source.enum_value(&format!("{table}.tlp"), tlp, Tlp::Green, Tlp::find, &labels)?,
+    ))
 }
 
 /// Validates a token name. The error describes the valid names.
 pub fn check_token_name(name: &str) -> Result<String, String> {
     if !is_valid_name(name) {
-        return Err(format!("expected 1 to {NAME_CHARS_MAX} printable characters"));
+        return Err(format!(
+            "expected 1 to {NAME_CHARS_MAX} printable characters"
+        ));
     }
     if name.starts_with(SSO_PREFIX) || name == HELPER_TOKEN_NAME {
-        return Err(format!("{HELPER_TOKEN_NAME:?} and names that start with {SSO_PREFIX:?} are reserved"));
+        return Err(format!(
+            "{HELPER_TOKEN_NAME:?} and names that start with {SSO_PREFIX:?} are reserved"
+        ));
     }
     Ok(name.to_owned())
 }
@@ -197,17 +231,31 @@ mod tests {
         let two = one.with(&token("siem")).unwrap();
         let mut tokens = vec![token("admin")];
         two.add_to(&mut tokens).unwrap();
-        assert_eq!(tokens, [token("admin"), token("desk \"7\" \\ ї"), token("siem")]);
+        assert_eq!(
+            tokens,
+            [token("admin"), token("desk \"7\" \\ ї"), token("siem")]
+        );
         assert_eq!(two.without("siem").unwrap().unwrap().text(), text);
-        let error = two.add_to(&mut vec![token("siem")]).unwrap_err().to_string();
-        assert!(error.contains("tokens.toml:11: api.token.name = \"siem\": another token"), "{error}");
+        let error = two
+            .add_to(&mut vec![token("siem")])
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("tokens.toml:11: api.token.name = \"siem\": another token"),
+            "{error}"
+        );
     }
 
     #[test]
     fn token_count_is_bounded() {
         let dir = tempfile::tempdir().unwrap();
-        let mut tokens: Vec<_> = (0..TOKENS_MAX).map(|number| token(&number.to_string())).collect();
-        let file = TokensFile::read(dir.path()).unwrap().with(&token("one more")).unwrap();
+        let mut tokens: Vec<_> = (0..TOKENS_MAX)
+            .map(|number| token(&number.to_string()))
+            .collect();
+        let file = TokensFile::read(dir.path())
+            .unwrap()
+            .with(&token("one more"))
+            .unwrap();
         let error = file.add_to(&mut tokens).unwrap_err().to_string();
         assert!(error.contains("at most 256 tokens"), "{error}");
     }

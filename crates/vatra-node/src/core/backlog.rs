@@ -64,8 +64,14 @@ impl NodeCore {
             return;
         }
         let steps: [(&str, Step); _] = [
-            ("remove erased and pruned records", NodeCore::continue_removal),
-            ("process erasure requests for this member", NodeCore::erase_own_contributions),
+            (
+                "remove erased and pruned records",
+                NodeCore::continue_removal,
+            ),
+            (
+                "process erasure requests for this member",
+                NodeCore::erase_own_contributions,
+            ),
             ("end grace periods", NodeCore::end_grace_periods),
             ("refetch deleted entries", NodeCore::refetch_missing),
             ("scan for alerts to prune", NodeCore::continue_pruning),
@@ -80,7 +86,11 @@ impl NodeCore {
         for (task, step) in steps {
             if let Err(error) = step(self, now) {
                 self.backlog.retry_at = Some(now.mono.plus(RETRY_DELAY_MS));
-                tracing::error!(task, error = error_chain(&error), "background task failed; retrying");
+                tracing::error!(
+                    task,
+                    error = error_chain(&error),
+                    "background task failed; retrying"
+                );
             }
         }
     }
@@ -137,7 +147,11 @@ impl NodeCore {
         self.project_more(now, vec![Arc::new(entry)], Some(row))
     }
 
-    fn stored_entry(&self, packer: &mut Packer, location: ChangeLocation) -> Result<CheckedEntry, CoreError> {
+    fn stored_entry(
+        &self,
+        packer: &mut Packer,
+        location: ChangeLocation,
+    ) -> Result<CheckedEntry, CoreError> {
         let snapshot = self.projector.views.reader.snapshot()?;
         let bytes = snapshot
             .entry(location.log, location.seq)?
@@ -155,7 +169,11 @@ impl NodeCore {
     /// retractions caused by revocations.
     fn continue_projection(&mut self, now: Now) -> Result<(), CoreError> {
         self.projector.set_clock(now.mono);
-        if self.projector.has_due_work() { self.project_more(now, Vec::new(), None) } else { Ok(()) }
+        if self.projector.has_due_work() {
+            self.project_more(now, Vec::new(), None)
+        } else {
+            Ok(())
+        }
     }
 
     /// Projects and commits `entries` without involving the replica. If `quarantine_key` is given, the same commit
@@ -166,7 +184,11 @@ impl NodeCore {
         entries: Vec<Arc<CheckedEntry>>,
         quarantine_key: Option<Vec<u8>>,
     ) -> Result<(), CoreError> {
-        let batch = Batch { entries, hlc: self.projector.state.hlc, ..Batch::default() };
+        let batch = Batch {
+            entries,
+            hlc: self.projector.state.hlc,
+            ..Batch::default()
+        };
         let projected = self.project_and_commit(now, &batch, 0, quarantine_key)?;
         self.publish(projected);
         Ok(())
@@ -174,7 +196,12 @@ impl NodeCore {
 
     /// Emits events for records that have expired since the last call, according to the wall clock.
     fn emit_expiry_events(&mut self, now: Now) -> Result<(), CoreError> {
-        let Some(notices) = self.projector.notices(now.wall, self.disk.next_position())? else { return Ok(()) };
+        let Some(notices) = self
+            .projector
+            .notices(now.wall, self.disk.next_position())?
+        else {
+            return Ok(());
+        };
         if !notices.commit.stream.is_empty() {
             self.commit_rows(&notices.commit)?;
         }

@@ -18,7 +18,8 @@ use vatra_projection::rows::{IncarnationRow, current_incarnation, stored_state};
 use vatra_projection::strays;
 use vatra_replica::{AheadRow, LogRow, Now, Replica, ReplicaConfig, Restored, RestoredLog};
 use vatra_store::{
-    Commit, Fence, FenceState, MemoryDisk, MetaKey, OpenError, OpenOptions, PAGE_ROWS_MAX, PageLimits, Reader, Store,
+    Commit, Fence, FenceState, MemoryDisk, MetaKey, OpenError, OpenOptions, PAGE_ROWS_MAX,
+    PageLimits, Reader, Store,
 };
 use vatra_stream::StoreId;
 
@@ -65,12 +66,17 @@ impl NodeCore {
         let store = open_waiting_for_lock(config)?;
         let fence = Fence::load(&fence_path(&config.dir)).map_err(StartError::Fence)?;
         let current_charter = newest_charter(&store.reader(), &config.charter)?;
-        NotAdmitted::check(&current_charter, &config.certificate).map_err(StartError::NotAdmitted)?;
+        NotAdmitted::check(&current_charter, &config.certificate)
+            .map_err(StartError::NotAdmitted)?;
         let config = CoreConfig {
             secret: config.key.secret(),
             certificate: config.certificate.clone(),
             charter: config.charter.clone(),
-            certificates: config.peers.iter().map(|peer| peer.certificate.clone()).collect(),
+            certificates: config
+                .peers
+                .iter()
+                .map(|peer| peer.certificate.clone())
+                .collect(),
             software: concat!("vatra ", env!("CARGO_PKG_VERSION")).to_owned(),
             seed: random()?,
             sealing: config.sealing.clone(),
@@ -100,16 +106,27 @@ impl NodeCore {
         let charter = newest_charter(&reader, &config.charter)?;
         let term = charter.term(config.certificate.certificate().member);
         let first = IncarnationRow {
-            number: Incarnation::in_term(u64::from_le_bytes(derive_bytes(&config.seed, "incarnation")), term),
+            number: Incarnation::in_term(
+                u64::from_le_bytes(derive_bytes(&config.seed, "incarnation")),
+                term,
+            ),
             opened: now.wall,
             boot: 1,
         };
         let (incarnation, reason) = match IncarnationRequest::read(&reader)? {
             Some(request) => (first, Some(request.reason())),
-            None => next_incarnation(&reader, &fence, &stored, config.certificate.certificate(), first)?,
+            None => next_incarnation(
+                &reader,
+                &fence,
+                &stored,
+                config.certificate.certificate(),
+                first,
+            )?,
         };
         let store_id = match reader.meta(MetaKey::STORE_ID)? {
-            Some(bytes) if reason.is_none() => StoreId(bytes.try_into().map_err(|_| StartError::CorruptStoreId)?),
+            Some(bytes) if reason.is_none() => {
+                StoreId(bytes.try_into().map_err(|_| StartError::CorruptStoreId)?)
+            }
             // A new incarnation may reuse stream positions, because it continues from an older copy of the store. A new
             // store ID invalidates the existing cursors.
             _ => {
@@ -118,10 +135,16 @@ impl NodeCore {
                 id
             }
         };
-        commit.meta.push((MetaKey::INCARNATION, codec::encode(&incarnation)));
+        commit
+            .meta
+            .push((MetaKey::INCARNATION, codec::encode(&incarnation)));
         IncarnationRequest::clear(&mut commit);
         let (number, opened) = (incarnation.number, incarnation.opened);
-        let recorded = IncarnationInfo { number, opened, reason: reason.map(str::to_owned) };
+        let recorded = IncarnationInfo {
+            number,
+            opened,
+            reason: reason.map(str::to_owned),
+        };
         incarnations::append(&mut commit, incarnations::read(&reader)?, recorded);
         commit.meta.push((MetaKey::CHARTER, charter.encode()));
         // If the disk is read-only, the node still starts and serves its data; the start is then recorded before any
@@ -130,7 +153,10 @@ impl NodeCore {
         let recorded = store.commit(&commit).map_err(CoreError::from);
         let recorded = recorded.and_then(|()| Ok(fence.record_start(number, incarnation.boot)?));
         let pending_start = recorded.err().map(|error| {
-            tracing::error!(error = error_chain(&error), "failed to record node start in the store or fence");
+            tracing::error!(
+                error = error_chain(&error),
+                "failed to record node start in the store or fence"
+            );
             commit
         });
         if let Some(reason) = reason {
@@ -150,20 +176,34 @@ impl NodeCore {
             software: config.software,
             seed: config.seed,
         };
-        let restored =
-            Restored { incarnation: number, opened, boot: incarnation.boot, hlc: state.hlc, logs: stored.logs };
+        let restored = Restored {
+            incarnation: number,
+            opened,
+            boot: incarnation.boot,
+            hlc: state.hlc,
+            logs: stored.logs,
+        };
         let replica = Replica::new(replica, restored, now).map_err(StartError::Replica)?;
         for reject in replica.skipped_logs() {
             tracing::error!(%reject, "ignoring stored log that the charter does not admit; it will be fetched from peers once a charter \
                  admits it");
         }
         let metrics = config.metrics;
-        let mut projector =
-            Projector::open(&reader, incarnation, replica.trust().charter(), metrics.projector.clone())?;
+        let mut projector = Projector::open(
+            &reader,
+            incarnation,
+            replica.trust().charter(),
+            metrics.projector.clone(),
+        )?;
         projector.crash_marker = config.crash_marker;
         let wait = Arc::new(DiskWait::new(&metrics));
-        let mut core =
-            NodeCore::new(me, replica, projector, NodeDisk::new(store, fence, pending_start, now.wall, wait), metrics);
+        let mut core = NodeCore::new(
+            me,
+            replica,
+            projector,
+            NodeDisk::new(store, fence, pending_start, now.wall, wait),
+            metrics,
+        );
         core.set_sealing(config.sealing)?;
         core.restore_erasures(now)?;
         core.load_usage()?;
@@ -173,8 +213,13 @@ impl NodeCore {
 
 /// Derives `N` pseudo-random bytes (at most 32) from `seed`. `purpose` is the domain-separation label.
 fn derive_bytes<const N: usize>(seed: &[u8; 32], purpose: &str) -> [u8; N] {
-    let digest = Sha256::new().chain_update(seed).chain_update(purpose).finalize();
-    *digest.first_chunk().expect("N is at most the SHA-256 output size")
+    let digest = Sha256::new()
+        .chain_update(seed)
+        .chain_update(purpose)
+        .finalize();
+    *digest
+        .first_chunk()
+        .expect("N is at most the SHA-256 output size")
 }
 
 /// Time to wait for another process to release the store. `vatra doctor` briefly opens the store of a stopped node.
@@ -184,7 +229,9 @@ fn open_waiting_for_lock(config: &NodeConfig) -> Result<Store, OpenError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match open(config) {
-            Err(OpenError::Locked { .. }) if Instant::now() < deadline => std::thread::sleep(LOCK_TIMEOUT / 100),
+            Err(OpenError::Locked { .. }) if Instant::now() < deadline => {
+                std::thread::sleep(LOCK_TIMEOUT / 100)
+            }
             result => return result,
         }
     }
@@ -207,8 +254,10 @@ pub(crate) fn open_at(config: &NodeConfig, path: &Path) -> Result<Store, OpenErr
         compress_entry: vatra_projection::entry_codec::compress_entry,
     };
     if config.store.engine == EngineKind::Memory {
-        return Store::open_memory(&MemoryDisk::new())
-            .map_err(|source| OpenError::Engine { dir: path.to_owned(), source });
+        return Store::open_memory(&MemoryDisk::new()).map_err(|source| OpenError::Engine {
+            dir: path.to_owned(),
+            source,
+        });
     }
     Store::open(path, options)
 }
@@ -231,11 +280,21 @@ fn next_incarnation(
     first: IncarnationRow,
 ) -> Result<(IncarnationRow, Option<&'static str>), CoreError> {
     let Some(incarnation) = current_incarnation(reader)? else {
-        let lost = "the store is empty but a fence file exists: the previous store was lost or deleted";
-        return Ok((first, (*fence.state() != FenceState::Absent).then_some(lost)));
+        let lost =
+            "the store is empty but a fence file exists: the previous store was lost or deleted";
+        return Ok((
+            first,
+            (*fence.state() != FenceState::Absent).then_some(lost),
+        ));
     };
     match new_incarnation_reason(reader, fence, stored, me, incarnation)? {
-        None => Ok((IncarnationRow { boot: incarnation.boot + 1, ..incarnation }, None)),
+        None => Ok((
+            IncarnationRow {
+                boot: incarnation.boot + 1,
+                ..incarnation
+            },
+            None,
+        )),
         Some(reason) => Ok((first, Some(reason))),
     }
 }
@@ -253,21 +312,31 @@ pub(crate) fn new_incarnation_reason(
         _ if !stored.knows_log_ends(me, incarnation.number) => {
             Some("a log row or one of the newest entries is corrupt")
         }
-        FenceState::Valid(mark) if mark.incarnation == incarnation.number && mark.starts <= incarnation.boot => None,
-        FenceState::Valid(mark) if mark.incarnation == incarnation.number => {
-            Some("the store records fewer starts than the fence: it was restored from an older copy")
+        FenceState::Valid(mark)
+            if mark.incarnation == incarnation.number && mark.starts <= incarnation.boot =>
+        {
+            None
         }
-        FenceState::Valid(_) => Some("the fence belongs to another incarnation: the store was restored or cloned"),
+        FenceState::Valid(mark) if mark.incarnation == incarnation.number => Some(
+            "the store records fewer starts than the fence: it was restored from an older copy",
+        ),
+        FenceState::Valid(_) => {
+            Some("the fence belongs to another incarnation: the store was restored or cloned")
+        }
         // A node that has never written has no fence and can safely continue.
         FenceState::Absent if reader.counts()?.entries == 0 => None,
-        FenceState::Absent => Some("the store has entries but there is no fence file: it was copied from elsewhere"),
+        FenceState::Absent => {
+            Some("the store has entries but there is no fence file: it was copied from elsewhere")
+        }
         FenceState::Corrupt { .. } => Some("the fence file is corrupt"),
     })
 }
 
 /// Merges the stored charter with the `configured` one and returns the result. Both must belong to the same federation.
 pub(crate) fn newest_charter(reader: &Reader, configured: &Charter) -> Result<Charter, StartError> {
-    let Some(bytes) = reader.meta(MetaKey::CHARTER)? else { return Ok(configured.clone()) };
+    let Some(bytes) = reader.meta(MetaKey::CHARTER)? else {
+        return Ok(configured.clone());
+    };
     let stored = Charter::decode(&bytes).map_err(StartError::CorruptCharter)?;
     if stored.founding_hash() != configured.founding_hash() {
         return Err(StartError::ForeignCharter);
@@ -317,13 +386,23 @@ pub(crate) fn restore_logs(reader: &Reader) -> Result<StoredLogs, CoreError> {
             row.head = trunk.map_or(Head::EMPTY, |head| Head { height: end, head });
         }
         let rows = rows_from(reader, log, row.head.height, end, &mut corrupt_tails)?;
-        let (mut beyond, ahead): (Vec<_>, Vec<_>) = rows.into_iter().partition(|row| row.seq >= end);
+        let (mut beyond, ahead): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| row.seq >= end);
         if fork.is_some() {
             beyond.extend(strays::listed(reader, log)?);
         }
-        logs.push(RestoredLog { row, ahead, fork: fork.map(|fork| fork.proof), strays: beyond });
+        logs.push(RestoredLog {
+            row,
+            ahead,
+            fork: fork.map(|fork| fork.proof),
+            strays: beyond,
+        });
     }
-    Ok(StoredLogs { logs, corrupt_rows: page.corrupt.len(), corrupt_tails })
+    Ok(StoredLogs {
+        logs,
+        corrupt_rows: page.corrupt.len(),
+        corrupt_tails,
+    })
 }
 
 /// Reads a log's entry headers, starting at sequence number `from`.
@@ -341,7 +420,10 @@ pub(crate) fn rows_from(
     let mut from = Seq(from);
     let mut past_end = 0;
     loop {
-        let limits = PageLimits { rows_max: PAGE_ROWS_MAX, bytes_max: 16 << 20 };
+        let limits = PageLimits {
+            rows_max: PAGE_ROWS_MAX,
+            bytes_max: 16 << 20,
+        };
         let entries = reader.entries(log, from, Seq(u64::MAX), limits)?;
         if !entries.corrupt.is_empty() {
             corrupt_tails.insert(log);
@@ -349,7 +431,11 @@ pub(crate) fn rows_from(
         for entry in &entries.rows {
             let (header, hash) = unpack_header(&entry.bytes)?;
             past_end += usize::from(entry.seq.0 >= end);
-            rows.push(AheadRow { seq: entry.seq.0, hash, prev: header.prev });
+            rows.push(AheadRow {
+                seq: entry.seq.0,
+                hash,
+                prev: header.prev,
+            });
         }
         match entries.last.and_then(Seq::next) {
             Some(next) if entries.has_more && past_end < STRAYS_MAX => from = next,

@@ -14,7 +14,9 @@ use vatra_projection::projector::Positions;
 use vatra_replica::{Effect, Input, Now};
 use vatra_store::{Health, ReadError, Snapshot};
 
-use super::local::{CallOptions, LocalError, LocalOp, LocalResult, Receipt, Writes, encode_change, is_exercise};
+use super::local::{
+    CallOptions, LocalError, LocalOp, LocalResult, Receipt, Writes, encode_change, is_exercise,
+};
 use super::sealing::ReadersCache;
 use super::{NodeCore, Output};
 use crate::config::NotAdmitted;
@@ -68,8 +70,11 @@ impl Calls {
     /// An error overrides an earlier success. If an alert was stored but its parts were not, the client therefore sees
     /// the error, and retrying the call stores the parts.
     fn complete_one(&mut self, call: u64, index: usize, result: Option<LocalResult>) {
-        let Some(pending) = self.pending.get_mut(&call) else { return };
-        if let Some(result) = result.filter(|new| new.is_err() || pending.results[index].is_none()) {
+        let Some(pending) = self.pending.get_mut(&call) else {
+            return;
+        };
+        if let Some(result) = result.filter(|new| new.is_err() || pending.results[index].is_none())
+        {
             pending.results[index] = Some(result);
         }
         pending.outstanding -= 1;
@@ -79,8 +84,14 @@ impl Calls {
     }
 
     fn finish(&mut self, call: u64) {
-        let Some(pending) = self.pending.remove(&call) else { return };
-        let results = pending.results.into_iter().map(|result| result.expect("every operation has a result")).collect();
+        let Some(pending) = self.pending.remove(&call) else {
+            return;
+        };
+        let results = pending
+            .results
+            .into_iter()
+            .map(|result| result.expect("every operation has a result"))
+            .collect();
         self.completed.push((call, results));
     }
 }
@@ -105,7 +116,13 @@ impl Outcome {
         }
         Outcome::MissingParts(
             receipt,
-            Writes { class, own: Vec::new(), parts: missing_parts, kept_fields: Vec::new(), superseded: None },
+            Writes {
+                class,
+                own: Vec::new(),
+                parts: missing_parts,
+                kept_fields: Vec::new(),
+                superseded: None,
+            },
         )
     }
 }
@@ -123,11 +140,25 @@ impl NodeCore {
         effects: &mut Vec<Effect>,
     ) {
         let count = ops.len();
-        self.calls.pending.insert(call, PendingCall { options, results: vec![None; count], outstanding: count });
+        self.calls.pending.insert(
+            call,
+            PendingCall {
+                options,
+                results: vec![None; count],
+                outstanding: count,
+            },
+        );
         if count == 0 {
             self.calls.finish(call);
         }
-        self.begin_ops(now, ops.into_iter().enumerate().map(|(index, op)| (call, index, op)).collect(), effects);
+        self.begin_ops(
+            now,
+            ops.into_iter()
+                .enumerate()
+                .map(|(index, op)| (call, index, op))
+                .collect(),
+            effects,
+        );
     }
 
     /// Starts the operations that were deferred because their record was modified in the previous round.
@@ -140,11 +171,17 @@ impl NodeCore {
         if ops.is_empty() {
             return;
         }
-        let snapshot = self.calls.snapshot.take().map_or_else(|| self.projector.views.reader.snapshot(), Ok);
+        let snapshot = self
+            .calls
+            .snapshot
+            .take()
+            .map_or_else(|| self.projector.views.reader.snapshot(), Ok);
         for (call, index, op) in ops {
             match &snapshot {
                 Ok(snapshot) => self.begin_op(now, snapshot, call, index, op, effects),
-                Err(error) => self.calls.set_result(call, index, Err(self.read_error(error))),
+                Err(error) => self
+                    .calls
+                    .set_result(call, index, Err(self.read_error(error))),
             }
         }
         self.calls.snapshot = snapshot.ok();
@@ -154,14 +191,27 @@ impl NodeCore {
     pub(super) fn finish_calls(&mut self) {
         self.calls.touched.clear();
         let completed = self.calls.completed.drain(..);
-        self.outputs.extend(completed.map(|(call, results)| Output::CallCompleted { call, results }));
+        self.outputs
+            .extend(completed.map(|(call, results)| Output::CallCompleted { call, results }));
     }
 
     /// Completes a publication that has been committed. `positions` contains only the changes that took effect.
-    pub(super) fn on_published(&mut self, token: u64, log: LogId, locations: &[(Seq, u16)], positions: &Positions) {
-        let Some(publication) = self.calls.publications.remove(&token) else { return };
-        let (first, index) = *locations.first().expect("a change was published for each token");
-        let has_effect = locations.iter().all(|(seq, index)| positions.contains_key(&(log, *seq, *index)));
+    pub(super) fn on_published(
+        &mut self,
+        token: u64,
+        log: LogId,
+        locations: &[(Seq, u16)],
+        positions: &Positions,
+    ) {
+        let Some(publication) = self.calls.publications.remove(&token) else {
+            return;
+        };
+        let (first, index) = *locations
+            .first()
+            .expect("a change was published for each token");
+        let has_effect = locations
+            .iter()
+            .all(|(seq, index)| positions.contains_key(&(log, *seq, *index)));
         let result = match positions.get(&(log, first, index)).filter(|_| has_effect) {
             Some(_) if publication.is_secondary => None,
             Some(stored) => Some(Ok(Receipt {
@@ -172,17 +222,26 @@ impl NodeCore {
                 changed: true,
                 created: stored.is_new,
                 kept_fields: publication.kept_fields,
-                without_key: self.members_without_key(stored.key, (!stored.is_new).then_some(stored.record)),
-                limit_used_percent: (!stored.is_new).then(|| self.limit_used_percent(stored.record)).flatten(),
+                without_key: self
+                    .members_without_key(stored.key, (!stored.is_new).then_some(stored.record)),
+                limit_used_percent: (!stored.is_new)
+                    .then(|| self.limit_used_percent(stored.record))
+                    .flatten(),
             })),
             None => Some(
                 publication
                     .receipt
-                    .map(|receipt| Receipt { log, seq: first, changed: true, ..receipt })
+                    .map(|receipt| Receipt {
+                        log,
+                        seq: first,
+                        changed: true,
+                        ..receipt
+                    })
                     .ok_or(LocalError::NoEffect),
             ),
         };
-        self.calls.complete_one(publication.call, publication.index, result);
+        self.calls
+            .complete_one(publication.call, publication.index, result);
     }
 
     /// Fails a publication with `error`.
@@ -195,7 +254,8 @@ impl NodeCore {
     /// Fails every publication that has been submitted to the replica.
     pub(super) fn fail_all_publications(&mut self, error: &LocalError) {
         for publication in std::mem::take(&mut self.calls.publications).into_values() {
-            self.calls.set_result(publication.call, publication.index, Err(error.clone()));
+            self.calls
+                .set_result(publication.call, publication.index, Err(error.clone()));
         }
     }
 
@@ -239,12 +299,24 @@ impl NodeCore {
                 self.calls.touched.insert(record);
                 self.calls.next_token += 1;
                 let (token, receipt) = (self.calls.next_token, Some(receipt));
-                self.calls
-                    .publications
-                    .insert(token, Publication { call, index, kept_fields: Vec::new(), is_secondary: false, receipt });
+                self.calls.publications.insert(
+                    token,
+                    Publication {
+                        call,
+                        index,
+                        kept_fields: Vec::new(),
+                        is_secondary: false,
+                        receipt,
+                    },
+                );
                 self.replica.handle(
                     now,
-                    Input::Publish { token, readers: None, class: Class::Priority, changes },
+                    Input::Publish {
+                        token,
+                        readers: None,
+                        class: Class::Priority,
+                        changes,
+                    },
                     effects,
                 );
                 if is_erasure {
@@ -277,19 +349,40 @@ impl NodeCore {
         effects: &mut Vec<Effect>,
     ) -> Result<(), LocalError> {
         let (tier, mut bytes) = (writes.quota_tier(), 0);
-        let parts_class = if writes.is_upload() { Class::Bulk } else { writes.class.max(Class::Routine) };
+        let parts_class = if writes.is_upload() {
+            Class::Bulk
+        } else {
+            writes.class.max(Class::Routine)
+        };
         let groups = [
             (false, writes.class, writes.own, writes.kept_fields),
             (true, parts_class, writes.parts, Vec::new()),
-            (true, writes.class, writes.superseded.into_iter().map(|change| *change).collect(), Vec::new()),
+            (
+                true,
+                writes.class,
+                writes
+                    .superseded
+                    .into_iter()
+                    .map(|change| *change)
+                    .collect(),
+                Vec::new(),
+            ),
         ];
         // Validate and encode every group before signing any, so that a rejected operation writes nothing.
         let mut checked = Vec::new();
-        let token_name = self.calls.pending.get(&call).and_then(|pending| pending.options.token_name.clone());
+        let token_name = self
+            .calls
+            .pending
+            .get(&call)
+            .and_then(|pending| pending.options.token_name.clone());
         for (is_secondary, class, changes, kept) in groups {
-            let Some(first) = changes.first() else { continue };
+            let Some(first) = changes.first() else {
+                continue;
+            };
             assert!(
-                changes.iter().all(|change| change.audience() == first.audience()),
+                changes
+                    .iter()
+                    .all(|change| change.audience() == first.audience()),
                 "all changes of a record have the same audience"
             );
             let readers = self.readers_of(first)?;
@@ -300,7 +393,9 @@ impl NodeCore {
             bytes += self.replica.publication_bytes(&changes, readers.as_deref());
             checked.push((is_secondary, class, readers, changes, kept));
         }
-        self.replica.check_local_quota(tier, bytes).map_err(LocalError::QuotaExceeded)?;
+        self.replica
+            .check_local_quota(tier, bytes)
+            .map_err(LocalError::QuotaExceeded)?;
         self.calls.touched.insert(record);
         for (is_secondary, class, readers, changes, kept) in checked {
             if is_secondary && let Some(pending) = self.calls.pending.get_mut(&call) {
@@ -308,10 +403,26 @@ impl NodeCore {
             }
             self.calls.next_token += 1;
             let token = self.calls.next_token;
-            self.calls
-                .publications
-                .insert(token, Publication { call, index, kept_fields: kept, is_secondary, receipt: None });
-            self.replica.handle(now, Input::Publish { token, readers, class, changes }, effects);
+            self.calls.publications.insert(
+                token,
+                Publication {
+                    call,
+                    index,
+                    kept_fields: kept,
+                    is_secondary,
+                    receipt: None,
+                },
+            );
+            self.replica.handle(
+                now,
+                Input::Publish {
+                    token,
+                    readers,
+                    class,
+                    changes,
+                },
+                effects,
+            );
         }
         Ok(())
     }
@@ -321,12 +432,13 @@ impl NodeCore {
     /// The result is not tracked. If the statements are rejected, a later scan finds that they are still needed.
     pub(super) fn queue_statements(&mut self, changes: Vec<Vec<u8>>) {
         // Token 0 never matches a client's publication, because those start at 1.
-        self.queued_inputs.extend((!changes.is_empty()).then_some(Input::Publish {
-            token: 0,
-            readers: None,
-            class: Class::Priority,
-            changes,
-        }));
+        self.queued_inputs
+            .extend((!changes.is_empty()).then_some(Input::Publish {
+                token: 0,
+                readers: None,
+                class: Class::Priority,
+                changes,
+            }));
     }
 
     /// Encodes a change, adding an explicit creation time if the HLC is ahead of the wall clock.
@@ -359,12 +471,26 @@ impl NodeCore {
             return Err(LocalError::NotAdmitted(error));
         }
         let charter = self.replica.trust().charter();
-        if charter.current().member(self.me.member).is_none_or(|member| member.role == MemberRole::Observer) {
+        if charter
+            .current()
+            .member(self.me.member)
+            .is_none_or(|member| member.role == MemberRole::Observer)
+        {
             return Err(LocalError::Observer(self.me.member));
         }
         let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
-        let options = &self.calls.pending.get(&call).ok_or(LocalError::NotFound(record))?.options;
-        if let LocalOp::DeleteNow { statements, signature, .. } = op {
+        let options = &self
+            .calls
+            .pending
+            .get(&call)
+            .ok_or(LocalError::NotFound(record))?
+            .options;
+        if let LocalOp::DeleteNow {
+            statements,
+            signature,
+            ..
+        } = op
+        {
             return self.delete_now(record, statements, signature);
         }
         if let LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } = &op {
@@ -372,26 +498,58 @@ impl NodeCore {
                 return Err(LocalError::Erased(record));
             }
             let id = snapshot.id(record)?.filter(|id| id.created > Position(0));
-            let view =
-                if id.is_some() { self.projector.views.view(snapshot, record).map_err(unreadable)? } else { None };
+            let view = if id.is_some() {
+                self.projector
+                    .views
+                    .view(snapshot, record)
+                    .map_err(unreadable)?
+            } else {
+                None
+            };
             let is_republished = self.check_tombstones(snapshot, record, create, view.as_ref())?;
             return match (op, id.zip(view).filter(|_| !is_republished)) {
-                (LocalOp::Create { create, parts, class } | LocalOp::Upsert { create, parts, class, .. }, None) => {
+                (
+                    LocalOp::Create {
+                        create,
+                        parts,
+                        class,
+                    }
+                    | LocalOp::Upsert {
+                        create,
+                        parts,
+                        class,
+                        ..
+                    },
+                    None,
+                ) => {
                     if options.versions.is_some() {
                         return Err(LocalError::NotFound(record));
                     }
                     let parts = parts.into_iter().map(Change::Create).collect();
                     let create = self.with_serial(now, record, *create);
-                    Ok(Outcome::Writes(Writes { parts, ..Writes::one(class, Change::Create(create)) }))
+                    Ok(Outcome::Writes(Writes {
+                        parts,
+                        ..Writes::one(class, Change::Create(create))
+                    }))
                 }
                 (op, Some((id, view))) => self.create_existing(snapshot, op, id, &view, options),
                 (op, None) => Err(LocalError::NotFound(op.record(self.me.member))),
             };
         }
-        let loaded = self.projector.views.record(snapshot, record).map_err(unreadable)?;
+        let loaded = self
+            .projector
+            .views
+            .record(snapshot, record)
+            .map_err(unreadable)?;
         let visible = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
-        let Some((loaded, view)) = visible else { return Err(LocalError::NotFound(record)) };
-        let view = self.projector.views.with_tombstone(snapshot, view).map_err(unreadable)?;
+        let Some((loaded, view)) = visible else {
+            return Err(LocalError::NotFound(record));
+        };
+        let view = self
+            .projector
+            .views
+            .with_tombstone(snapshot, view)
+            .map_err(unreadable)?;
         let view = self.projector.views.with_charter(snapshot, view);
         options.check(self.me.member, &view)?;
         if let LocalOp::Erase { reason, .. } = &op {
@@ -401,24 +559,38 @@ impl NodeCore {
             return self.readdress(now, snapshot, &loaded, alert, request.clone(), options);
         }
         let op = match (op, view.as_alert()) {
-            (LocalOp::Attach { upload, .. }, Some(alert)) => return self.attach(snapshot, &loaded, alert, *upload),
+            (LocalOp::Attach { upload, .. }, Some(alert)) => {
+                return self.attach(snapshot, &loaded, alert, *upload);
+            }
             (op, _) => op,
         };
-        let parts = |alert: &AlertView| self.projector.views.stored_parts(snapshot, alert).map_err(unreadable);
+        let parts = |alert: &AlertView| {
+            self.projector
+                .views
+                .stored_parts(snapshot, alert)
+                .map_err(unreadable)
+        };
         match op.into_writes(self.editor(), &loaded, &view, parts, now.wall)? {
             Some(writes) => Ok(Outcome::Writes(writes)),
             None => {
                 let latest = snapshot.id(record)?.map_or(Position(0), |id| id.latest);
-                self.existing_receipt(snapshot, record, latest).map(Outcome::Unchanged)
+                self.existing_receipt(snapshot, record, latest)
+                    .map(Outcome::Unchanged)
             }
         }
     }
 
     /// Adds a serial number to `create` if it creates an alert outside an exercise and a number is available.
     pub(super) fn with_serial(&self, now: Now, record: RecordId, mut create: Create) -> Create {
-        let serials = self.serials.as_ref().filter(|_| create.kind == RecordKind::Alert && !is_exercise(&create));
+        let serials = self
+            .serials
+            .as_ref()
+            .filter(|_| create.kind == RecordKind::Alert && !is_exercise(&create));
         let serial = serials.and_then(|serials| serials.allocate(record, now.wall));
-        create.ops.extend(serial.map(|text| Op::Set { field: SERIAL.to_owned(), value: Value::Text(text) }));
+        create.ops.extend(serial.map(|text| Op::Set {
+            field: SERIAL.to_owned(),
+            value: Value::Text(text),
+        }));
         create
     }
 
@@ -439,7 +611,9 @@ impl NodeCore {
         position: Position,
     ) -> Result<Receipt, LocalError> {
         let row = snapshot.stream_row(position)?;
-        let row = row.ok_or_else(|| LocalError::Unreadable(format!("stream position {position} is missing")))?;
+        let row = row.ok_or_else(|| {
+            LocalError::Unreadable(format!("stream position {position} is missing"))
+        })?;
         Ok(Receipt {
             record,
             position,
@@ -460,8 +634,18 @@ impl NodeCore {
         if key.is_none() {
             return Vec::new();
         }
-        let earlier = edited.and_then(|record| views.source_entries(&views.reader.snapshot().ok()?, record).ok());
-        let keys = earlier.iter().flatten().filter_map(|entry| entry.key).chain(key);
-        views.origins.members_without_key(keys, self.replica.trust().charter())
+        let earlier = edited.and_then(|record| {
+            views
+                .source_entries(&views.reader.snapshot().ok()?, record)
+                .ok()
+        });
+        let keys = earlier
+            .iter()
+            .flatten()
+            .filter_map(|entry| entry.key)
+            .chain(key);
+        views
+            .origins
+            .members_without_key(keys, self.replica.trust().charter())
     }
 }

@@ -37,12 +37,21 @@ impl NodeCore {
             };
             self.has_written = true;
             self.is_usage_stale |= batch.charter.is_some();
-            let Some((input, written)) = self.persist(now, &batch) else { continue };
+            let Some((input, written)) = self.persist(now, &batch) else {
+                continue;
+            };
             if let Input::Persisted { .. } = input {
                 positions = written;
                 if let Some((number, opened, _)) = batch.incarnation {
                     let boot = self.projector.incarnation.boot;
-                    self.disk.begin_incarnation(IncarnationRow { number, opened, boot }, now.wall);
+                    self.disk.begin_incarnation(
+                        IncarnationRow {
+                            number,
+                            opened,
+                            boot,
+                        },
+                        now.wall,
+                    );
                 }
                 if batch.removals.is_some() {
                     self.on_statements_stored(now);
@@ -66,23 +75,36 @@ impl NodeCore {
             && self.replica.next_seq() == Seq(0)
             && let Ok(snapshot) = self.views().reader.snapshot()
         {
-            let heights = self.replica.frontier().0.into_iter().map(|(log, head)| (log, head.height)).collect();
+            let heights = self
+                .replica
+                .frontier()
+                .0
+                .into_iter()
+                .map(|(log, head)| (log, head.height))
+                .collect();
             let lineage = Lineage::load(self.views(), &snapshot, Some(self.me.member));
-            self.replica.set_predecessors(lineage.predecessors(self.me.member, self.me.key, &heights));
+            self.replica.set_predecessors(lineage.predecessors(
+                self.me.member,
+                self.me.key,
+                &heights,
+            ));
         }
     }
 
     /// Reports the outcome of a commit to the replica.
     fn report_commit_result(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
-        let must_abandon_log = matches!(&input, Input::PersistFailed { .. }) && self.backlog.must_abandon_log;
+        let must_abandon_log =
+            matches!(&input, Input::PersistFailed { .. }) && self.backlog.must_abandon_log;
         if matches!(&input, Input::PersistFailed { .. }) {
-            self.replica.restore_removals(self.views().origins.erasure_ledger(), effects);
+            self.replica
+                .restore_removals(self.views().origins.erasure_ledger(), effects);
         }
         self.replica.handle(now, input, effects);
         if must_abandon_log {
             self.backlog.must_abandon_log = false;
             tracing::error!("this node's own log is corrupt; continuing in a new log");
-            self.replica.abandon_own_logs(IncarnationReason::Corrupt, effects);
+            self.replica
+                .abandon_own_logs(IncarnationReason::Corrupt, effects);
         }
     }
 
@@ -102,9 +124,15 @@ impl NodeCore {
                 }
                 Err(error) => {
                     tracing::error!(error = error_chain(&error), "failed to commit batch");
-                    self.imports.values_mut().for_each(|import| import.is_stored = false);
-                    self.disk.lost_batch =
-                        Some(LostBatch { id: batch.id, incarnation, since: now.wall, last_attempt: None });
+                    self.imports
+                        .values_mut()
+                        .for_each(|import| import.is_stored = false);
+                    self.disk.lost_batch = Some(LostBatch {
+                        id: batch.id,
+                        incarnation,
+                        since: now.wall,
+                        last_attempt: None,
+                    });
                     return Some((self.resolve_lost_batch(now)?, Positions::new()));
                 }
             }
@@ -123,11 +151,23 @@ impl NodeCore {
         from: usize,
         obsolete: Option<Vec<u8>>,
     ) -> Result<ProjectedChunk, CoreError> {
-        let mut projected = self.projector.project(batch, from, self.me.key, self.disk.next_position(), now.wall)?;
+        let mut projected = self.projector.project(
+            batch,
+            from,
+            self.me.key,
+            self.disk.next_position(),
+            now.wall,
+        )?;
         // Put the deletion first, because the same commit may insert the row again.
-        projected.commit.index.splice(0..0, obsolete.map(|key| (key, None)));
-        self.disk.commit(self.projector.incarnation, &projected.commit)?;
-        self.metrics.stored.inc_by(projected.commit.entries.len() as u64);
+        projected
+            .commit
+            .index
+            .splice(0..0, obsolete.map(|key| (key, None)));
+        self.disk
+            .commit(self.projector.incarnation, &projected.commit)?;
+        self.metrics
+            .stored
+            .inc_by(projected.commit.entries.len() as u64);
         Ok(projected)
     }
 
@@ -136,19 +176,29 @@ impl NodeCore {
     /// Returns `None` if there is no lost batch, the next attempt is not due, or the store is still unreadable. The
     /// state must be complete, because the replica rewrites every entry that it believes to be missing.
     fn resolve_lost_batch(&mut self, now: Now) -> Option<Input> {
-        let lost = self.disk.lost_batch.as_mut().filter(|lost| lost.is_due(now))?;
+        let lost = self
+            .disk
+            .lost_batch
+            .as_mut()
+            .filter(|lost| lost.is_due(now))?;
         let is_first = lost.last_attempt.replace(now.mono).is_none();
         let (id, incarnation) = (lost.id, lost.incarnation);
         match restore_logs(&self.projector.views.reader) {
             Ok(stored) => {
                 self.backlog.must_abandon_log = !stored.knows_log_ends(&self.me, incarnation);
                 (self.disk.lost_batch, self.is_usage_stale) = (None, true);
-                Some(Input::PersistFailed { batch: id, logs: stored.logs })
+                Some(Input::PersistFailed {
+                    batch: id,
+                    logs: stored.logs,
+                })
             }
             Err(error) => {
                 if is_first {
                     let error = error_chain(&error);
-                    tracing::error!(error, "failed to read store; ingestion is suspended until it is readable");
+                    tracing::error!(
+                        error,
+                        "failed to read store; ingestion is suspended until it is readable"
+                    );
                     // Fail the waiting calls now rather than when the disk recovers.
                     let error = self.write_error();
                     self.fail_all_publications(&error);
@@ -169,7 +219,10 @@ impl NodeCore {
     /// Makes a committed projection visible to readers and returns the stream positions of its changes.
     pub(super) fn publish(&mut self, projected: ProjectedChunk) -> Positions {
         self.projector.after_commit(&projected);
-        projected.usage.iter().for_each(|(log, bytes)| self.replica.add_stored_bytes(*log, *bytes));
+        projected
+            .usage
+            .iter()
+            .for_each(|(log, bytes)| self.replica.add_stored_bytes(*log, *bytes));
         self.note_follow_ups(&projected);
         if projected.has_repairs {
             self.backlog.reemit_cursor = Some(Position(0));
@@ -178,9 +231,23 @@ impl NodeCore {
             self.projector.views.clear_item_cache();
         }
         let is_stale = !projected.commit.deleted.stream.is_empty()
-            || projected.events.iter().any(|event| event.event_type.is_retraction());
-        let before = projected.events.first().map_or(self.last_position(), |first| Position(first.position.0 - 1));
-        let ProjectedChunk { list_updates: noted, hidden, pruned, events, state, positions, .. } = projected;
+            || projected
+                .events
+                .iter()
+                .any(|event| event.event_type.is_retraction());
+        let before = projected
+            .events
+            .first()
+            .map_or(self.last_position(), |first| Position(first.position.0 - 1));
+        let ProjectedChunk {
+            list_updates: noted,
+            hidden,
+            pruned,
+            events,
+            state,
+            positions,
+            ..
+        } = projected;
         self.outputs.push(Output::Readers(ReaderUpdate {
             summaries: noted,
             hidden,
@@ -197,23 +264,58 @@ impl NodeCore {
         let output = match effect {
             Effect::Persist(_) => unreachable!("only a flush emits Persist"),
             Effect::Send { peer, message } => Output::Send { peer, message },
-            Effect::Push { peers, class, entries } => Output::Push { peers, class, entries },
-            Effect::Serve { peer, want } => Output::Serve { peer, request: Request::Range(want) },
-            Effect::ServeStrays { peer, request, log, items } => {
-                Output::Serve { peer, request: Request::Strays { request, log, items } }
-            }
+            Effect::Push {
+                peers,
+                class,
+                entries,
+            } => Output::Push {
+                peers,
+                class,
+                entries,
+            },
+            Effect::Serve { peer, want } => Output::Serve {
+                peer,
+                request: Request::Range(want),
+            },
+            Effect::ServeStrays {
+                peer,
+                request,
+                log,
+                items,
+            } => Output::Serve {
+                peer,
+                request: Request::Strays {
+                    request,
+                    log,
+                    items,
+                },
+            },
             Effect::ServeHeader { peer, log, seq } => {
                 let found = self.projector.views.reader.entry(log, Seq(seq));
                 let header = found.ok().flatten().and_then(|bytes| signed_header(&bytes));
-                Output::Send { peer, message: Message::Header { log, seq, header } }
+                Output::Send {
+                    peer,
+                    message: Message::Header { log, seq, header },
+                }
             }
-            Effect::LoadHeaders { log, from, count_max, stray } => {
+            Effect::LoadHeaders {
+                log,
+                from,
+                count_max,
+                stray,
+            } => {
                 return self.load_headers(log, from, count_max, stray);
             }
-            Effect::Published { token, log, locations } => return self.on_published(token, log, &locations, positions),
+            Effect::Published {
+                token,
+                log,
+                locations,
+            } => return self.on_published(token, log, &locations, positions),
             Effect::PublishRejected { token } => {
                 // A charter that revokes this node may have arrived after the call was accepted.
-                let error = self.admission_error().map_or_else(|| self.write_error(), LocalError::NotAdmitted);
+                let error = self
+                    .admission_error()
+                    .map_or_else(|| self.write_error(), LocalError::NotAdmitted);
                 return self.fail_publication(token, error);
             }
             Effect::Close { peer, reason } => Output::Close { peer, reason },
@@ -225,17 +327,37 @@ impl NodeCore {
 
     /// Reads up to `count_max` headers of a log, and optionally a stray's header, as input for the replica's next
     /// round.
-    fn load_headers(&mut self, log: LogId, from: u64, count_max: usize, stray: Option<(u64, EntryHash)>) {
+    fn load_headers(
+        &mut self,
+        log: LogId,
+        from: u64,
+        count_max: usize,
+        stray: Option<(u64, EntryHash)>,
+    ) {
         let reader = &self.projector.views.reader;
         let result = headers(reader, log, from, count_max).and_then(|headers| {
-            let bytes = stray.map(|(seq, hash)| stray_bytes(reader, log, Seq(seq), hash)).transpose()?;
-            Ok((headers, bytes.flatten().and_then(|bytes| signed_header(&bytes)).map(Box::new)))
+            let bytes = stray
+                .map(|(seq, hash)| stray_bytes(reader, log, Seq(seq), hash))
+                .transpose()?;
+            Ok((
+                headers,
+                bytes
+                    .flatten()
+                    .and_then(|bytes| signed_header(&bytes))
+                    .map(Box::new),
+            ))
         });
         match result {
-            Ok((headers, stray)) => {
-                self.queued_inputs.push(Input::HeadersLoaded { log, from, count_max, headers, stray })
+            Ok((headers, stray)) => self.queued_inputs.push(Input::HeadersLoaded {
+                log,
+                from,
+                count_max,
+                headers,
+                stray,
+            }),
+            Err(error) => {
+                tracing::error!(%log, error = error_chain(&error), "failed to read log headers")
             }
-            Err(error) => tracing::error!(%log, error = error_chain(&error), "failed to read log headers"),
         }
     }
 }

@@ -62,7 +62,10 @@ enum Activity {
 /// # Errors
 /// Fails if the flag file cannot be opened or the handler cannot be registered.
 pub(crate) fn install_abort_handler(path: &Path) -> io::Result<()> {
-    let file = OpenOptions::new().append(true).create(true).open(abort_flag_path(path))?;
+    let file = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .open(abort_flag_path(path))?;
     signal_hook::low_level::pipe::register(SIGABRT, file)?;
     // The signal must still terminate the process: service managers send it to a process that hangs.
     signal_hook::flag::register_conditional_default(SIGABRT, Arc::new(AtomicBool::new(true)))?;
@@ -133,14 +136,20 @@ impl CrashMarkerFile {
             tracing::warn!(file = %path.display(), %error, "failed to read the crash marker");
             CrashMarkerFile::default()
         });
-        (crash_marker.path, crash_marker.boot, crash_marker.follows_abort) = (path.to_owned(), boot, has_aborted);
+        (
+            crash_marker.path,
+            crash_marker.boot,
+            crash_marker.follows_abort,
+        ) = (path.to_owned(), boot, has_aborted);
         crash_marker.reset();
         crash_marker
     }
 
     fn activity(&mut self, note: Activity) {
         let is_changed = std::mem::replace(&mut self.activity, note) != note;
-        let Some(file) = self.file.as_ref().filter(|_| is_changed) else { return };
+        let Some(file) = self.file.as_ref().filter(|_| is_changed) else {
+            return;
+        };
         if let Err(error) = file.write_all_at(&encode(note, self.boot), ACTIVITY_OFFSET) {
             tracing::warn!(file = %self.path.display(), %error, "failed to update the crash marker; poison-entry detection is suspended");
             self.file = None;
@@ -161,13 +170,22 @@ impl CrashMarkerFile {
     }
 
     fn rewrite(&self) -> io::Result<File> {
-        let mut bytes = [&MAGIC[..], &encode(Activity::Idle, self.boot), &[self.unattributed_crashes]].concat();
+        let mut bytes = [
+            &MAGIC[..],
+            &encode(Activity::Idle, self.boot),
+            &[self.unattributed_crashes],
+        ]
+        .concat();
         for (entry, crashes) in self.suspects.iter().take(SUSPECTS_MAX) {
             bytes.extend_from_slice(&entry.0);
             bytes.push(*crashes);
         }
         let new = self.path.with_extension("new");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).open(&new)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .open(&new)?;
         file.write_all(&bytes)?;
         file.sync_all()?;
         fs::rename(&new, &self.path)?;
@@ -192,13 +210,17 @@ impl CrashMarker for CrashMarkerFile {
     }
 
     fn is_poison(&self, entry: &EntryHash) -> bool {
-        self.suspects
-            .get(entry)
-            .is_some_and(|crashes| crashes.saturating_add(self.unattributed_crashes) >= POISON_SCORE)
+        self.suspects.get(entry).is_some_and(|crashes| {
+            crashes.saturating_add(self.unattributed_crashes) >= POISON_SCORE
+        })
     }
 
     fn chunk_entries_max(&self) -> usize {
-        if self.isolated_remaining > 0 { 1 } else { usize::MAX }
+        if self.isolated_remaining > 0 {
+            1
+        } else {
+            usize::MAX
+        }
     }
 
     fn may_decode_in_parallel(&self) -> bool {
@@ -233,17 +255,28 @@ impl CrashMarker for CrashMarkerFile {
 /// Parses the marker file and adds the crash that it records, if any, to the scores.
 fn read(file: File, boot: [u8; BOOT_BYTES], has_aborted: bool) -> io::Result<CrashMarkerFile> {
     let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    file.take(FILE_BYTES_MAX as u64 + 1)
+        .read_to_end(&mut bytes)?;
     let invalid = |problem| io::Error::new(ErrorKind::InvalidData, problem);
-    let rest = bytes.strip_prefix(MAGIC).ok_or_else(|| invalid("file is not a crash marker"))?;
-    let (activity, rest) =
-        rest.split_first_chunk::<ACTIVITY_BYTES>().ok_or_else(|| invalid("crash marker is truncated"))?;
-    let (unattributed_crashes, rest) = rest.split_first().ok_or_else(|| invalid("crash marker is truncated"))?;
-    let mut crash_marker =
-        CrashMarkerFile { unattributed_crashes: *unattributed_crashes, ..CrashMarkerFile::default() };
+    let rest = bytes
+        .strip_prefix(MAGIC)
+        .ok_or_else(|| invalid("file is not a crash marker"))?;
+    let (activity, rest) = rest
+        .split_first_chunk::<ACTIVITY_BYTES>()
+        .ok_or_else(|| invalid("crash marker is truncated"))?;
+    let (unattributed_crashes, rest) = rest
+        .split_first()
+        .ok_or_else(|| invalid("crash marker is truncated"))?;
+    let mut crash_marker = CrashMarkerFile {
+        unattributed_crashes: *unattributed_crashes,
+        ..CrashMarkerFile::default()
+    };
     for suspect in rest.chunks_exact(SUSPECT_BYTES).take(SUSPECTS_MAX) {
         let (entry, crashes) = suspect.split_at(HASH_BYTES);
-        crash_marker.suspects.insert(EntryHash(entry.try_into().expect("hash should be 32 bytes")), crashes[0]);
+        crash_marker.suspects.insert(
+            EntryHash(entry.try_into().expect("hash should be 32 bytes")),
+            crashes[0],
+        );
     }
     let activity = decode(activity, boot);
     if let Activity::Entry(entry) = activity {
@@ -259,8 +292,12 @@ fn read(file: File, boot: [u8; BOOT_BYTES], has_aborted: bool) -> io::Result<Cra
             );
         }
         Activity::Several if has_aborted => {
-            crash_marker.unattributed_crashes = crash_marker.unattributed_crashes.saturating_add(ABORT_SCORE);
-            tracing::error!("previous process crashed while storing entries; committing entries one at a time");
+            crash_marker.unattributed_crashes = crash_marker
+                .unattributed_crashes
+                .saturating_add(ABORT_SCORE);
+            tracing::error!(
+                "previous process crashed while storing entries; committing entries one at a time"
+            );
         }
         Activity::Idle => {}
         Activity::Entry(_) | Activity::Several => {
@@ -269,7 +306,10 @@ fn read(file: File, boot: [u8; BOOT_BYTES], has_aborted: bool) -> io::Result<Cra
             );
         }
     }
-    if crash_marker.unattributed_crashes > 0 || !crash_marker.suspects.is_empty() || activity == Activity::Several {
+    if crash_marker.unattributed_crashes > 0
+        || !crash_marker.suspects.is_empty()
+        || activity == Activity::Several
+    {
         crash_marker.isolated_remaining = ISOLATED_ENTRIES;
     }
     Ok(crash_marker)
@@ -291,7 +331,9 @@ fn encode(activity: Activity, boot: [u8; BOOT_BYTES]) -> [u8; ACTIVITY_BYTES] {
 fn decode(bytes: &[u8; ACTIVITY_BYTES], boot: [u8; BOOT_BYTES]) -> Activity {
     let (recorded_boot, hash) = bytes[1..].split_at(BOOT_BYTES);
     match bytes[0] {
-        1 if recorded_boot == boot => Activity::Entry(EntryHash(hash.try_into().expect("hash should be 32 bytes"))),
+        1 if recorded_boot == boot => {
+            Activity::Entry(EntryHash(hash.try_into().expect("hash should be 32 bytes")))
+        }
         2 if recorded_boot == boot => Activity::Several,
         _ => Activity::Idle,
     }
@@ -342,7 +384,9 @@ mod tests {
                 "entries must be committed one at a time"
             );
         }
-        let is_poison: Vec<bool> = (0..6).map(|_| after_kill(&path, begin).is_poison(&GOOD)).collect();
+        let is_poison: Vec<bool> = (0..6)
+            .map(|_| after_kill(&path, begin).is_poison(&GOOD))
+            .collect();
         assert_eq!(
             is_poison,
             [false, false, false, false, false, true],
@@ -360,7 +404,13 @@ mod tests {
             crash_marker.end();
             crash_marker.begin_group(2);
         });
-        assert_eq!((crash_marker.unattributed_crashes, crash_marker.suspects.len()), (0, 0));
+        assert_eq!(
+            (
+                crash_marker.unattributed_crashes,
+                crash_marker.suspects.len()
+            ),
+            (0, 0)
+        );
     }
 
     #[test]
@@ -368,14 +418,23 @@ mod tests {
         let dir = tempfile::tempdir().expect("failed to create temporary directory");
         let path = dir.path().join("crash-marker");
         let crash_marker = after_crash(&path, |crash_marker| crash_marker.begin(POISON));
-        assert!(!crash_marker.is_poison(&POISON), "one crash may be a coincidence");
+        assert!(
+            !crash_marker.is_poison(&POISON),
+            "one crash may be a coincidence"
+        );
         assert_eq!(crash_marker.chunk_entries_max(), 1);
         let crash_marker = after_crash(&path, |crash_marker| crash_marker.begin(POISON));
         assert!(crash_marker.is_poison(&POISON) && !crash_marker.is_poison(&GOOD));
         let crash_marker = after_crash(&path, |_| ());
-        assert!(crash_marker.is_poison(&POISON), "an exit while idle must not clear the score");
+        assert!(
+            crash_marker.is_poison(&POISON),
+            "an exit while idle must not clear the score"
+        );
         let crash_marker = after_crash(&path, |crash_marker| crash_marker.mark_stored(&[POISON]));
-        assert!(!crash_marker.is_poison(&POISON), "the score must be cleared once the quarantined entry is stored");
+        assert!(
+            !crash_marker.is_poison(&POISON),
+            "the score must be cleared once the quarantined entry is stored"
+        );
     }
 
     #[test]
@@ -410,14 +469,26 @@ mod tests {
                 crash_marker.begin(GOOD);
                 crash_marker.end();
             });
-            assert_eq!((crash_marker.is_poison(&GOOD), crash_marker.chunk_entries_max()), (false, usize::MAX));
+            assert_eq!(
+                (
+                    crash_marker.is_poison(&GOOD),
+                    crash_marker.chunk_entries_max()
+                ),
+                (false, usize::MAX)
+            );
         }
         for _ in 0..3 {
             let crash_marker = after_crash(&path, |crash_marker| {
                 crash_marker.boot = *b"another life of the system, before  ";
                 crash_marker.begin(GOOD);
             });
-            assert_eq!((crash_marker.is_poison(&GOOD), crash_marker.chunk_entries_max()), (false, usize::MAX));
+            assert_eq!(
+                (
+                    crash_marker.is_poison(&GOOD),
+                    crash_marker.chunk_entries_max()
+                ),
+                (false, usize::MAX)
+            );
         }
     }
 
@@ -445,10 +516,14 @@ mod tests {
             let mut crash_marker = CrashMarkerFile::open(&path);
             crash_marker.begin(POISON);
             drop(crash_marker);
-            assert_eq!(CrashMarkerFile::open(&path).suspects.get(&POISON), Some(&KILL_SCORE));
+            assert_eq!(
+                CrashMarkerFile::open(&path).suspects.get(&POISON),
+                Some(&KILL_SCORE)
+            );
             fs::remove_file(&path).expect("failed to remove file");
         }
-        let mut unwritable = CrashMarkerFile::open(&dir.path().join("no such directory/crash-marker"));
+        let mut unwritable =
+            CrashMarkerFile::open(&dir.path().join("no such directory/crash-marker"));
         unwritable.begin(GOOD);
         unwritable.end();
         assert!(!unwritable.is_poison(&GOOD));

@@ -49,7 +49,8 @@ pub(super) struct LostBatch {
 impl LostBatch {
     /// Returns whether the next attempt to read the store is due.
     pub(super) fn is_due(&self, now: Now) -> bool {
-        self.last_attempt.is_none_or(|tried| now.mono >= tried.plus(RETRY_MS))
+        self.last_attempt
+            .is_none_or(|tried| now.mono >= tried.plus(RETRY_MS))
     }
 }
 
@@ -81,7 +82,11 @@ impl NodeDisk {
     }
 
     /// Commits to the store, first writing the start record if that failed at startup.
-    pub(super) fn commit(&mut self, incarnation: IncarnationRow, commit: &Commit) -> Result<(), CommitError> {
+    pub(super) fn commit(
+        &mut self,
+        incarnation: IncarnationRow,
+        commit: &Commit,
+    ) -> Result<(), CommitError> {
         if let Some(start) = &self.pending_start {
             self.wait.commit(|| self.store.commit(start))?;
             self.pending_start = None;
@@ -95,7 +100,10 @@ impl NodeDisk {
     /// This must happen immediately, or the next start would detect a mismatch between store and fence. A failure is
     /// logged and retried later.
     pub(super) fn begin_incarnation(&mut self, incarnation: IncarnationRow, now: WallMs) {
-        let begun = self.wait.track(|| self.fence.record_start(incarnation.number, incarnation.boot));
+        let begun = self.wait.track(|| {
+            self.fence
+                .record_start(incarnation.number, incarnation.boot)
+        });
         let _ = self.record_fence_result(begun, now);
     }
 
@@ -112,7 +120,11 @@ impl NodeDisk {
     }
 
     /// Records the result of a fence write. Nothing can be published while fence writes fail.
-    fn record_fence_result(&mut self, written: Result<(), FenceError>, now: WallMs) -> Result<(), ReadOnlyReason> {
+    fn record_fence_result(
+        &mut self,
+        written: Result<(), FenceError>,
+        now: WallMs,
+    ) -> Result<(), ReadOnlyReason> {
         let Err(error) = written else {
             if self.fence_failure.take().is_some() {
                 tracing::info!("fence is writable again");
@@ -131,7 +143,10 @@ impl NodeDisk {
     /// Returns the health of the store. A store with an unresolved lost batch counts as read-only.
     pub(super) fn store_health(&self) -> Health {
         match (self.store.health(), &self.lost_batch) {
-            (Health::Writable, Some(lost)) => Health::ReadOnly { reason: ReadOnlyReason::Io, since: lost.since },
+            (Health::Writable, Some(lost)) => Health::ReadOnly {
+                reason: ReadOnlyReason::Io,
+                since: lost.since,
+            },
             (health, _) => health,
         }
     }
@@ -152,7 +167,9 @@ impl NodeDisk {
     pub(super) fn deadline(&self, now: Now) -> MonoMs {
         match self.health() {
             Health::Writable => MonoMs(u64::MAX),
-            Health::ReadOnly { .. } => self.last_attempt.map_or(now.mono, |tried| tried.plus(RETRY_MS)),
+            Health::ReadOnly { .. } => self
+                .last_attempt
+                .map_or(now.mono, |tried| tried.plus(RETRY_MS)),
         }
     }
 }
@@ -162,7 +179,8 @@ impl NodeCore {
     pub(super) fn raise_fence(&mut self, now: Now) -> Result<(), ReadOnlyReason> {
         // In the worst case every change becomes an entry with its own key announcement, after the log's opening entry.
         let seq = Seq(self.replica.next_seq().0 + 2 * self.replica.unsigned_count() as u64 + 2);
-        self.disk.raise_fence(self.replica.incarnation(), seq, now.wall)
+        self.disk
+            .raise_fence(self.replica.incarnation(), seq, now.wall)
     }
 
     /// Periodically retries writing while the disk is read-only, so that the node recovers without intervention, and
@@ -176,12 +194,16 @@ impl NodeCore {
             }
             // Probe the store by rewriting the state row, which is harmless.
             let mut commit = Commit::default();
-            commit.meta.push((STATE, codec::encode(&self.projector.state)));
+            commit
+                .meta
+                .push((STATE, codec::encode(&self.projector.state)));
             if let Err(error) = self.commit_rows(&commit) {
                 tracing::debug!(%error, "store is still read-only");
             }
         }
-        self.metrics.writable.set(i64::from(matches!(self.health(), Health::Writable)));
+        self.metrics
+            .writable
+            .set(i64::from(matches!(self.health(), Health::Writable)));
         let is_writable = self.is_writable();
         if is_writable == self.disk.is_reported_writable {
             return;
@@ -193,7 +215,9 @@ impl NodeCore {
                 tracing::info!("store is writable again");
                 self.projector.crash_marker.resume();
             }
-            Health::ReadOnly { reason, .. } => tracing::error!(%reason, "store is read-only; reads continue"),
+            Health::ReadOnly { reason, .. } => {
+                tracing::error!(%reason, "store is read-only; reads continue")
+            }
         }
     }
 }

@@ -53,7 +53,9 @@ impl NodeCore {
         entry: &DecodedEntry,
         index: u16,
     ) -> Vec<(ChangeRef, RecordId)> {
-        let Ok(Change::Edit(edit)) = entry.change(index) else { return Vec::new() };
+        let Ok(Change::Edit(edit)) = entry.change(index) else {
+            return Vec::new();
+        };
         let file = edit.ops.iter().find_map(|op| match op {
             Op::Add { set, key, .. } if set == FILES => StoredFile::from_key(key),
             _ => None,
@@ -61,11 +63,20 @@ impl NodeCore {
         let Some(file) = file else { return Vec::new() };
         let (first, mut parts) = (entry.entry.header.seq.0, Vec::new());
         for seq in first..first + UPLOAD_ENTRIES_MAX {
-            let Ok(later) = self.views().entry(snapshot, entry.stored, Seq(seq)) else { break };
+            let Ok(later) = self.views().entry(snapshot, entry.stored, Seq(seq)) else {
+                break;
+            };
             for index in (0..=u16::MAX).take(later.entry.changes.len()) {
-                let Ok(Change::Create(create)) = later.change(index) else { continue };
-                if part_name(&create).is_some_and(|name| (name.alert, name.file) == (edit.record, Some(file.sha256))) {
-                    parts.push((later.change_ref(index), record_id(later.origin.member, &create)));
+                let Ok(Change::Create(create)) = later.change(index) else {
+                    continue;
+                };
+                if part_name(&create)
+                    .is_some_and(|name| (name.alert, name.file) == (edit.record, Some(file.sha256)))
+                {
+                    parts.push((
+                        later.change_ref(index),
+                        record_id(later.origin.member, &create),
+                    ));
                 }
             }
             if parts.len() >= file.size.div_ceil(CHUNK_BYTES) {
@@ -81,38 +92,73 @@ impl NodeCore {
         snapshot: &Snapshot,
         record: &Record,
         alert: &AlertView,
-        Upload { attachment, file, chunks }: Upload,
+        Upload {
+            attachment,
+            file,
+            chunks,
+        }: Upload,
     ) -> Result<Outcome, LocalError> {
         check_writer(self.me.member, &alert.writers)?;
         let add = Vec::from_iter((!alert.attachments.contains(&attachment)).then_some(attachment));
-        let patch = AlertPatch { attachments: SetPatch::Change { add, remove: Vec::new() }, ..AlertPatch::default() };
+        let patch = AlertPatch {
+            attachments: SetPatch::Change {
+                add,
+                remove: Vec::new(),
+            },
+            ..AlertPatch::default()
+        };
         // Later edits depend on this one, so it must travel as urgently as the alert.
         let class = patch.class(alert);
         let mut ops = patch.into_ops(alert).map_err(LocalError::Invalid)?;
         if !alert.files.contains(&file) {
-            if alert.files.iter().filter(|listed| listed.owner == file.owner).count() >= FILES_MAX {
-                let problem = format!("would exceed the maximum of {FILES_MAX} uploads per member and alert");
+            if alert
+                .files
+                .iter()
+                .filter(|listed| listed.owner == file.owner)
+                .count()
+                >= FILES_MAX
+            {
+                let problem =
+                    format!("would exceed the maximum of {FILES_MAX} uploads per member and alert");
                 let remedy = "attach the file to a related alert, or combine files in an archive";
-                return Err(LocalError::Invalid(DraftError::new("attachments", problem, remedy)));
+                return Err(LocalError::Invalid(DraftError::new(
+                    "attachments",
+                    problem,
+                    remedy,
+                )));
             }
-            ops.push(Op::Add { set: FILES.to_owned(), key: file.key(), value: Value::Bool(true) });
+            ops.push(Op::Add {
+                set: FILES.to_owned(),
+                key: file.key(),
+                value: Value::Bool(true),
+            });
         }
         let mut parts = Vec::new();
         for create in file.part_creates(alert, chunks) {
             let part = record_id(file.owner, &create);
             // A revocation may have voided an earlier upload of the same file.
-            let is_stored =
-                || Ok::<_, ProjectionError>(has_position(snapshot, part)? && self.views().is_visible(snapshot, part)?);
+            let is_stored = || {
+                Ok::<_, ProjectionError>(
+                    has_position(snapshot, part)? && self.views().is_visible(snapshot, part)?,
+                )
+            };
             if !is_stored().map_err(|error| LocalError::Unreadable(format!("{error:#}")))? {
                 parts.push(Change::Create(create));
             }
         }
         if ops.is_empty() {
             let latest = snapshot.id(alert.id)?.map_or(Position(0), |id| id.latest);
-            return Ok(Outcome::repeated(self.existing_receipt(snapshot, alert.id, latest)?, class, parts));
+            return Ok(Outcome::repeated(
+                self.existing_receipt(snapshot, alert.id, latest)?,
+                class,
+                parts,
+            ));
         }
         check_open(alert)?;
         let listing = Change::Edit(edit(record, self.editor(), SectionId::Core, ops)?);
-        Ok(Outcome::Writes(Writes { parts, ..Writes::one(class, listing) }))
+        Ok(Outcome::Writes(Writes {
+            parts,
+            ..Writes::one(class, listing)
+        }))
     }
 }

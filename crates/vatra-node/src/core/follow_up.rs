@@ -34,13 +34,21 @@ pub(super) struct FollowUps {
 
 impl Default for FollowUps {
     fn default() -> FollowUps {
-        FollowUps { due: Some(MonoMs(0)), after: None, retry_delay_ms: RETRY_DELAY_MS }
+        FollowUps {
+            due: Some(MonoMs(0)),
+            after: None,
+            retry_delay_ms: RETRY_DELAY_MS,
+        }
     }
 }
 
 impl FollowUps {
     pub(super) fn deadline(&self) -> Option<MonoMs> {
-        if self.after.is_some() { Some(MonoMs(0)) } else { self.due }
+        if self.after.is_some() {
+            Some(MonoMs(0))
+        } else {
+            self.due
+        }
     }
 }
 
@@ -70,7 +78,12 @@ impl NodeCore {
 
     /// Examines the next rows of the follow-up index, if a scan is due.
     pub(super) fn continue_follow_ups(&mut self, now: Now) -> Result<(), CoreError> {
-        if self.backlog.follow_ups.deadline().is_none_or(|due| due > now.mono) {
+        if self
+            .backlog
+            .follow_ups
+            .deadline()
+            .is_none_or(|due| due > now.mono)
+        {
             return Ok(());
         }
         // Changes that an earlier scan queued must be stored first, or they would be written twice.
@@ -79,11 +92,17 @@ impl NodeCore {
             return Ok(());
         }
         let snapshot = self.views().reader.snapshot()?;
-        let (items, next) = follow_up::page(&snapshot, self.backlog.follow_ups.after.as_deref(), STEP_ROWS)?;
+        let (items, next) = follow_up::page(
+            &snapshot,
+            self.backlog.follow_ups.after.as_deref(),
+            STEP_ROWS,
+        )?;
         let (mut commit, mut must_retry) = (Commit::default(), false);
         for item in items {
             let progress = match item {
-                FollowUp::Copy { original, copy } => self.forward_ending(now, &snapshot, original, copy),
+                FollowUp::Copy { original, copy } => {
+                    self.forward_ending(now, &snapshot, original, copy)
+                }
                 FollowUp::Tombstone { record } => self.review_tombstone(now, &snapshot, record),
             };
             match progress {
@@ -112,7 +131,12 @@ impl NodeCore {
     }
 
     /// Queues changes with one audience for signing in the next round. The result is not tracked.
-    pub(super) fn queue_changes(&mut self, now: Now, class: Class, changes: Vec<Change>) -> Result<(), LocalError> {
+    pub(super) fn queue_changes(
+        &mut self,
+        now: Now,
+        class: Class,
+        changes: Vec<Change>,
+    ) -> Result<(), LocalError> {
         let publication = self.publication(now, class, changes)?;
         self.queued_inputs.extend(publication);
         Ok(())
@@ -127,17 +151,31 @@ impl NodeCore {
         class: Class,
         changes: Vec<Change>,
     ) -> Result<Option<Input>, LocalError> {
-        let Some(first) = changes.first() else { return Ok(None) };
+        let Some(first) = changes.first() else {
+            return Ok(None);
+        };
         let readers = self.readers_of(first)?;
-        let changes = changes.into_iter().map(|change| self.encode_with_time(now, change, None));
+        let changes = changes
+            .into_iter()
+            .map(|change| self.encode_with_time(now, change, None));
         let changes = changes.collect::<Result<Vec<_>, _>>()?;
         let queued = self.queued_inputs.iter().map(|input| match input {
-            Input::Publish { readers, changes, .. } => self.replica.publication_bytes(changes, readers.as_deref()),
+            Input::Publish {
+                readers, changes, ..
+            } => self.replica.publication_bytes(changes, readers.as_deref()),
             _ => 0,
         });
-        let bytes = queued.sum::<u64>() + self.replica.publication_bytes(&changes, readers.as_deref());
-        self.replica.check_local_quota(QuotaTier::Receive, bytes).map_err(LocalError::QuotaExceeded)?;
+        let bytes =
+            queued.sum::<u64>() + self.replica.publication_bytes(&changes, readers.as_deref());
+        self.replica
+            .check_local_quota(QuotaTier::Receive, bytes)
+            .map_err(LocalError::QuotaExceeded)?;
         // Token 0 never matches a client's publication, because those start at 1.
-        Ok(Some(Input::Publish { token: 0, readers, class, changes }))
+        Ok(Some(Input::Publish {
+            token: 0,
+            readers,
+            class,
+            changes,
+        }))
     }
 }

@@ -47,11 +47,23 @@ impl NodeCore {
     ) {
         let offered = entries.len() as u64;
         let mut replica_effects = Vec::new();
-        self.replica.handle(now, Input::Entries { peer: None, request: None, logs, entries }, &mut replica_effects);
+        self.replica.handle(
+            now,
+            Input::Entries {
+                peer: None,
+                request: None,
+                logs,
+                entries,
+            },
+            &mut replica_effects,
+        );
         let mut result = ImportResult::default();
         for effect in replica_effects {
             match effect {
-                Effect::Event(Event::FileImported { new, duplicates: held }) => {
+                Effect::Event(Event::FileImported {
+                    new,
+                    duplicates: held,
+                }) => {
                     // The replica emits this event only if it can accept entries. While a lost batch is unresolved, it
                     // writes no other batch.
                     result.is_stored = self.disk.lost_batch.is_none();
@@ -60,8 +72,10 @@ impl NodeCore {
                 // A bundle can cause thousands of rejections, so the importer reports them in aggregate.
                 Effect::Event(Event::Rejected { peer: None, reject }) => {
                     self.metrics.count_rejection(&reject);
-                    let rejected =
-                        result.rejected.entry(reject_reason(&reject)).or_insert_with(|| (0, reject.to_string()));
+                    let rejected = result
+                        .rejected
+                        .entry(reject_reason(&reject))
+                        .or_insert_with(|| (0, reject.to_string()));
                     rejected.0 += 1;
                 }
                 other => effects.push(other),
@@ -75,17 +89,25 @@ impl NodeCore {
     /// Emits the results of this round's imports, after the commit has succeeded or failed.
     pub(super) fn finish_imports(&mut self) {
         let done = std::mem::take(&mut self.imports).into_iter();
-        self.outputs.extend(done.map(|(import, result)| Output::Imported { import, result }));
+        self.outputs
+            .extend(done.map(|(import, result)| Output::Imported { import, result }));
     }
 
     /// Returns the local frontier and, if `member` is given, the minimum heights across that member's nodes.
     #[must_use]
     pub fn inventory(&self, member: Option<MemberCode>) -> LogInventory {
         let of_member = |code: MemberCode| {
-            let nodes = self.replica.trust().nodes().filter(|node| node.member == code && node.key != self.me.key);
+            let nodes = self
+                .replica
+                .trust()
+                .nodes()
+                .filter(|node| node.member == code && node.key != self.me.key);
             let heights = nodes.map(|node| self.replica.heights_of(&node.key));
             heights.reduce(|least, other| {
-                least.into_iter().filter_map(|(log, height)| min_height(log, height, &other)).collect()
+                least
+                    .into_iter()
+                    .filter_map(|(log, height)| min_height(log, height, &other))
+                    .collect()
             })
         };
         LogInventory {
@@ -99,5 +121,7 @@ impl NodeCore {
 /// Returns the minimum of `height` and the other node's height for `log`, or `None` if the other node does not have the
 /// log.
 fn min_height(log: LogId, height: u64, other: &BTreeMap<LogId, u64>) -> Option<(LogId, u64)> {
-    other.get(&log).map(|other_height| (log, height.min(*other_height)))
+    other
+        .get(&log)
+        .map(|other_height| (log, height.min(*other_height)))
 }

@@ -51,16 +51,26 @@ impl NodeCore {
         let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
         let views = &self.projector.views;
         let stored_parts = views.stored_parts(snapshot, alert).map_err(unreadable)?;
-        let records = std::iter::once(alert.id).chain(alert.all_parts().into_iter().map(|part| part.id));
+        let records =
+            std::iter::once(alert.id).chain(alert.all_parts().into_iter().map(|part| part.id));
         let before = replay_indicators(&views.source_ops(snapshot, records).map_err(unreadable)?);
-        let current = alert.indicators.iter().chain(stored_parts.iter().flat_map(|part| &part.view.indicators));
+        let current = alert
+            .indicators
+            .iter()
+            .chain(stored_parts.iter().flat_map(|part| &part.view.indicators));
         // Of two copies of an indicator, the first is shown.
-        let current: BTreeMap<&str, &Indicator> =
-            current.rev().map(|indicator| (indicator.iid.as_str(), indicator)).collect();
+        let current: BTreeMap<&str, &Indicator> = current
+            .rev()
+            .map(|indicator| (indicator.iid.as_str(), indicator))
+            .collect();
         let new_ops = replay_indicators(new_ops);
         let (mut add, mut remove, mut kept) = (Vec::new(), Vec::new(), None);
         for iid in before.keys().chain(new_ops.keys()).collect::<BTreeSet<_>>() {
-            let (old, new, present) = (before.get(iid), new_ops.get(iid), current.get(iid.as_str()).copied());
+            let (old, new, present) = (
+                before.get(iid),
+                new_ops.get(iid),
+                current.get(iid.as_str()).copied(),
+            );
             if old == new || present == new || (is_partial && new.is_none()) {
                 continue;
             }
@@ -71,11 +81,23 @@ impl NodeCore {
             }
         }
         if add.is_empty() && remove.is_empty() {
-            return Ok(IndicatorChanges { kept_field: kept, ..IndicatorChanges::default() });
+            return Ok(IndicatorChanges {
+                kept_field: kept,
+                ..IndicatorChanges::default()
+            });
         }
-        let patch = AlertPatch { indicators: SetPatch::Change { add, remove }, ..AlertPatch::default() };
-        let changes = patch.into_changes(self.me.member, alert, &stored_parts).map_err(LocalError::Invalid)?;
-        Ok(IndicatorChanges { core: changes.core, parts: changes.parts, kept_field: kept })
+        let patch = AlertPatch {
+            indicators: SetPatch::Change { add, remove },
+            ..AlertPatch::default()
+        };
+        let changes = patch
+            .into_changes(self.me.member, alert, &stored_parts)
+            .map_err(LocalError::Invalid)?;
+        Ok(IndicatorChanges {
+            core: changes.core,
+            parts: changes.parts,
+            kept_field: kept,
+        })
     }
 }
 
@@ -84,8 +106,14 @@ fn replay_indicators<'a>(ops: impl IntoIterator<Item = &'a Op>) -> BTreeMap<Stri
     let mut listed = BTreeMap::new();
     for op in ops {
         match op {
-            Op::Add { set, key, value: Value::Text(json) } if set == INDICATOR_SETS[0] => {
-                listed.extend(read_element::<Indicator>(json).map(|(indicator, _)| (key.clone(), indicator)));
+            Op::Add {
+                set,
+                key,
+                value: Value::Text(json),
+            } if set == INDICATOR_SETS[0] => {
+                listed.extend(
+                    read_element::<Indicator>(json).map(|(indicator, _)| (key.clone(), indicator)),
+                );
             }
             Op::Remove { set, key } if set == INDICATOR_SETS[0] => drop(listed.remove(key)),
             _ => {}

@@ -9,7 +9,9 @@ use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, ResponseDraft, St
 use vatra_model::limits::{CHANGE_BYTES_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::{AlertView, View};
-use vatra_model::{Change, Class, LogId, MemberCode, Op, Position, RecordId, SectionId, Seq, WallMs};
+use vatra_model::{
+    Change, Class, LogId, MemberCode, Op, Position, RecordId, SectionId, Seq, WallMs,
+};
 use vatra_record::{Editor, Record};
 use vatra_seal::PLAIN_BYTES_MAX;
 use vatra_store::{ReadError, ReadOnlyReason};
@@ -35,7 +37,13 @@ pub struct CallOptions {
 impl CallOptions {
     /// Returns options for the node's own calls: no token, no precondition and no restriction other than `clearance`.
     pub fn with_clearance(clearance: Tlp) -> CallOptions {
-        CallOptions { clearance, may_address: None, may_widen: true, token_name: None, versions: None }
+        CallOptions {
+            clearance,
+            may_address: None,
+            may_widen: true,
+            token_name: None,
+            versions: None,
+        }
     }
 
     /// Checks the permissions of a client of `member`, and the precondition, against the record's current view.
@@ -43,7 +51,8 @@ impl CallOptions {
         if view.summary().tlp > self.clearance {
             return Err(LocalError::NotFound(view.id()));
         }
-        check_addressable(view.audience(), member, self.may_address.as_deref()).map_err(LocalError::Forbidden)?;
+        check_addressable(view.audience(), member, self.may_address.as_deref())
+            .map_err(LocalError::Forbidden)?;
         let tag = view.version_tag();
         match &self.versions {
             Some(wanted) if !wanted.contains(&tag) => Err(LocalError::Stale(tag)),
@@ -73,21 +82,40 @@ pub enum LocalOp {
         is_partial: bool,
     },
     /// Edits an alert's core section.
-    PatchAlert { record: RecordId, patch: Box<AlertPatch> },
+    PatchAlert {
+        record: RecordId,
+        patch: Box<AlertPatch>,
+    },
     /// Sets this member's response to an alert.
-    Respond { record: RecordId, draft: Box<ResponseDraft> },
+    Respond {
+        record: RecordId,
+        draft: Box<ResponseDraft>,
+    },
     /// Attaches a file to an alert.
-    Attach { record: RecordId, upload: Box<Upload> },
+    Attach {
+        record: RecordId,
+        upload: Box<Upload>,
+    },
     /// Edits a contact.
-    PatchContact { record: RecordId, patch: Box<ContactPatch> },
+    PatchContact {
+        record: RecordId,
+        patch: Box<ContactPatch>,
+    },
     /// Assigns a serial number to an alert that was created without one.
     AssignSerial { record: RecordId, serial: String },
     /// Supersedes an alert with a new one for a different audience.
-    Readdress { record: RecordId, request: ReaddressParams },
+    Readdress {
+        record: RecordId,
+        request: ReaddressParams,
+    },
     /// Erases the record's contents on all nodes.
     Erase { record: RecordId, reason: String },
     /// Ends the grace period of the erase `statements` of a record, with a signature by the member's root key.
-    DeleteNow { record: RecordId, statements: Vec<vatra_model::ChangeId>, signature: vatra_model::keys::SignatureBytes },
+    DeleteNow {
+        record: RecordId,
+        statements: Vec<vatra_model::ChangeId>,
+        signature: vatra_model::keys::SignatureBytes,
+    },
     /// Resumes this node's suspended deletions, and signs statements for this member's entries of which no copy is left.
     ConfirmDeletions,
 }
@@ -109,7 +137,13 @@ pub(crate) struct Writes {
 impl Writes {
     /// Returns a write that consists of a single change and no parts.
     pub(crate) fn one(class: Class, change: Change) -> Writes {
-        Writes { class, own: vec![change], parts: Vec::new(), kept_fields: Vec::new(), superseded: None }
+        Writes {
+            class,
+            own: vec![change],
+            parts: Vec::new(),
+            kept_fields: Vec::new(),
+            superseded: None,
+        }
     }
 }
 
@@ -176,10 +210,14 @@ pub enum LocalError {
     )]
     TooManyErased,
     /// An immediate deletion is not signed with the member's root key.
-    #[error("the signature does not match this member's root key and the statements of the erasure")]
+    #[error(
+        "the signature does not match this member's root key and the statements of the erasure"
+    )]
     DeletionUnauthorised,
     /// The alert is no longer active.
-    #[error("the alert is {0} and can no longer be changed; publish a new alert that supersedes it")]
+    #[error(
+        "the alert is {0} and can no longer be changed; publish a new alert that supersedes it"
+    )]
     Ended(AlertStatus),
     /// A field is invalid.
     #[error("{}: {}", .0.field, .0.problem)]
@@ -194,10 +232,14 @@ pub enum LocalError {
     #[error("{0}; this node cannot publish")]
     NotAdmitted(NotAdmitted),
     /// This node does not have the sealing key that the charter lists for its member.
-    #[error("this node does not have its member's current sealing key, so it cannot publish to a restricted audience")]
+    #[error(
+        "this node does not have its member's current sealing key, so it cannot publish to a restricted audience"
+    )]
     NoSealingKey,
     /// The operation would restrict the TLP label of a record that is not sealed.
-    #[error("this record is readable by the whole federation, so its tlp cannot be stricter than green")]
+    #[error(
+        "this record is readable by the whole federation, so its tlp cannot be stricter than green"
+    )]
     NotSealed,
     /// This node's key or its member has reached the storage quota, so other nodes would reject the change.
     #[error("{0}; nothing was stored")]
@@ -242,7 +284,9 @@ impl LocalOp {
     /// Returns the ID of the record that the operation affects.
     pub(crate) fn record(&self, member: MemberCode) -> RecordId {
         match self {
-            LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } => record_id(member, create),
+            LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } => {
+                record_id(member, create)
+            }
             LocalOp::PatchAlert { record, .. }
             | LocalOp::Respond { record, .. }
             | LocalOp::Attach { record, .. }
@@ -270,7 +314,9 @@ impl LocalOp {
             LocalOp::Create { create, class, .. } | LocalOp::Upsert { create, class, .. } => {
                 class.is_urgent() && !is_exercise(create)
             }
-            LocalOp::PatchAlert { .. } | LocalOp::Readdress { .. } | LocalOp::Respond { .. } => true,
+            LocalOp::PatchAlert { .. } | LocalOp::Readdress { .. } | LocalOp::Respond { .. } => {
+                true
+            }
             LocalOp::PatchContact { .. }
             | LocalOp::Attach { .. }
             | LocalOp::AssignSerial { .. }
@@ -303,13 +349,21 @@ impl LocalOp {
                 check_open(alert)?;
                 check_label(view, patch.tlp.as_new())?;
                 let class = patch.class(alert);
-                let parts = if patch.indicators.is_keep() { Vec::new() } else { parts(alert)? };
+                let parts = if patch.indicators.is_keep() {
+                    Vec::new()
+                } else {
+                    parts(alert)?
+                };
                 return patch_writes(*patch, class, editor, record, alert, &parts);
             }
             (LocalOp::Respond { draft, .. }, View::Alert(alert)) => {
-                let desk_ops = draft.desk_ops(alert, member, now).map_err(LocalError::Invalid)?;
+                let desk_ops = draft
+                    .desk_ops(alert, member, now)
+                    .map_err(LocalError::Invalid)?;
                 let response_ops = draft.responded_version_op(alert, member);
-                let mut ops = draft.into_ops(now, alert.responses.get(&member)).map_err(LocalError::Invalid)?;
+                let mut ops = draft
+                    .into_ops(now, alert.responses.get(&member))
+                    .map_err(LocalError::Invalid)?;
                 if !ops.is_empty() {
                     ops.extend(response_ops);
                 }
@@ -319,11 +373,22 @@ impl LocalOp {
             (LocalOp::PatchContact { patch, .. }, View::Contact(contact)) => {
                 check_writer(member, &contact.writers)?;
                 check_label(view, patch.tlp.as_new())?;
-                (SectionId::Core, Class::Routine, patch.into_ops(contact).map_err(LocalError::Invalid)?)
+                (
+                    SectionId::Core,
+                    Class::Routine,
+                    patch.into_ops(contact).map_err(LocalError::Invalid)?,
+                )
             }
             (LocalOp::AssignSerial { serial, .. }, View::Alert(alert)) => {
-                let serial = Op::Set { field: SERIAL.to_owned(), value: Value::Text(serial) };
-                let ops = if alert.serial.is_none() { vec![serial] } else { Vec::new() };
+                let serial = Op::Set {
+                    field: SERIAL.to_owned(),
+                    value: Value::Text(serial),
+                };
+                let ops = if alert.serial.is_none() {
+                    vec![serial]
+                } else {
+                    Vec::new()
+                };
                 (SectionId::Core, Class::Routine, ops)
             }
             (op, _) => return Err(LocalError::NotFound(op.record(member))),
@@ -331,7 +396,8 @@ impl LocalOp {
         if ops.is_empty() {
             return Ok(None);
         }
-        edit(record, editor, section, ops).map(|edit| Some(Writes::one(class, Change::Edit(Edit { source, ..edit }))))
+        edit(record, editor, section, ops)
+            .map(|edit| Some(Writes::one(class, Change::Edit(Edit { source, ..edit }))))
     }
 }
 
@@ -344,8 +410,13 @@ pub(crate) fn patch_writes(
     alert: &AlertView,
     parts: &[StoredPart],
 ) -> Result<Option<Writes>, LocalError> {
-    let changes = patch.into_changes(editor.member, alert, parts).map_err(LocalError::Invalid)?;
-    let edits = changes.core.into_iter().map(|ops| edit(record, editor, SectionId::Core, ops).map(Change::Edit));
+    let changes = patch
+        .into_changes(editor.member, alert, parts)
+        .map_err(LocalError::Invalid)?;
+    let edits = changes
+        .core
+        .into_iter()
+        .map(|ops| edit(record, editor, SectionId::Core, ops).map(Change::Edit));
     let own = edits.collect::<Result<Vec<Change>, LocalError>>()?;
     // Every change to a part also changes the core section, so an empty `own` means that nothing changed.
     Ok((!own.is_empty()).then_some(Writes {
@@ -361,8 +432,15 @@ pub(crate) fn patch_writes(
 ///
 /// Fails if the section is at its limit. Publishing an edit that has no effect would only cause warnings on other
 /// nodes.
-pub(crate) fn edit(record: &Record, editor: Editor, section: SectionId, ops: Vec<Op>) -> Result<Edit, LocalError> {
-    record.new_edit(editor, section, ops).map_err(|_| LocalError::NoEffect)
+pub(crate) fn edit(
+    record: &Record,
+    editor: Editor,
+    section: SectionId,
+    ops: Vec<Op>,
+) -> Result<Edit, LocalError> {
+    record
+        .new_edit(editor, section, ops)
+        .map_err(|_| LocalError::NoEffect)
 }
 
 /// Rejects changes to an inactive alert, unless it has a disputed cancellation or conflicts to resolve.
@@ -374,13 +452,23 @@ pub(crate) fn check_open(alert: &AlertView) -> Result<(), LocalError> {
 }
 
 /// Encodes a change, failing if it exceeds the size limit.
-pub(crate) fn encode_change(change: &Change, token_name: Option<&str>) -> Result<Vec<u8>, LocalError> {
+pub(crate) fn encode_change(
+    change: &Change,
+    token_name: Option<&str>,
+) -> Result<Vec<u8>, LocalError> {
     let bytes = change.encode_attributed(token_name);
-    let limit = if change.audience().is_some() { PLAIN_BYTES_MAX } else { CHANGE_BYTES_MAX };
+    let limit = if change.audience().is_some() {
+        PLAIN_BYTES_MAX
+    } else {
+        CHANGE_BYTES_MAX
+    };
     if bytes.len() > limit {
         return Err(LocalError::Invalid(DraftError::new(
             "",
-            format!("is {} bytes when encoded, but the limit is {limit}", bytes.len()),
+            format!(
+                "is {} bytes when encoded, but the limit is {limit}",
+                bytes.len()
+            ),
             "shorten the text or remove some elements",
         )));
     }
@@ -394,7 +482,10 @@ fn check_label(view: &View, tlp: Option<&Tlp>) -> Result<(), LocalError> {
         Some(tlp) if *tlp < current => {
             let remedy = match view {
                 View::Alert(alert) => {
-                    format!("an operator of {} can readdress the alert with the lower label", alert.owner)
+                    format!(
+                        "an operator of {} can readdress the alert with the lower label",
+                        alert.owner
+                    )
                 }
                 View::Contact(_) | View::Part(_) => {
                     "add a new contact with the lower label, then remove this one".to_owned()
@@ -412,11 +503,18 @@ pub(crate) fn check_writer(member: MemberCode, writers: &[MemberCode]) -> Result
     if writers.contains(&member) {
         return Ok(());
     }
-    let owners = writers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let owners = writers
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ");
     Err(LocalError::NotWriter { owners, member })
 }
 
 /// Returns whether `create` creates a record in an exercise.
 pub(super) fn is_exercise(create: &Create) -> bool {
-    create.audience.as_ref().is_some_and(|audience| audience.exercise().is_some())
+    create
+        .audience
+        .as_ref()
+        .is_some_and(|audience| audience.exercise().is_some())
 }

@@ -39,7 +39,11 @@ pub(crate) struct AppliedRule {
 
 impl AppliedRule {
     fn key(&self) -> Vec<u8> {
-        [PREFIX, &codec::encode_serde(&(self.origin, self.rule.generation))].concat()
+        [
+            PREFIX,
+            &codec::encode_serde(&(self.origin, self.rule.generation)),
+        ]
+        .concat()
     }
 
     /// Returns whether the origin wrote the change of `row` during the quarantine.
@@ -48,12 +52,16 @@ impl AppliedRule {
             && match views.origins.get(&row.log) {
                 Some(writer) => {
                     self.origin.includes(writer.member, writer.node)
-                        && self.rule.heights.get(&row.log).is_none_or(|height| row.seq.0 >= *height)
+                        && self
+                            .rule
+                            .heights
+                            .get(&row.log)
+                            .is_none_or(|height| row.seq.0 >= *height)
                 }
                 // A stray is new whatever its sequence number, because the origin can fork its log anywhere.
-                None => views
-                    .entry(snapshot, row.log, row.seq)
-                    .is_ok_and(|stray| self.origin.includes(stray.origin.member, stray.origin.node)),
+                None => views.entry(snapshot, row.log, row.seq).is_ok_and(|stray| {
+                    self.origin.includes(stray.origin.member, stray.origin.node)
+                }),
             }
     }
 
@@ -68,20 +76,38 @@ impl AppliedRule {
         record: RecordId,
         latest: Position,
     ) -> Result<bool, ReadError> {
-        let created =
-            snapshot.id(record)?.map(|id| id.created).filter(|created| *created > Position(0)).unwrap_or(latest);
-        Ok(created >= self.from && snapshot.stream_row(created)?.is_some_and(|row| self.covers(views, snapshot, &row)))
+        let created = snapshot
+            .id(record)?
+            .map(|id| id.created)
+            .filter(|created| *created > Position(0))
+            .unwrap_or(latest);
+        Ok(created >= self.from
+            && snapshot
+                .stream_row(created)?
+                .is_some_and(|row| self.covers(views, snapshot, &row)))
     }
 
-    fn withholds_event(&self, views: &Views, snapshot: &Snapshot, row: &StreamRow) -> Result<bool, ReadError> {
-        Ok(self.withholds_record(views, snapshot, row.record, row.position)?
-            || (self.covers(views, snapshot, row) && !restricts_record(&views.origins.unmasked(*row))))
+    fn withholds_event(
+        &self,
+        views: &Views,
+        snapshot: &Snapshot,
+        row: &StreamRow,
+    ) -> Result<bool, ReadError> {
+        Ok(
+            self.withholds_record(views, snapshot, row.record, row.position)?
+                || (self.covers(views, snapshot, row)
+                    && !restricts_record(&views.origins.unmasked(*row))),
+        )
     }
 }
 
 /// Returns whether `row` ends its record or raises its label. Readers that have the record must learn of that.
 fn restricts_record(row: &StreamRow) -> bool {
-    let summaries = row.before.as_ref().and_then(Summary::from_bytes).zip(Summary::from_bytes(&row.summary));
+    let summaries = row
+        .before
+        .as_ref()
+        .and_then(Summary::from_bytes)
+        .zip(Summary::from_bytes(&row.summary));
     event_type(row.kind).is_some_and(EventType::is_retraction)
         || summaries.is_some_and(|(before, after)| {
             after.tlp > before.tlp
@@ -118,7 +144,12 @@ impl OriginFilter {
     }
 
     /// Returns whether the event of `row` must not be delivered.
-    pub(crate) fn withholds(&self, views: &Views, snapshot: &Snapshot, row: &StreamRow) -> Result<bool, ReadError> {
+    pub(crate) fn withholds(
+        &self,
+        views: &Views,
+        snapshot: &Snapshot,
+        row: &StreamRow,
+    ) -> Result<bool, ReadError> {
         for rule in self.rules().iter() {
             if rule.withholds_event(views, snapshot, row)? {
                 return Ok(true);
@@ -148,8 +179,18 @@ impl OriginQuarantine {
     pub(super) fn exclude_withheld(&self, views: &Views, heights: &mut BTreeMap<LogId, u64>) {
         for applied in self.filter.rules().iter().chain(&self.releases) {
             for (log, height) in heights.iter_mut() {
-                if views.origins.get(log).is_some_and(|writer| applied.origin.includes(writer.member, writer.node)) {
-                    *height = applied.rule.heights.get(log).copied().unwrap_or(0).min(*height);
+                if views
+                    .origins
+                    .get(log)
+                    .is_some_and(|writer| applied.origin.includes(writer.member, writer.node))
+                {
+                    *height = applied
+                        .rule
+                        .heights
+                        .get(log)
+                        .copied()
+                        .unwrap_or(0)
+                        .min(*height);
                 }
             }
         }
@@ -166,12 +207,25 @@ impl NodeCore {
         &mut self,
         rules: BTreeMap<QuarantinedOrigin, QuarantineRule>,
     ) -> Result<(), CoreError> {
-        let rows = self.views().reader.snapshot()?.index_with_prefix(PREFIX, None, STORED_RULES_MAX)?.rows;
-        let stored = rows.iter().map(|(_, row)| codec::decode_serde::<AppliedRule>(row, "a quarantine rule"));
-        let (active, releases): (Vec<_>, Vec<_>) =
-            stored.collect::<Result<Vec<_>, _>>()?.into_iter().partition(|applied| applied.release.is_none());
+        let rows = self
+            .views()
+            .reader
+            .snapshot()?
+            .index_with_prefix(PREFIX, None, STORED_RULES_MAX)?
+            .rows;
+        let stored = rows
+            .iter()
+            .map(|(_, row)| codec::decode_serde::<AppliedRule>(row, "a quarantine rule"));
+        let (active, releases): (Vec<_>, Vec<_>) = stored
+            .collect::<Result<Vec<_>, _>>()?
+            .into_iter()
+            .partition(|applied| applied.release.is_none());
         let filter = Arc::new(OriginFilter(RwLock::new(active.into())));
-        self.backlog.origin_quarantine = OriginQuarantine { filter, releases, is_unsaved: false };
+        self.backlog.origin_quarantine = OriginQuarantine {
+            filter,
+            releases,
+            is_unsaved: false,
+        };
         // A rule that the store lacks is older than the store, which has been rebuilt or restored.
         self.replace_rules(rules, Position(1));
         Ok(())
@@ -179,12 +233,20 @@ impl NodeCore {
 
     /// Applies the site's `rules` from the next stream position on, even if the store is read-only. Returns whether
     /// they may differ from the previous ones.
-    pub(crate) fn set_quarantined(&mut self, mut rules: BTreeMap<QuarantinedOrigin, QuarantineRule>) -> bool {
+    pub(crate) fn set_quarantined(
+        &mut self,
+        mut rules: BTreeMap<QuarantinedOrigin, QuarantineRule>,
+    ) -> bool {
         // This node may have delivered more than the node that made the rule. An erasure removes a record's position,
         // so only the heights can then show that its retraction must pass.
         for (log, head) in &self.replica.frontier().0 {
-            let Some(writer) = self.views().origins.get(log) else { continue };
-            for (_, rule) in rules.iter_mut().filter(|(origin, _)| origin.includes(writer.member, writer.node)) {
+            let Some(writer) = self.views().origins.get(log) else {
+                continue;
+            };
+            for (_, rule) in rules
+                .iter_mut()
+                .filter(|(origin, _)| origin.includes(writer.member, writer.node))
+            {
                 let height = rule.heights.entry(*log).or_default();
                 *height = head.height.max(*height);
             }
@@ -193,7 +255,11 @@ impl NodeCore {
         self.backlog.origin_quarantine.is_unsaved
     }
 
-    fn replace_rules(&mut self, mut rules: BTreeMap<QuarantinedOrigin, QuarantineRule>, from: Position) {
+    fn replace_rules(
+        &mut self,
+        mut rules: BTreeMap<QuarantinedOrigin, QuarantineRule>,
+        from: Position,
+    ) {
         let last = self.last_position();
         let state = &mut self.backlog.origin_quarantine;
         let mut active = Vec::new();
@@ -202,12 +268,20 @@ impl NodeCore {
             if rules.remove(&applied.origin).is_some() {
                 active.push(applied);
             } else {
-                state.releases.push(AppliedRule { release: Some((Position(applied.from.0 - 1), last)), ..applied });
+                state.releases.push(AppliedRule {
+                    release: Some((Position(applied.from.0 - 1), last)),
+                    ..applied
+                });
                 state.is_unsaved = true;
             }
         }
         state.is_unsaved |= !rules.is_empty();
-        active.extend(rules.into_iter().map(|(origin, rule)| AppliedRule { origin, rule, from, release: None }));
+        active.extend(rules.into_iter().map(|(origin, rule)| AppliedRule {
+            origin,
+            rule,
+            from,
+            release: None,
+        }));
         *state.filter.0.write() = active.into();
     }
 
@@ -216,12 +290,21 @@ impl NodeCore {
         let (state, mut batch) = (&self.backlog.origin_quarantine, ReemitBatch::default());
         if state.is_unsaved {
             let row = |applied: &AppliedRule| (applied.key(), Some(codec::encode_serde(applied)));
-            batch.commit.index.extend(state.releases.iter().chain(state.filter.rules().iter()).map(row));
+            batch.commit.index.extend(
+                state
+                    .releases
+                    .iter()
+                    .chain(state.filter.rules().iter())
+                    .map(row),
+            );
             self.commit_reemit_batch(batch)?;
             self.backlog.origin_quarantine.is_unsaved = false;
             return Ok(());
         }
-        let Some((released, (mut at, last))) = state.releases.first().and_then(|rule| Some((rule, rule.release?)))
+        let Some((released, (mut at, last))) = state
+            .releases
+            .first()
+            .and_then(|rule| Some((rule, rule.release?)))
         else {
             return Ok(());
         };
@@ -243,13 +326,22 @@ impl NodeCore {
         if !batch.is_full() {
             at = page.last.filter(|_| page.has_more).unwrap_or(last);
         }
-        let remaining = (at < last).then(|| AppliedRule { release: Some((at, last)), ..released.clone() });
+        let remaining = (at < last).then(|| AppliedRule {
+            release: Some((at, last)),
+            ..released.clone()
+        });
         // Progress without events is not worth a commit: repeating it after a crash has no effect.
         if remaining.is_none() || !batch.commit.stream.is_empty() {
-            batch.commit.index.push((released.key(), remaining.as_ref().map(codec::encode_serde)));
+            batch
+                .commit
+                .index
+                .push((released.key(), remaining.as_ref().map(codec::encode_serde)));
             self.commit_reemit_batch(batch)?;
         }
-        self.backlog.origin_quarantine.releases.splice(..1, remaining);
+        self.backlog
+            .origin_quarantine
+            .releases
+            .splice(..1, remaining);
         Ok(())
     }
 }

@@ -95,7 +95,11 @@ struct PruneScan {
 
 impl NodeCore {
     pub(super) fn pruning_deadline(&self) -> Option<MonoMs> {
-        self.backlog.pruning.retention.as_ref().map(|_| self.backlog.pruning.due)
+        self.backlog
+            .pruning
+            .retention
+            .as_ref()
+            .map(|_| self.backlog.pruning.due)
     }
 
     pub(super) fn continue_pruning(&mut self, now: Now) -> Result<(), CoreError> {
@@ -111,30 +115,48 @@ impl NodeCore {
                 scan: None,
             };
         }
-        let Some(retention) = retention.as_ref().filter(|_| self.backlog.pruning.due <= now.mono) else {
+        let Some(retention) = retention
+            .as_ref()
+            .filter(|_| self.backlog.pruning.due <= now.mono)
+        else {
             return Ok(());
         };
         // Wait until this node has caught up: a missing entry could be the edit that keeps an alert active.
         let is_in_sync = self.backlog.pruning.is_scanning()
             || self.replica.is_caught_up()
-            || self.replica.trust().nodes().all(|node| node.key == self.me.key);
+            || self
+                .replica
+                .trust()
+                .nodes()
+                .all(|node| node.key == self.me.key);
         if !is_in_sync || self.projector.has_work() || self.projector.has_removal_work() {
             self.backlog.pruning.due = now.mono.plus(SCAN_INTERVAL_MS.0);
             return Ok(());
         }
         self.backlog.pruning.due = now.mono.plus(interval);
-        let mut scan = self.backlog.pruning.scan.take().unwrap_or_else(|| self.begin_scan(now, retention));
+        let mut scan = self
+            .backlog
+            .pruning
+            .scan
+            .take()
+            .unwrap_or_else(|| self.begin_scan(now, retention));
         let snapshot = self.views().reader.snapshot()?;
         if scan.remaining.is_empty() {
             let since = snapshot.stream_after(scan.verified_to, STEP_ROWS)?;
             // A selected record changed during the scan. Discard the scan and start again at the next interval.
-            if since.rows.iter().any(|row| !row.is_notice() && scan.selected.contains(&row.record)) {
+            if since
+                .rows
+                .iter()
+                .any(|row| !row.is_notice() && scan.selected.contains(&row.record))
+            {
                 return Ok(());
             }
             match since.last.filter(|_| since.has_more) {
                 Some(last) => scan.verified_to = last,
                 None => {
-                    if self.queue_tombstones(now, std::mem::take(&mut scan.tombstones).into_values()) {
+                    if self
+                        .queue_tombstones(now, std::mem::take(&mut scan.tombstones).into_values())
+                    {
                         self.backlog.pruning.due = now.mono.plus(interval.min(FIRST_SCAN_DELAY_MS));
                     }
                     self.finish_scan(&snapshot, scan);
@@ -143,34 +165,69 @@ impl NodeCore {
             }
         }
         (0..STEP_CHANGES).for_each(|_| scan.scan_next_change(&snapshot));
-        (self.backlog.pruning.scan, self.backlog.pruning.due) = (Some(scan), now.mono.plus(STEP_INTERVAL_MS));
+        (self.backlog.pruning.scan, self.backlog.pruning.due) =
+            (Some(scan), now.mono.plus(STEP_INTERVAL_MS));
         Ok(())
     }
 
     fn begin_scan(&self, now: Now, retention: &Retention) -> PruneScan {
-        let (status, trust, member) = (self.replica.status(now), self.replica.trust(), self.me.member);
-        let mut replicated_heights = BTreeMap::from_iter(status.logs.iter().map(|log| (log.log, log.head.height)));
-        let members = trust.charter().current().members.iter().map(|other| other.code);
+        let (status, trust, member) = (
+            self.replica.status(now),
+            self.replica.trust(),
+            self.me.member,
+        );
+        let mut replicated_heights =
+            BTreeMap::from_iter(status.logs.iter().map(|log| (log.log, log.head.height)));
+        let members = trust
+            .charter()
+            .current()
+            .members
+            .iter()
+            .map(|other| other.code);
         for other in members.filter(|other| *other != member && !retention.waived.contains(other)) {
             let nodes = Vec::from_iter(
-                trust.nodes().filter(|node| node.member == other).map(|node| self.replica.heights_of(&node.key)),
+                trust
+                    .nodes()
+                    .filter(|node| node.member == other)
+                    .map(|node| self.replica.heights_of(&node.key)),
             );
             for (log, height) in &mut replicated_heights {
-                *height =
-                    nodes.iter().filter_map(|heights| heights.get(log)).max().map_or(0, |theirs| *theirs.min(height));
+                *height = nodes
+                    .iter()
+                    .filter_map(|heights| heights.get(log))
+                    .max()
+                    .map_or(0, |theirs| *theirs.min(height));
             }
         }
-        let own = status.logs.iter().filter(|log| log.member == member).map(|log| {
-            let written_in = self.replica.descriptor(&log.log).map(|descriptor| descriptor.incarnation);
-            let reported = status.nodes.iter().find(|node| node.node == log.origin).and_then(|node| node.incarnation);
-            let current = if log.origin == self.me.key { Some(status.incarnation) } else { reported };
-            let is_abandoned =
-                self.views().origins.end_of(&log.log).is_some() || (current.is_some() && current != written_in);
-            (
-                log.log,
-                OwnLog { height: log.head.height, may_close: is_abandoned && log.forked.is_none() && log.ahead == 0 },
-            )
-        });
+        let own = status
+            .logs
+            .iter()
+            .filter(|log| log.member == member)
+            .map(|log| {
+                let written_in = self
+                    .replica
+                    .descriptor(&log.log)
+                    .map(|descriptor| descriptor.incarnation);
+                let reported = status
+                    .nodes
+                    .iter()
+                    .find(|node| node.node == log.origin)
+                    .and_then(|node| node.incarnation);
+                let current = if log.origin == self.me.key {
+                    Some(status.incarnation)
+                } else {
+                    reported
+                };
+                let is_abandoned = self.views().origins.end_of(&log.log).is_some()
+                    || (current.is_some() && current != written_in);
+                (
+                    log.log,
+                    OwnLog {
+                        height: log.head.height,
+                        may_close: is_abandoned && log.forked.is_none() && log.ahead == 0,
+                    },
+                )
+            });
         let logs = BTreeMap::from_iter(own);
         // Use the earlier of our clock and the members' clocks, so that a clock that jumped ahead cannot prune active
         // alerts.
@@ -183,8 +240,16 @@ impl NodeCore {
             cutoff: WallMs(today.0.saturating_sub(period_ms)),
             recent: WallMs(today.0.saturating_sub(recent_ms))..now.wall.plus(CLOCK_SKEW_FLAG_MS),
             replicated_heights,
-            behind: status.behind.iter().filter(|(_, lag)| lag.entries > 0).map(|(member, _)| *member).collect(),
-            has_all_keys: trust.charter().sealing_keys(member).all(|key| self.projector.keys().contains(&key)),
+            behind: status
+                .behind
+                .iter()
+                .filter(|(_, lag)| lag.entries > 0)
+                .map(|(member, _)| *member)
+                .collect(),
+            has_all_keys: trust
+                .charter()
+                .sealing_keys(member)
+                .all(|key| self.projector.keys().contains(&key)),
             remaining: logs.keys().map(|log| (*log, 1, 0)).collect(),
             logs,
             pruned: self.replica.removals().for_member(member).pruned.clone(),
@@ -216,10 +281,16 @@ impl NodeCore {
         let mut has_changed = !scan.pruned.without(&with_headers).is_empty();
         // Only checkpoints that are due are repeated and replaced, because a repetition would outlive a revocation of
         // their signer. One repetition at a time is enough.
-        let is_repeating = !known.checkpoints.keys().any(|by| known.pruned.has_change(by.log, by.seq, by.index));
+        let is_repeating = !known
+            .checkpoints
+            .keys()
+            .any(|by| known.pruned.has_change(by.log, by.seq, by.index));
         let deleted = self.replica.removals().deleted(self.me.member).clone();
         for old in deleted.checkpoints.keys().filter(|_| is_repeating) {
-            scan.views.valid_entry(snapshot, old).into_iter().for_each(|entry| scan.add(&entry, old.index));
+            scan.views
+                .valid_entry(snapshot, old)
+                .into_iter()
+                .for_each(|entry| scan.add(&entry, old.index));
         }
         // Closing a log repeats all its ranges, so they must be due too.
         let mut with_keys = deleted.pruned.clone();
@@ -227,16 +298,28 @@ impl NodeCore {
             for seq in scan.old_keys.get(log).into_iter().flatten() {
                 with_keys.add_entries(*log, seq.0, seq.0);
             }
-            let Some(last) = own.height.checked_sub(1).filter(|last| with_keys.has_changes(*log, 1, *last)) else {
+            let Some(last) = own
+                .height
+                .checked_sub(1)
+                .filter(|last| with_keys.has_changes(*log, 1, *last))
+            else {
                 continue;
             };
-            if own.may_close && !scan.behind.contains(&self.me.member) && self.replica.head(log).height == own.height {
+            if own.may_close
+                && !scan.behind.contains(&self.me.member)
+                && self.replica.head(log).height == own.height
+            {
                 scan.pruned.add_entries(*log, 0, last);
                 has_changed = true;
             }
         }
-        if scan.old_keys.get(&self.replica.own_log()).is_some_and(|keys| keys.len() > OLD_KEYS_MAX) {
-            self.replica.abandon_own_logs(IncarnationReason::Pruned, &mut Vec::new());
+        if scan
+            .old_keys
+            .get(&self.replica.own_log())
+            .is_some_and(|keys| keys.len() > OLD_KEYS_MAX)
+        {
+            self.replica
+                .abandon_own_logs(IncarnationReason::Pruned, &mut Vec::new());
         }
         if has_changed {
             tracing::info!(
@@ -247,7 +330,10 @@ impl NodeCore {
             if is_repeating {
                 ranges.merge(&deleted.pruned);
             }
-            self.queue_statements(encode_checkpoints(self.replica.trust().charter().current().epoch, &ranges));
+            self.queue_statements(encode_checkpoints(
+                self.replica.trust().charter().current().epoch,
+                &ranges,
+            ));
         }
     }
 }
@@ -255,7 +341,13 @@ impl NodeCore {
 /// Encodes the checkpoints that prune `pruned` under the retention policy of `epoch`.
 pub(super) fn encode_checkpoints(epoch: u64, pruned: &Pruned) -> Vec<Vec<u8>> {
     let ranges = Vec::from_iter(pruned.ranges());
-    let checkpoint = |ranges: &[_]| Statement::Checkpoint { epoch, ranges: ranges.to_vec() }.encode();
+    let checkpoint = |ranges: &[_]| {
+        Statement::Checkpoint {
+            epoch,
+            ranges: ranges.to_vec(),
+        }
+        .encode()
+    };
     ranges.chunks(STATEMENT_ITEMS_MAX).map(checkpoint).collect()
 }
 
@@ -265,20 +357,34 @@ impl PruneScan {
     /// A change was made before it arrived here, so an author whose clock is ahead cannot postpone pruning. A recent
     /// arrival postpones it, so that a stolen key can be revoked before this node acts on a backdated ending.
     fn is_settled(&self, snapshot: &Snapshot, alert: &AlertView) -> Result<bool, CoreError> {
-        let responded = alert.responses.values().map(|response| response.modified_at);
+        let responded = alert
+            .responses
+            .values()
+            .map(|response| response.modified_at);
         let authored = responded.fold(alert.modified_at.to_ms(), WallMs::max);
-        let latest = snapshot.id(alert.id)?.map(|id| snapshot.stream_row(id.latest)).transpose()?.flatten();
+        let latest = snapshot
+            .id(alert.id)?
+            .map(|id| snapshot.stream_row(id.latest))
+            .transpose()?
+            .flatten();
         let received = latest.map(|row| row.received);
         let tombstone = match alert.end_reason {
-            Some(_) => self.views.tombstone_arrival(snapshot, alert.id, alert.owner)?,
+            Some(_) => self
+                .views
+                .tombstone_arrival(snapshot, alert.id, alert.owner)?,
             None => None,
         };
-        let is_recent = [received, tombstone].iter().flatten().any(|at| self.recent.contains(at));
+        let is_recent = [received, tombstone]
+            .iter()
+            .flatten()
+            .any(|at| self.recent.contains(at));
         Ok(!is_recent && received.map_or(authored, |at| authored.min(at)) < self.cutoff)
     }
 
     fn scan_next_change(&mut self, snapshot: &Snapshot) {
-        let Some((log, seq, index)) = self.remaining.pop() else { return };
+        let Some((log, seq, index)) = self.remaining.pop() else {
+            return;
+        };
         let seq = self.pruned.next_kept(log, seq);
         if seq >= self.replicated_heights[&log] {
             return;
@@ -295,14 +401,24 @@ impl PruneScan {
             self.old_keys.entry(log).or_default().push(Seq(seq));
             return self.remaining.push((log, seq + 1, 0));
         }
-        let group = self.prune_group(snapshot, &entry, index).unwrap_or_default();
+        let group = self
+            .prune_group(snapshot, &entry, index)
+            .unwrap_or_default();
         // Once a quarter of the range limit is used, only prune changes that extend an existing range.
-        let has_capacity = self.pruned.ranges().len() < RANGES_MAX / 4 || self.pruned.has_entry(log, seq - 1);
+        let has_capacity =
+            self.pruned.ranges().len() < RANGES_MAX / 4 || self.pruned.has_entry(log, seq - 1);
         if has_capacity && group.iter().all(|(entry, _)| self.is_replicated(entry)) {
-            group.iter().for_each(|(entry, index)| self.add(entry, *index));
+            group
+                .iter()
+                .for_each(|(entry, index)| self.add(entry, *index));
         }
-        let is_done = index + 1 >= entry.entry.header.change_count || self.pruned.has_entry(log, seq);
-        self.remaining.push(if is_done { (log, seq + 1, 0) } else { (log, seq, index + 1) });
+        let is_done =
+            index + 1 >= entry.entry.header.change_count || self.pruned.has_entry(log, seq);
+        self.remaining.push(if is_done {
+            (log, seq + 1, 0)
+        } else {
+            (log, seq, index + 1)
+        });
     }
 
     /// Returns this member's changes that must be pruned together with the given change, including that change. Returns
@@ -313,7 +429,11 @@ impl PruneScan {
         entry: &Arc<DecodedEntry>,
         index: u16,
     ) -> Result<Vec<(Arc<DecodedEntry>, u16)>, CoreError> {
-        let (views, header, mut group) = (&self.views, &entry.entry.header, vec![(entry.clone(), index)]);
+        let (views, header, mut group) = (
+            &self.views,
+            &entry.entry.header,
+            vec![(entry.clone(), index)],
+        );
         if self.pruned.has_change(header.log, header.seq, index) {
             // The change is already pruned, but its header may have been kept because it was the last in the log.
             return Ok(group);
@@ -329,9 +449,11 @@ impl PruneScan {
             }
             // Keep the statement while recent changes remain: a member that receives it late needs it to erase its
             // responses.
-            for record in
-                BTreeSet::from_iter(changes.iter().map(|(change, record)| views.origins.masked_record(change, *record)))
-            {
+            for record in BTreeSet::from_iter(
+                changes
+                    .iter()
+                    .map(|(change, record)| views.origins.masked_record(change, *record)),
+            ) {
                 if views
                     .changes_of(snapshot, record)?
                     .iter()
@@ -340,9 +462,16 @@ impl PruneScan {
                     return Ok(Vec::new());
                 }
             }
-            let own = changes.iter().map(|(change, _)| change).filter(|change| self.logs.contains_key(&change.log));
-            for change in own.filter(|change| !self.pruned.has_change(change.log, change.seq, change.index)) {
-                let Some(erased) = views.valid_entry(snapshot, change) else { return Ok(Vec::new()) };
+            let own = changes
+                .iter()
+                .map(|(change, _)| change)
+                .filter(|change| self.logs.contains_key(&change.log));
+            for change in
+                own.filter(|change| !self.pruned.has_change(change.log, change.seq, change.index))
+            {
+                let Some(erased) = views.valid_entry(snapshot, change) else {
+                    return Ok(Vec::new());
+                };
                 group.push((erased, change.index));
             }
             return Ok(group);
@@ -351,7 +480,9 @@ impl PruneScan {
         let can_decrypt = !entry.is_sealed() || self.has_all_keys;
         let sees_all = can_decrypt && self.behind.is_empty();
         let is_gone = |record| -> Result<bool, CoreError> {
-            Ok(sees_all && !has_position(snapshot, record)? && !is_in_grace_period(snapshot, record)?)
+            Ok(sees_all
+                && !has_position(snapshot, record)?
+                && !is_in_grace_period(snapshot, record)?)
         };
         let record = match entry.change(index)? {
             Change::Create(create) => record_id(self.member, &create),
@@ -364,16 +495,22 @@ impl PruneScan {
         let parts = match views.view(snapshot, record)? {
             Some(View::Alert(alert)) => {
                 let has_ended = alert.status != AlertStatus::Active && !alert.cancel_disputed;
-                let is_old = (has_ended || alert.expired_at(self.cutoff)) && self.is_settled(snapshot, &alert)?;
-                let may_lack_edit =
-                    alert.writers.iter().any(|writer| self.behind.contains(writer)) || !(can_decrypt || has_ended);
+                let is_old = (has_ended || alert.expired_at(self.cutoff))
+                    && self.is_settled(snapshot, &alert)?;
+                let may_lack_edit = alert
+                    .writers
+                    .iter()
+                    .any(|writer| self.behind.contains(writer))
+                    || !(can_decrypt || has_ended);
                 if !is_old || may_lack_edit {
                     return Ok(Vec::new());
                 }
                 if let Some(tombstone) = super::tombstones::for_pruning(&alert) {
                     let mut stored = views.tombstones(snapshot, record, self.member)?;
                     // An alert that a writer has ended needs its own tombstone, even if it was erased and restored.
-                    stored.retain(|(stored, _)| stored.erased.is_none() || alert.end_reason.is_some());
+                    stored.retain(|(stored, _)| {
+                        stored.erased.is_none() || alert.end_reason.is_some()
+                    });
                     if !stored.iter().any(|(_, entry)| self.is_replicated(entry)) {
                         if stored.is_empty() && self.tombstones.len() < SCAN_TOMBSTONES_MAX {
                             self.tombstones.insert(record, tombstone);
@@ -381,14 +518,23 @@ impl PruneScan {
                         return Ok(Vec::new());
                     }
                 }
-                Vec::from_iter(alert.all_parts().into_iter().map(|part| part.id).chain(alert.file_parts(self.member)))
+                Vec::from_iter(
+                    alert
+                        .all_parts()
+                        .into_iter()
+                        .map(|part| part.id)
+                        .chain(alert.file_parts(self.member)),
+                )
             }
             Some(View::Part(part)) if is_gone(part.alert)? => Vec::new(),
             _ => return Ok(Vec::new()),
         };
         for record in parts.into_iter().chain([record]) {
             group.extend(
-                views.changes_of(snapshot, record)?.into_iter().filter(|(entry, _)| entry.origin.member == self.member),
+                views
+                    .changes_of(snapshot, record)?
+                    .into_iter()
+                    .filter(|(entry, _)| entry.origin.member == self.member),
             );
         }
         self.selected.insert(record);
@@ -400,17 +546,23 @@ impl PruneScan {
     /// Heights do not cover entries past a fork, so those are never pruned.
     fn is_replicated(&self, entry: &DecodedEntry) -> bool {
         self.views.is_past_end(entry)
-            || self.replicated_heights.get(&entry.stored).is_some_and(|height| entry.entry.header.seq.0 < *height)
+            || self
+                .replicated_heights
+                .get(&entry.stored)
+                .is_some_and(|height| entry.entry.header.seq.0 < *height)
     }
 
     fn add(&mut self, entry: &DecodedEntry, index: u16) {
         let header = &entry.entry.header;
-        let Some(log) =
-            self.logs.get(&entry.stored).filter(|log| header.seq.0 < log.height && index < header.change_count)
+        let Some(log) = self
+            .logs
+            .get(&entry.stored)
+            .filter(|log| header.seq.0 < log.height && index < header.change_count)
         else {
             return;
         };
-        self.pruned.add_change(header.log, header.seq, index, header.change_count);
+        self.pruned
+            .add_change(header.log, header.seq, index, header.change_count);
         // Keep the last header, because it is the log's head in every frontier.
         if header.seq.0 + 1 < log.height {
             self.pruned.add_header(header.log, header.seq);

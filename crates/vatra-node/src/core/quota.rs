@@ -14,9 +14,10 @@ impl Writes {
     /// respond to the alerts of others, and end its own.
     pub(super) fn quota_tier(&self) -> QuotaTier {
         let is_ending = |op: &Op| match op {
-            Op::Set { field, value: Value::Text(status) } => {
-                field == "status" && status != AlertStatus::Active.as_str()
-            }
+            Op::Set {
+                field,
+                value: Value::Text(status),
+            } => field == "status" && status != AlertStatus::Active.as_str(),
             _ => false,
         };
         match self.own.first() {
@@ -33,7 +34,8 @@ impl NodeCore {
     /// Reads the stored bytes of all logs and reports them to the replica.
     pub(super) fn load_usage(&mut self) -> Result<(), ProjectionError> {
         let views = &self.projector.views;
-        self.replica.set_stored_bytes(usage::load(&views.reader.snapshot()?, &views.origins)?);
+        self.replica
+            .set_stored_bytes(usage::load(&views.reader.snapshot()?, &views.origins)?);
         self.is_usage_stale = false;
         Ok(())
     }

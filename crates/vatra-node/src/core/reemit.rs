@@ -36,7 +36,9 @@ impl NodeCore {
     ///
     /// An event that is still unreadable stays pending until another entry is repaired.
     pub(super) fn reemit_events(&mut self, now: Now) -> Result<(), CoreError> {
-        let Some(after) = self.backlog.reemit_cursor else { return Ok(()) };
+        let Some(after) = self.backlog.reemit_cursor else {
+            return Ok(());
+        };
         let snapshot = self.projector.views.reader.snapshot()?;
         let (due, mut has_more) = reemit::due(&snapshot, after, EVENTS_MAX)?;
         let (mut batch, mut last) = (ReemitBatch::default(), after);
@@ -68,21 +70,31 @@ impl NodeCore {
     ) -> bool {
         let next = Position(self.disk.next_position().0 + batch.commit.stream.len() as u64);
         let read = || -> Result<Option<(StreamRow, StoredEvent, IdRow)>, CoreError> {
-            let row = snapshot.stream_row(position)?.ok_or(CoreError::Inconsistent("event not found in the store"))?;
+            let row = snapshot
+                .stream_row(position)?
+                .ok_or(CoreError::Inconsistent("event not found in the store"))?;
             let known = batch.ids.get(&row.record).copied();
             let id = known.map_or_else(|| snapshot.id(row.record), |id| Ok(Some(id)))?;
-            let id = id.ok_or(CoreError::Inconsistent("the event's record is missing from the ID index"))?;
+            let id = id.ok_or(CoreError::Inconsistent(
+                "the event's record is missing from the ID index",
+            ))?;
             let row = StreamRow {
                 position: next,
                 received: now.wall,
                 kind: row.kind | flags,
                 ..self.projector.views.origins.unmasked(row)
             };
-            let event = self.projector.views.event(snapshot, &row, expiry::watermark(snapshot)?)?;
+            let event = self
+                .projector
+                .views
+                .event(snapshot, &row, expiry::watermark(snapshot)?)?;
             let Some(event) = event else { return Ok(None) };
             // A retraction keeps the summary with which the retracted change was emitted.
             let is_retraction = event.event_type.is_retraction();
-            let summary = event.summary.filter(|_| !is_retraction).map_or(row.summary, |summary| summary.to_bytes());
+            let summary = event
+                .summary
+                .filter(|_| !is_retraction)
+                .map_or(row.summary, |summary| summary.to_bytes());
             let row = StreamRow { summary, ..row };
             Ok(Some((row, event, id)))
         };
@@ -97,7 +109,10 @@ impl NodeCore {
                     batch.ids.insert(row.record, IdRow { latest: next, ..id });
                 }
                 batch.bytes += event.view.len();
-                batch.update.summaries.extend(event.summary.map(|summary| (row.record, next, summary)));
+                batch
+                    .update
+                    .summaries
+                    .extend(event.summary.map(|summary| (row.record, next, summary)));
                 batch.update.events.push(event);
                 batch.commit.stream.push(row);
             }
@@ -127,7 +142,10 @@ impl NodeCore {
             tracing::debug!(events, "re-emitted events");
         }
         self.metrics.reemitted.inc_by(events as u64);
-        self.outputs.push(Output::Readers(ReaderUpdate { state: self.projector.state, ..batch.update }));
+        self.outputs.push(Output::Readers(ReaderUpdate {
+            state: self.projector.state,
+            ..batch.update
+        }));
         Ok(())
     }
 }

@@ -36,8 +36,16 @@ type CharterKeys = Vec<Option<[u8; 32]>>;
 
 impl ReadersCache {
     fn get(&mut self, audience: &Audience, charter: &Charter) -> Arc<Readers> {
-        let keys: CharterKeys = audience.members().iter().map(|member| charter.sealing_key(*member)).collect();
-        if let Some((_, readers)) = self.cache.get(audience).filter(|(cached_keys, _)| *cached_keys == keys) {
+        let keys: CharterKeys = audience
+            .members()
+            .iter()
+            .map(|member| charter.sealing_key(*member))
+            .collect();
+        if let Some((_, readers)) = self
+            .cache
+            .get(audience)
+            .filter(|(cached_keys, _)| *cached_keys == keys)
+        {
             return readers.clone();
         }
         if self.cache.len() >= CACHED_AUDIENCES_MAX {
@@ -55,19 +63,33 @@ impl NodeCore {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn set_sealing(&mut self, sealing: SealingConfig) -> Result<bool, ProjectionError> {
-        self.calls.readers = ReadersCache { hold: sealing.hold, cache: BTreeMap::new() };
+        self.calls.readers = ReadersCache {
+            hold: sealing.hold,
+            cache: BTreeMap::new(),
+        };
         let has_reopened = self.projector.set_keys(sealing.keys)?;
         if has_reopened {
             // Apply the revocations that took effect while the key was unavailable.
-            self.projector.apply_charter(self.replica.trust().charter(), &self.projector.views.reader.snapshot()?)?;
+            self.projector.apply_charter(
+                self.replica.trust().charter(),
+                &self.projector.views.reader.snapshot()?,
+            )?;
         }
         Ok(has_reopened)
     }
 
     /// Returns the recipients to which `change` must be sealed, or `None` if it is for the whole federation.
-    pub(super) fn readers_of(&mut self, change: &Change) -> Result<Option<Arc<Readers>>, LocalError> {
-        let Some(audience) = change.audience() else { return Ok(None) };
-        let readers = self.calls.readers.get(audience, self.replica.trust().charter());
+    pub(super) fn readers_of(
+        &mut self,
+        change: &Change,
+    ) -> Result<Option<Arc<Readers>>, LocalError> {
+        let Some(audience) = change.audience() else {
+            return Ok(None);
+        };
+        let readers = self
+            .calls
+            .readers
+            .get(audience, self.replica.trust().charter());
         self.check_readers(&readers, matches!(change, Change::Create(_)))?;
         Ok(Some(readers))
     }
@@ -75,11 +97,21 @@ impl NodeCore {
     /// Checks that this node can write for `readers`. If a new record names other members, at least one of them must be
     /// able to decrypt it.
     pub(crate) fn check_readers(&self, readers: &Readers, is_new: bool) -> Result<(), LocalError> {
-        if readers.key_of(self.me.member).is_none_or(|key| !self.projector.keys().contains(key)) {
+        if readers
+            .key_of(self.me.member)
+            .is_none_or(|key| !self.projector.keys().contains(key))
+        {
             return Err(LocalError::NoSealingKey);
         }
         let members = readers.audience().members();
-        if is_new && members.len() > 1 && members.iter().filter_map(|member| readers.key_of(*member)).count() == 1 {
+        if is_new
+            && members.len() > 1
+            && members
+                .iter()
+                .filter_map(|member| readers.key_of(*member))
+                .count()
+                == 1
+        {
             let problem = "includes no other member that can decrypt the record: they are listed in sealing.hold, or their \
                  sealing keys are unusable";
             return Err(LocalError::Invalid(DraftError::new(

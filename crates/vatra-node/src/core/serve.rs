@@ -66,12 +66,24 @@ pub fn serve(
     request: Request,
     send: impl FnMut(&mut Packer, ResponseFrame) -> Result<bool, SendError>,
 ) -> Result<Option<Request>, ServeError> {
-    let mut response = Response { reader, packer, send };
+    let mut response = Response {
+        reader,
+        packer,
+        send,
+    };
     Ok(match request {
         Request::Range(want) => response.range(want)?.map(Request::Range),
-        Request::Strays { request, log, items } => {
-            response.strays(request, log, items)?.map(|items| Request::Strays { request, log, items })
-        }
+        Request::Strays {
+            request,
+            log,
+            items,
+        } => response
+            .strays(request, log, items)?
+            .map(|items| Request::Strays {
+                request,
+                log,
+                items,
+            }),
     })
 }
 
@@ -129,13 +141,27 @@ impl<F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, SendError>> Response<'
                 }
                 taken += 1;
             }
-            let PendingFrame { entries, compressed, .. } = frame;
-            if !entries.is_empty() && !self.send(ResponseFrame::Entries { request, entries, compressed })? {
+            let PendingFrame {
+                entries,
+                compressed,
+                ..
+            } = frame;
+            if !entries.is_empty()
+                && !self.send(ResponseFrame::Entries {
+                    request,
+                    entries,
+                    compressed,
+                })?
+            {
                 return Ok(Some(items));
             }
             items.drain(..taken);
         }
-        Ok((!self.send(ResponseFrame::Done { request, more: false })?).then_some(items))
+        Ok((!self.send(ResponseFrame::Done {
+            request,
+            more: false,
+        })?)
+        .then_some(items))
     }
 
     /// Sends the requested range within its byte budget, followed by `Done`. Returns the unsent part, if any.
@@ -146,11 +172,18 @@ impl<F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, SendError>> Response<'
         let mut next = Seq(want.from);
         let mut more = false;
         'pages: while next.0 < want.to {
-            let limits = PageLimits { rows_max: PAGE_ROWS_MAX.min(1024), bytes_max: 2 * FRAME_ENTRIES_BYTES };
-            let page = self.reader.entries(want.log, next, Seq(want.to - 1), limits)?;
+            let limits = PageLimits {
+                rows_max: PAGE_ROWS_MAX.min(1024),
+                bytes_max: 2 * FRAME_ENTRIES_BYTES,
+            };
+            let page = self
+                .reader
+                .entries(want.log, next, Seq(want.to - 1), limits)?;
             for row in &page.rows {
                 scanned += 1;
-                if want.classes != WantClasses::All && !want.classes.include(unpack_header(&row.bytes)?.0.class) {
+                if want.classes != WantClasses::All
+                    && !want.classes.include(unpack_header(&row.bytes)?.0.class)
+                {
                     continue;
                 }
                 let entry = unpack_entry(self.packer, &row.bytes)?;
@@ -183,17 +216,39 @@ impl<F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, SendError>> Response<'
             return Ok(Some(remaining));
         }
         // If only `Done` is declined, the remainder is an empty range, so that `Done` is retried.
-        let is_done = self.send(ResponseFrame::Done { request: want.request, more })?;
-        Ok((!is_done).then_some(Want { from: want.to, ..remaining }))
+        let is_done = self.send(ResponseFrame::Done {
+            request: want.request,
+            more,
+        })?;
+        Ok((!is_done).then_some(Want {
+            from: want.to,
+            ..remaining
+        }))
     }
 
     /// Sends and empties `frame`, and advances `remaining` past it. Returns `false` if the frame is declined.
-    fn flush(&mut self, remaining: &mut Want, frame: &mut PendingFrame) -> Result<bool, ServeError> {
-        let PendingFrame { entries, compressed, bytes } = std::mem::take(frame);
-        let Some(last) = entries.last().map(|entry| entry.header.seq.0) else { return Ok(true) };
-        let is_sent = self.send(ResponseFrame::Entries { request: remaining.request, entries, compressed })?;
+    fn flush(
+        &mut self,
+        remaining: &mut Want,
+        frame: &mut PendingFrame,
+    ) -> Result<bool, ServeError> {
+        let PendingFrame {
+            entries,
+            compressed,
+            bytes,
+        } = std::mem::take(frame);
+        let Some(last) = entries.last().map(|entry| entry.header.seq.0) else {
+            return Ok(true);
+        };
+        let is_sent = self.send(ResponseFrame::Entries {
+            request: remaining.request,
+            entries,
+            compressed,
+        })?;
         if is_sent {
-            remaining.budget = remaining.budget.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
+            remaining.budget = remaining
+                .budget
+                .saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
             remaining.from = last + 1;
         }
         Ok(is_sent)

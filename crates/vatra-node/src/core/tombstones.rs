@@ -24,12 +24,14 @@ fn unreadable(error: ProjectionError) -> LocalError {
 }
 
 fn is_defeated(view: &View) -> bool {
-    view.as_alert().is_some_and(|alert| alert.end_reason == Some(EndReason::Tombstone))
+    view.as_alert()
+        .is_some_and(|alert| alert.end_reason == Some(EndReason::Tombstone))
 }
 
 /// Returns the tombstone that must outlive `alert`, if it is an imported alert that has ended outside an exercise.
 pub(super) fn for_pruning(alert: &AlertView) -> Option<Tombstone> {
-    let is_needed = alert.external_id.is_some() && alert.exercise.is_none() && alert.status.is_terminal();
+    let is_needed =
+        alert.external_id.is_some() && alert.exercise.is_none() && alert.status.is_terminal();
     is_needed.then(|| Tombstone {
         record: alert.id,
         status: alert.status,
@@ -60,10 +62,15 @@ impl NodeCore {
                 Ok(false)
             };
         }
-        let tombstones = self.views().tombstones(snapshot, record, self.me.member).map_err(unreadable)?;
+        let tombstones = self
+            .views()
+            .tombstones(snapshot, record, self.me.member)
+            .map_err(unreadable)?;
         match defeating(tombstones.iter().map(|(tombstone, _)| tombstone), None) {
             None => Ok(false),
-            Some(Tombstone { erased: Some(_), .. }) => Err(LocalError::Erased(record)),
+            Some(Tombstone {
+                erased: Some(_), ..
+            }) => Err(LocalError::Erased(record)),
             Some(_) if create.is_republished() => Ok(true),
             Some(tombstone) => Err(LocalError::Tombstoned(tombstone.status)),
         }
@@ -79,41 +86,75 @@ impl NodeCore {
         record: RecordId,
         effects: &mut Vec<Effect>,
     ) {
-        let publication = self.erasure_tombstone(snapshot, record).and_then(|tombstone| {
-            self.publication(now, Class::Priority, Vec::from_iter(tombstone.map(Change::Tombstone)))
-        });
+        let publication = self
+            .erasure_tombstone(snapshot, record)
+            .and_then(|tombstone| {
+                self.publication(
+                    now,
+                    Class::Priority,
+                    Vec::from_iter(tombstone.map(Change::Tombstone)),
+                )
+            });
         match publication {
-            Ok(input) => input.into_iter().for_each(|input| self.replica.handle(now, input, effects)),
-            Err(error) => tracing::warn!(%record, %error, "failed to write the tombstone of an erased record"),
+            Ok(input) => input
+                .into_iter()
+                .for_each(|input| self.replica.handle(now, input, effects)),
+            Err(error) => {
+                tracing::warn!(%record, %error, "failed to write the tombstone of an erased record")
+            }
         }
     }
 
-    fn erasure_tombstone(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<Tombstone>, LocalError> {
+    fn erasure_tombstone(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<Option<Tombstone>, LocalError> {
         let views = self.views();
-        let Some(id) = snapshot.id(record)? else { return Ok(None) };
-        let Some(row) = snapshot.stream_row(id.created)? else { return Ok(None) };
-        let entry = views.entry(snapshot, row.log, row.seq).map_err(unreadable)?;
+        let Some(id) = snapshot.id(record)? else {
+            return Ok(None);
+        };
+        let Some(row) = snapshot.stream_row(id.created)? else {
+            return Ok(None);
+        };
+        let entry = views
+            .entry(snapshot, row.log, row.seq)
+            .map_err(unreadable)?;
         Ok(match entry.change(row.change_index).map_err(unreadable)? {
             Change::Create(create)
-                if matches!(create.id_source, IdSource::External(_)) && !super::local::is_exercise(&create) =>
+                if matches!(create.id_source, IdSource::External(_))
+                    && !super::local::is_exercise(&create) =>
             {
                 let erased = Some(entry.change_id(row.change_index));
-                Some(Tombstone { record, status: AlertStatus::Cancelled, erased, audience: create.audience })
+                Some(Tombstone {
+                    record,
+                    status: AlertStatus::Cancelled,
+                    erased,
+                    audience: create.audience,
+                })
             }
             _ => None,
         })
     }
 
     /// Queues tombstones for signing, and returns whether it queued any. The next scan for pruning finds the others again.
-    pub(super) fn queue_tombstones(&mut self, now: Now, tombstones: impl IntoIterator<Item = Tombstone>) -> bool {
+    pub(super) fn queue_tombstones(
+        &mut self,
+        now: Now,
+        tombstones: impl IntoIterator<Item = Tombstone>,
+    ) -> bool {
         let mut by_audience = BTreeMap::<_, Vec<Change>>::new();
         for tombstone in tombstones {
-            by_audience.entry(tombstone.audience.clone()).or_default().push(Change::Tombstone(tombstone));
+            by_audience
+                .entry(tombstone.audience.clone())
+                .or_default()
+                .push(Change::Tombstone(tombstone));
         }
         let mut has_queued = false;
         for changes in by_audience.values() {
             let queued = changes.chunks(PUBLICATION_CHANGES).try_for_each(|changes| {
-                self.queue_changes(now, Class::Bulk, changes.to_vec()).map(|()| has_queued = true)
+                self.queue_changes(now, Class::Bulk, changes.to_vec())
+                    .map(|()| has_queued = true)
             });
             if let Err(error) = queued {
                 tracing::warn!(%error, "failed to write tombstones; their alerts are not pruned yet");
@@ -131,18 +172,32 @@ impl NodeCore {
         snapshot: &Snapshot,
         record: RecordId,
     ) -> Result<Progress, LocalError> {
-        let notice = self.projector.project_tombstone_notice(record, self.me.key, self.disk.next_position(), now.wall);
+        let notice = self.projector.project_tombstone_notice(
+            record,
+            self.me.key,
+            self.disk.next_position(),
+            now.wall,
+        );
         if let Some(projected) = notice.map_err(unreadable)? {
-            self.commit_rows(&projected.commit).map_err(|_| LocalError::NotStored)?;
+            self.commit_rows(&projected.commit)
+                .map_err(|_| LocalError::NotStored)?;
             self.publish(projected);
         }
         let views = self.views();
-        let Some(view) = views.view(snapshot, record).map_err(unreadable)?.filter(is_defeated) else {
+        let Some(view) = views
+            .view(snapshot, record)
+            .map_err(unreadable)?
+            .filter(is_defeated)
+        else {
             return Ok(Progress::Obsolete);
         };
-        let tombstones = views.tombstones(snapshot, record, view.owner()).map_err(unreadable)?;
-        let own =
-            tombstones.iter().filter(|(_, entry)| entry.origin.node == self.me.key).map(|(tombstone, _)| tombstone);
+        let tombstones = views
+            .tombstones(snapshot, record, view.owner())
+            .map_err(unreadable)?;
+        let own = tombstones
+            .iter()
+            .filter(|(_, entry)| entry.origin.node == self.me.key)
+            .map(|(tombstone, _)| tombstone);
         let loaded = views.record(snapshot, record).map_err(unreadable)?;
         if defeating(own, loaded.as_ref()).is_none_or(|tombstone| tombstone.erased.is_none()) {
             return Ok(Progress::Obsolete);

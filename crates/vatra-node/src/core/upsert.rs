@@ -29,19 +29,34 @@ impl NodeCore {
         view: &View,
         options: &CallOptions,
     ) -> Result<Outcome, LocalError> {
-        options.check(self.me.member, view).map_err(|error| match error {
-            LocalError::NotFound(_) => LocalError::ExternalIdTaken,
-            other => other,
-        })?;
+        options
+            .check(self.me.member, view)
+            .map_err(|error| match error {
+                LocalError::NotFound(_) => LocalError::ExternalIdTaken,
+                other => other,
+            })?;
         let record = view.id();
         match (op, view) {
-            (LocalOp::Upsert { mut create, parts, class, is_partial }, View::Alert(alert)) => {
-                let Some(state) = SourceState::in_ops(&create.ops).filter(|state| is_newer_state(alert, state)) else {
-                    return self.existing_receipt(snapshot, record, id.latest).map(Outcome::Unchanged);
+            (
+                LocalOp::Upsert {
+                    mut create,
+                    parts,
+                    class,
+                    is_partial,
+                },
+                View::Alert(alert),
+            ) => {
+                let Some(state) =
+                    SourceState::in_ops(&create.ops).filter(|state| is_newer_state(alert, state))
+                else {
+                    return self
+                        .existing_receipt(snapshot, record, id.latest)
+                        .map(Outcome::Unchanged);
                 };
                 check_writer(self.me.member, &alert.writers)?;
                 check_open(alert)?;
-                let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
+                let unreadable =
+                    |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
                 let views = &self.projector.views;
                 let loaded = views.record(snapshot, record).map_err(unreadable)?;
                 let loaded = loaded.ok_or(LocalError::NotFound(record))?;
@@ -53,24 +68,34 @@ impl NodeCore {
                     true => IndicatorChanges::default(),
                     false => {
                         changes.ops.retain(|op| !is_indicator_op(op));
-                        changes.kept.retain(|field| !INDICATOR_SETS.contains(&field.as_str()));
-                        let new_ops = create.ops.iter().chain(parts.iter().flat_map(|part| &part.ops));
+                        changes
+                            .kept
+                            .retain(|field| !INDICATOR_SETS.contains(&field.as_str()));
+                        let new_ops = create
+                            .ops
+                            .iter()
+                            .chain(parts.iter().flat_map(|part| &part.ops));
                         self.merge_indicators(snapshot, alert, new_ops, is_partial)?
                     }
                 };
                 changes.kept.extend(indicators.kept_field);
                 if changes.ops.is_empty() && changes.kept.is_empty() && indicators.core.is_empty() {
-                    return self.existing_receipt(snapshot, record, id.latest).map(Outcome::Unchanged);
+                    return self
+                        .existing_receipt(snapshot, record, id.latest)
+                        .map(Outcome::Unchanged);
                 }
                 let state = source_state_op(alert, state);
                 // Leave room in the change for the new state, the label and the wall-clock time.
                 let spare_ops = CHANGE_OPS_MAX.saturating_sub(changes.ops.len() + 3);
-                changes.ops.extend(old_source_state_removals(alert).take(spare_ops));
+                changes
+                    .ops
+                    .extend(old_source_state_removals(alert).take(spare_ops));
                 changes.ops.push(state.clone());
                 let mut own = vec![changes.ops];
                 own.extend(indicators.core);
-                let own =
-                    own.into_iter().map(|ops| edit(&loaded, self.editor(), SectionId::Core, ops).map(Change::Edit));
+                let own = own.into_iter().map(|ops| {
+                    edit(&loaded, self.editor(), SectionId::Core, ops).map(Change::Edit)
+                });
                 let own = own.map(|edit| edit.map(|edit| edit.with_source(Source::Import)));
                 let parts = indicators
                     .parts
@@ -86,18 +111,31 @@ impl NodeCore {
                     superseded: None,
                 }))
             }
-            (LocalOp::Create { create, parts, class }, _) => {
+            (
+                LocalOp::Create {
+                    create,
+                    parts,
+                    class,
+                },
+                _,
+            ) => {
                 let is_idempotent = matches!(create.id_source, IdSource::Nonce(_));
                 // An idempotency key must always be used with the same content.
                 if is_idempotent && !self.was_created_with(snapshot, id, &create.ops)? {
                     return Err(LocalError::KeyReused);
                 }
-                let named = view.as_alert().map(AlertView::active_parts).unwrap_or_default();
+                let named = view
+                    .as_alert()
+                    .map(AlertView::active_parts)
+                    .unwrap_or_default();
                 let mut missing_parts = Vec::new();
                 for part in parts {
                     let part_id = record_id(self.me.member, &part);
                     match snapshot.id(part_id)?.filter(|id| id.created > Position(0)) {
-                        Some(id) if is_idempotent && !self.was_created_with(snapshot, id, &part.ops)? => {
+                        Some(id)
+                            if is_idempotent
+                                && !self.was_created_with(snapshot, id, &part.ops)? =>
+                        {
                             return Err(LocalError::KeyReused);
                         }
                         Some(_) => {}
@@ -118,13 +156,26 @@ impl NodeCore {
 
     /// Returns whether the record was created with `ops`, ignoring the issue time and serial number. Also returns
     /// `true` if the original create cannot be decoded.
-    fn was_created_with(&self, snapshot: &Snapshot, id: IdRow, ops: &[Op]) -> Result<bool, LocalError> {
-        let Some(row) = snapshot.stream_row(id.created)? else { return Ok(true) };
-        let first =
-            self.projector.views.entry(snapshot, row.log, row.seq).and_then(|entry| entry.change(row.change_index));
-        let Ok(Change::Create(first)) = first else { return Ok(true) };
-        let original_ops =
-            first.ops.iter().filter(|op| !matches!(op, Op::Set { field, .. } if field == ISSUED_AT || field == SERIAL));
+    fn was_created_with(
+        &self,
+        snapshot: &Snapshot,
+        id: IdRow,
+        ops: &[Op],
+    ) -> Result<bool, LocalError> {
+        let Some(row) = snapshot.stream_row(id.created)? else {
+            return Ok(true);
+        };
+        let first = self
+            .projector
+            .views
+            .entry(snapshot, row.log, row.seq)
+            .and_then(|entry| entry.change(row.change_index));
+        let Ok(Change::Create(first)) = first else {
+            return Ok(true);
+        };
+        let original_ops = first.ops.iter().filter(
+            |op| !matches!(op, Op::Set { field, .. } if field == ISSUED_AT || field == SERIAL),
+        );
         Ok(original_ops.eq(ops))
     }
 }
@@ -134,8 +185,13 @@ impl NodeCore {
 /// Without timestamps, any state that differs from the latest one is newer. With equal timestamps, a state is newer
 /// unless it has been seen before.
 fn is_newer_state(alert: &AlertView, state: &SourceState) -> bool {
-    let Some(newest) = alert.newest_source_state() else { return true };
-    let was_seen = alert.source_states.iter().any(|known| known.hash == state.hash);
+    let Some(newest) = alert.newest_source_state() else {
+        return true;
+    };
+    let was_seen = alert
+        .source_states
+        .iter()
+        .any(|known| known.hash == state.hash);
     match (newest.modified_at, state.modified_at) {
         _ if newest.hash == state.hash => false,
         (Some(newest), Some(this)) => this > newest || (this == newest && !was_seen),
@@ -145,9 +201,19 @@ fn is_newer_state(alert: &AlertView, state: &SourceState) -> bool {
 
 /// Returns the op that records `state` as the alert's newest source state.
 fn source_state_op(alert: &AlertView, state: SourceState) -> Op {
-    let number = alert.source_states.iter().map(|known| known.number).max().unwrap_or(0).saturating_add(1);
+    let number = alert
+        .source_states
+        .iter()
+        .map(|known| known.number)
+        .max()
+        .unwrap_or(0)
+        .saturating_add(1);
     let state = SourceState { number, ..state };
-    Op::Add { set: SOURCE_STATES.to_owned(), key: state.hash.clone(), value: Value::Text(write_element(&state)) }
+    Op::Add {
+        set: SOURCE_STATES.to_owned(),
+        key: state.hash.clone(),
+        value: Value::Text(write_element(&state)),
+    }
 }
 
 /// Returns the ops that remove the alert's oldest source states, so that there is room for one more.
@@ -155,7 +221,10 @@ fn old_source_state_removals(alert: &AlertView) -> impl Iterator<Item = Op> {
     let mut states: Vec<&SourceState> = alert.source_states.iter().collect();
     states.sort_by_key(|state| std::cmp::Reverse(state.number));
     let old = states.into_iter().skip(SOURCE_STATES_MAX - 1);
-    old.map(|state| Op::Remove { set: SOURCE_STATES.to_owned(), key: state.hash.clone() })
+    old.map(|state| Op::Remove {
+        set: SOURCE_STATES.to_owned(),
+        key: state.hash.clone(),
+    })
 }
 
 /// Appends `op` to a create or edit. Other changes are returned unmodified.

@@ -9,18 +9,33 @@ use crate::audit::AuditHealth;
 
 pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
     if let Some(error) = &audit.error {
-        let remedy = format!("make sure that the node can write to {}/audit", dir.display());
-        findings.add(finding(Warning, "audit-failed", format!("the audit log cannot be written: {error}"), remedy));
+        let remedy = format!(
+            "make sure that the node can write to {}/audit",
+            dir.display()
+        );
+        findings.add(finding(
+            Warning,
+            "audit-failed",
+            format!("the audit log cannot be written: {error}"),
+            remedy,
+        ));
     }
     if !audit.limited_actors.is_empty() {
-        let message = format!("the audit log is only counting some events of {}", audit.limited_actors.join(", "));
+        let message = format!(
+            "the audit log is only counting some events of {}",
+            audit.limited_actors.join(", ")
+        );
         let remedy = "run `vatra audit list --text omitEvents`; remove the token or block the address if the volume is \
                       unexpected";
         findings.add(finding(Note, "audit-limited", message, remedy));
     }
     if audit.excess_files > 0 {
-        let message = "the audit log exceeds 1 GiB, because its oldest lines are too recent to delete";
-        let remedy = format!("make sure that the disk of {}/audit has enough free space", dir.display());
+        let message =
+            "the audit log exceeds 1 GiB, because its oldest lines are too recent to delete";
+        let remedy = format!(
+            "make sure that the disk of {}/audit has enough free space",
+            dir.display()
+        );
         findings.add(finding(Note, "audit-large", message, remedy));
     }
 }

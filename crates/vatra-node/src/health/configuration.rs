@@ -18,11 +18,22 @@ const BACKUP_AGE_MAX_MS: u64 = 2 * 24 * 3_600_000;
 pub fn exposed_root_keys(config: &NodeConfig) -> Vec<Finding> {
     let describe = |path: &std::path::PathBuf| {
         let is_encrypted = keys::is_encrypted(path)?;
-        let state = if is_encrypted { "it has a passphrase" } else { "it has no passphrase" };
-        let message = format!("the node's user can read the member's root key {}, and {state}", path.display());
+        let state = if is_encrypted {
+            "it has a passphrase"
+        } else {
+            "it has no passphrase"
+        };
+        let message = format!(
+            "the node's user can read the member's root key {}, and {state}",
+            path.display()
+        );
         let remedy = "move the key directory to offline media; `vatra member sign` uses it there";
         // A node that runs as root, as in a trial, can read every file. Moving the key within the host would not help.
-        let severity = if is_encrypted || rustix::process::geteuid().is_root() { Note } else { Warning };
+        let severity = if is_encrypted || rustix::process::geteuid().is_root() {
+            Note
+        } else {
+            Warning
+        };
         Some(finding(severity, "root-key-exposed", message, remedy).about(path.display()))
     };
     config.root_keys.iter().filter_map(describe).collect()
@@ -39,7 +50,9 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
     if let Some(LatestBackup { node, made_at }) = LatestBackup::read(&config.dir) {
         let remedy = "run `vatra node backup`; if backups are scheduled, see `systemctl status vatra-backup@NAME`";
         if node != config.certificate.certificate().key {
-            let message = format!("the latest backup, from {made_at}, contains a node key that has been replaced");
+            let message = format!(
+                "the latest backup, from {made_at}, contains a node key that has been replaced"
+            );
             findings.push(finding(Note, "backup-old", message, remedy));
         } else if made_at.plus(BACKUP_AGE_MAX_MS) < now {
             let message = format!("the latest backup, from {made_at}, is more than two days old");
@@ -47,8 +60,14 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
         }
     }
     for token in &config.api.tokens {
-        let Some(at) = token.expires.filter(|at| *at <= now.plus(EXPIRY_NOTICE_MS)) else { continue };
-        let message = format!("token {:?} {} at {at}", token.name, if at <= now { "expired" } else { "expires" });
+        let Some(at) = token.expires.filter(|at| *at <= now.plus(EXPIRY_NOTICE_MS)) else {
+            continue;
+        };
+        let message = format!(
+            "token {:?} {} at {at}",
+            token.name,
+            if at <= now { "expired" } else { "expires" }
+        );
         let remedy = "give its client a new token from `vatra token add`, and remove this one";
         findings.push(finding(Note, "token-expiry", message, remedy).about(&token.name));
     }

@@ -24,7 +24,11 @@ pub(crate) struct DeletionFacts {
 
 /// Returns the deletions that wait for a revocation, a peer or a confirmation.
 pub(crate) fn open_deletions(origins: &Origins, trust: &Trust) -> OpenDeletions {
-    let (progress, mut suspended, mut missing) = (origins.deletion_progress(), BTreeMap::new(), BTreeMap::new());
+    let (progress, mut suspended, mut missing) = (
+        origins.deletion_progress(),
+        BTreeMap::new(),
+        BTreeMap::new(),
+    );
     for (member, by, held) in origins.erasure_ledger().all_statements() {
         if let Some(records) = progress.suspended.get(&by.id) {
             *suspended.entry((member, held.signer)).or_default() += records;
@@ -36,16 +40,29 @@ pub(crate) fn open_deletions(origins: &Origins, trust: &Trust) -> OpenDeletions 
             *entries = entries.saturating_add(to - from);
         }
     }
-    let suspension =
-        |((member, key), records)| SuspendedDeletion { member, signer: name_of(trust, &key), key, records };
+    let suspension = |((member, key), records)| SuspendedDeletion {
+        member,
+        signer: name_of(trust, &key),
+        key,
+        records,
+    };
     OpenDeletions {
         suspended: suspended.into_iter().map(suspension).collect(),
-        missing: missing.into_iter().map(|(member, entries)| MissingEntries { member, entries }).collect(),
+        missing: missing
+            .into_iter()
+            .map(|(member, entries)| MissingEntries { member, entries })
+            .collect(),
     }
 }
 
 pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findings) {
-    for SuspendedDeletion { member, signer, records, .. } in &facts.open.suspended {
+    for SuspendedDeletion {
+        member,
+        signer,
+        records,
+        ..
+    } in &facts.open.suspended
+    {
         let message = format!(
             "a checkpoint signed by {signer} has hidden {records} active records of {member}; this node has suspended \
              the deletion"
@@ -66,7 +83,9 @@ pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findi
         } else if facts.full_members.contains(member) {
             format!("ask {member} to run `vatra erase confirm`")
         } else {
-            format!("the members sign an epoch drafted with `vatra charter extend-cut DRAFT {member}`")
+            format!(
+                "the members sign an epoch drafted with `vatra charter extend-cut DRAFT {member}`"
+            )
         };
         let remedy = format!(
             "connect a node that still has them, or import an older bundle; if no copy survives, {last_resort}"
@@ -74,11 +93,17 @@ pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findi
         findings.add(finding(Warning, "deleted-entries-missing", message, remedy).about(member));
     }
     if !facts.invalid.is_empty() {
-        let counts = Vec::from_iter(facts.invalid.iter().map(|(reason, count)| format!("{reason} {count}")));
-        let message =
-            format!("erasure or pruning statements have been rejected since the node started: {}", counts.join(", "));
-        let remedy =
-            "search the node's log for `rejected statement` and tell the signer's member; its key may be stolen";
+        let counts = Vec::from_iter(
+            facts
+                .invalid
+                .iter()
+                .map(|(reason, count)| format!("{reason} {count}")),
+        );
+        let message = format!(
+            "erasure or pruning statements have been rejected since the node started: {}",
+            counts.join(", ")
+        );
+        let remedy = "search the node's log for `rejected statement` and tell the signer's member; its key may be stolen";
         findings.add(finding(Warning, "statements-rejected", message, remedy));
     }
 }

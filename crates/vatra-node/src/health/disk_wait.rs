@@ -66,12 +66,17 @@ impl DiskWait {
     /// # Errors
     /// Fails if the current write has taken longer than the stall threshold.
     pub(crate) fn check(&self) -> Result<(), ServiceError> {
-        let Some(waited) =
-            self.write_started_at().map(|since| since.elapsed()).filter(|waited| *waited > STALL_THRESHOLD)
+        let Some(waited) = self
+            .write_started_at()
+            .map(|since| since.elapsed())
+            .filter(|waited| *waited > STALL_THRESHOLD)
         else {
             return Ok(());
         };
-        let detail = format!("a disk write has been stalled for {} s; reads still work", waited.as_secs());
+        let detail = format!(
+            "a disk write has been stalled for {} s; reads still work",
+            waited.as_secs()
+        );
         Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
             .with_remedy("check the disk and the system log; the node resumes automatically when the disk recovers"))
     }

@@ -103,12 +103,15 @@ pub(crate) struct Facts {
 impl Facts {
     /// Returns whether the node is within its startup grace period.
     pub(super) fn is_in_grace_period(&self) -> bool {
-        self.running_since.is_some_and(|since| self.at.0.saturating_sub(since.0) < STARTUP_GRACE_MS)
+        self.running_since
+            .is_some_and(|since| self.at.0.saturating_sub(since.0) < STARTUP_GRACE_MS)
     }
 
     /// Returns whether a drill cuts this node off from `member`.
     pub(super) fn cuts_off(&self, member: &MemberStatus) -> bool {
-        self.cuts.iter().any(|cut| cut.members.is_empty() || cut.members.contains(&member.member))
+        self.cuts
+            .iter()
+            .any(|cut| cut.members.is_empty() || cut.members.contains(&member.member))
     }
 }
 
@@ -137,7 +140,11 @@ pub(crate) struct ApiCertificate {
 impl ApiCertificate {
     pub(crate) fn of(config: &NodeConfig) -> Option<ApiCertificate> {
         let tls = &config.api.tls.as_ref()?.certificate;
-        Some(ApiCertificate { file: tls.files().certificate.clone(), validity: tls.validity(), error: tls.error() })
+        Some(ApiCertificate {
+            file: tls.files().certificate.clone(),
+            validity: tls.validity(),
+            error: tls.error(),
+        })
     }
 }
 
@@ -226,19 +233,29 @@ pub(crate) fn free_space(path: &Path) -> Option<u64> {
 /// Returns the unused store directories (`<store>.*`) next to `store`, with their sizes in bytes. The search
 /// index and the inbox are in use.
 pub(crate) fn old_copies(store: &Path) -> Vec<(PathBuf, u64)> {
-    let (Some(parent), Some(name)) = (store.parent(), store.file_name().and_then(|name| name.to_str())) else {
+    let (Some(parent), Some(name)) = (
+        store.parent(),
+        store.file_name().and_then(|name| name.to_str()),
+    ) else {
         return Vec::new();
     };
     let prefix = format!("{name}.");
-    let Ok(listing) = fs::read_dir(parent) else { return Vec::new() };
+    let Ok(listing) = fs::read_dir(parent) else {
+        return Vec::new();
+    };
     let beside = listing.filter_map(Result::ok).map(|item| item.path());
     let is_copy = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str());
         path.is_dir()
-            && name.is_some_and(|name| name.strip_prefix(&prefix).is_some_and(|it| !["index", "inbox"].contains(&it)))
+            && name.is_some_and(|name| {
+                name.strip_prefix(&prefix)
+                    .is_some_and(|it| !["index", "inbox"].contains(&it))
+            })
     };
-    let mut copies: Vec<(PathBuf, u64)> =
-        beside.filter(is_copy).map(|path| (path.clone(), directory_size(&path).unwrap_or(0))).collect();
+    let mut copies: Vec<(PathBuf, u64)> = beside
+        .filter(is_copy)
+        .map(|path| (path.clone(), directory_size(&path).unwrap_or(0)))
+        .collect();
     copies.sort();
     copies
 }
@@ -248,7 +265,11 @@ fn directory_size(dir: &Path) -> io::Result<u64> {
     for item in fs::read_dir(dir)? {
         let item = item?;
         let metadata = item.metadata()?;
-        bytes += if metadata.is_dir() { directory_size(&item.path())? } else { metadata.len() };
+        bytes += if metadata.is_dir() {
+            directory_size(&item.path())?
+        } else {
+            metadata.len()
+        };
     }
     Ok(bytes)
 }

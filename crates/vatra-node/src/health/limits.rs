@@ -1,7 +1,9 @@
 //! Diagnostic rule for the fixed limits that a federation can approach as it ages.
 
 use vatra_api_types::IssueSeverity;
-use vatra_model::charter::{CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, GROUPS_MAX, OWN_REVOCATIONS_MAX};
+use vatra_model::charter::{
+    CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, GROUPS_MAX, OWN_REVOCATIONS_MAX,
+};
 use vatra_model::erasure::RANGES_MAX;
 use vatra_model::limits::MEMBERS_MAX;
 use vatra_projection::lineage::Lineage;
@@ -23,29 +25,68 @@ pub(crate) struct LimitUsage {
 
 impl LimitUsage {
     /// Returns the usage of every limit of the federation and of this node's member.
-    pub(crate) fn collect(replica: &ReplicaStatus, charter: &Charter, views: &Views) -> Vec<LimitUsage> {
-        let heights = replica.logs.iter().map(|log| (log.log, log.head.height)).collect();
-        let lineage = views.reader.snapshot().map(|snapshot| Lineage::load(views, &snapshot, None));
+    pub(crate) fn collect(
+        replica: &ReplicaStatus,
+        charter: &Charter,
+        views: &Views,
+    ) -> Vec<LimitUsage> {
+        let heights = replica
+            .logs
+            .iter()
+            .map(|log| (log.log, log.head.height))
+            .collect();
+        let lineage = views
+            .reader
+            .snapshot()
+            .map(|snapshot| Lineage::load(views, &snapshot, None));
         let cursor_logs = lineage.map_or(0, |lineage| lineage.required_items(&heights));
         let (epoch, ledger) = (charter.current(), views.origins.erasure_ledger());
         let (erased, erased_max) = ledger.erased_usage(replica.member, replica.node);
         let dropped = ledger.for_member(replica.member);
         let own_revocations = charter.own_revocations_for_epoch();
-        let own_revocations = own_revocations.iter().filter(|revocation| revocation.only_of == Some(replica.member));
-        let refound = "sign fewer epochs, and plan to found a new federation before the limit is reached";
+        let own_revocations = own_revocations
+            .iter()
+            .filter(|revocation| revocation.only_of == Some(replica.member));
+        let refound =
+            "sign fewer epochs, and plan to found a new federation before the limit is reached";
         let retention = "set a shorter retention period with `vatra charter retention`";
         let limits = [
-            ("bytes in the charter", charter.encode().len(), CHARTER_BYTES_MAX, refound),
-            ("epochs in the charter", charter.epochs().len(), CHARTER_EPOCHS_MAX, refound),
-            ("members", epoch.members.len(), MEMBERS_MAX, "remove members that have left with `vatra charter remove`"),
-            ("groups", epoch.groups.len(), GROUPS_MAX, "remove unused groups with `vatra charter group`"),
+            (
+                "bytes in the charter",
+                charter.encode().len(),
+                CHARTER_BYTES_MAX,
+                refound,
+            ),
+            (
+                "epochs in the charter",
+                charter.epochs().len(),
+                CHARTER_EPOCHS_MAX,
+                refound,
+            ),
+            (
+                "members",
+                epoch.members.len(),
+                MEMBERS_MAX,
+                "remove members that have left with `vatra charter remove`",
+            ),
+            (
+                "groups",
+                epoch.groups.len(),
+                GROUPS_MAX,
+                "remove unused groups with `vatra charter group`",
+            ),
             (
                 "revocations of this member outside an epoch",
                 own_revocations.count(),
                 OWN_REVOCATIONS_MAX,
                 "draft an epoch with `vatra charter new`, which includes them",
             ),
-            ("changes erased with this node's key", erased, erased_max, retention),
+            (
+                "changes erased with this node's key",
+                erased,
+                erased_max,
+                retention,
+            ),
             (
                 "pruned ranges of this member",
                 dropped.pruned.ranges().len(),
@@ -53,7 +94,12 @@ impl LimitUsage {
                 RANGES_MAX / 4,
                 "end old alerts that are still active",
             ),
-            ("logs in a bundle receipt", replica.logs.len(), vatra_bundle::RECEIPT_LOGS_MAX, retention),
+            (
+                "logs in a bundle receipt",
+                replica.logs.len(),
+                vatra_bundle::RECEIPT_LOGS_MAX,
+                retention,
+            ),
             (
                 "logs in a portable cursor",
                 cursor_logs,
@@ -61,13 +107,26 @@ impl LimitUsage {
                 "beyond the limit, a failover repeats events; `GET /api/v1/logs` shows which member has the most logs",
             ),
         ];
-        limits.map(|(what, used, limit, remedy)| LimitUsage { what, used, limit, remedy }).into()
+        limits
+            .map(|(what, used, limit, remedy)| LimitUsage {
+                what,
+                used,
+                limit,
+                remedy,
+            })
+            .into()
     }
 }
 
 pub(super) fn check(limits: &[LimitUsage], findings: &mut Findings) {
-    for LimitUsage { what, used, limit, remedy } in
-        limits.iter().filter(|usage| is_near(usage.used as u64, usage.limit as u64))
+    for LimitUsage {
+        what,
+        used,
+        limit,
+        remedy,
+    } in limits
+        .iter()
+        .filter(|usage| is_near(usage.used as u64, usage.limit as u64))
     {
         let message = format!("there are {used} {what}, and the limit is {limit}");
         findings.add(finding(IssueSeverity::Warning, "limit-near", message, *remedy).about(what));
@@ -81,7 +140,15 @@ mod tests {
     #[test]
     fn warning_starts_at_80_percent() {
         let mut findings = Findings::default();
-        check(&[79, 80].map(|used| LimitUsage { what: "groups", used, limit: 100, remedy: "" }), &mut findings);
+        check(
+            &[79, 80].map(|used| LimitUsage {
+                what: "groups",
+                used,
+                limit: 100,
+                remedy: "",
+            }),
+            &mut findings,
+        );
         let messages = Vec::from_iter(findings.0.iter().map(|found| found.message.as_str()));
         assert_eq!(messages, ["there are 80 groups, and the limit is 100"]);
     }

@@ -37,10 +37,17 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
 /// Reports a node that the current charter does not admit. A node that was disconnected before receiving the newer
 /// charter cannot detect this.
 fn check_admission(facts: &Facts, findings: &mut Findings) {
-    let Some(error) = &facts.not_admitted else { return };
-    let code = if matches!(error.reason, AdmitError::Revoked(_)) { "key-revoked" } else { "not-admitted" };
-    let message =
-        format!("{error}; peers reject its links, it cannot publish, and it will not start again once stopped");
+    let Some(error) = &facts.not_admitted else {
+        return;
+    };
+    let code = if matches!(error.reason, AdmitError::Revoked(_)) {
+        "key-revoked"
+    } else {
+        "not-admitted"
+    };
+    let message = format!(
+        "{error}; peers reject its links, it cannot publish, and it will not start again once stopped"
+    );
     findings.add(finding(Critical, code, message, error.remedy()));
 }
 
@@ -60,30 +67,55 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
         );
         findings.add(finding(Critical, "store-lost", message, remedy));
     } else if !store.exists {
-        let message =
-            format!("there is no store at {} because the node has never been started", facts.paths.store.display());
-        findings.add(finding(Note, "store-new", message, format!("start the node with `vatra node run --dir {dir}`")));
+        let message = format!(
+            "there is no store at {} because the node has never been started",
+            facts.paths.store.display()
+        );
+        findings.add(finding(
+            Note,
+            "store-new",
+            message,
+            format!("start the node with `vatra node run --dir {dir}`"),
+        ));
     }
     if let Some(reason) = store.read_only_reason {
-        let message = format!("the store is read-only: {reason}; reads, streams and relaying still work");
-        findings.add(finding(Critical, "store-read-only", message, reason.remedy()).since(store.read_only_since));
+        let message =
+            format!("the store is read-only: {reason}; reads, streams and relaying still work");
+        findings.add(
+            finding(Critical, "store-read-only", message, reason.remedy())
+                .since(store.read_only_since),
+        );
     }
     if store.corrupt_rows > 0 {
-        let message = format!("{} rows in the store are corrupt and are not being served", store.corrupt_rows);
+        let message = format!(
+            "{} rows in the store are corrupt and are not being served",
+            store.corrupt_rows
+        );
         let remedy = format!(
             "check the disk; corrupt entries are fetched again automatically from linked peers. If this finding \
                  persists, stop the node and run `vatra fsck --dir {dir}` to see what cannot be repaired"
         );
         findings.add(finding(Warning, "store-damaged", message, remedy));
     }
-    if let Some(free) = store.free_bytes.filter(|free| *free < FREE_BYTES_LOW && store.read_only_reason.is_none()) {
-        let severity = if free < FREE_BYTES_CRITICAL { Critical } else { Warning };
+    if let Some(free) = store
+        .free_bytes
+        .filter(|free| *free < FREE_BYTES_LOW && store.read_only_reason.is_none())
+    {
+        let severity = if free < FREE_BYTES_CRITICAL {
+            Critical
+        } else {
+            Warning
+        };
         let message = format!("the store's disk has only {} free", mib(free));
         let remedy = "free up disk space; the node cannot publish while the disk is full";
         findings.add(finding(severity, "disk-low", message, remedy));
     }
     for (path, bytes) in &store.old_copies {
-        let message = format!("an unused store of {} remains at {}", mib(*bytes), path.display());
+        let message = format!(
+            "an unused store of {} remains at {}",
+            mib(*bytes),
+            path.display()
+        );
         let remedy = "delete it once you have confirmed that the alerts that only this node had are back; erasures are not \
              applied to it";
         findings.add(finding(Note, "old-copy", message, remedy).about(path.display()));
@@ -94,7 +126,12 @@ fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
     if facts.store.has_erased_pages {
         let remedy = "wait a minute for compaction; if this finding persists, the disk has no space for a copy of the \
                  store, or the engine is not redb";
-        findings.add(finding(Note, "erased-bytes", "free pages in the store may still contain erased data", remedy));
+        findings.add(finding(
+            Note,
+            "erased-bytes",
+            "free pages in the store may still contain erased data",
+            remedy,
+        ));
     }
     let unreachable_members = Vec::from_iter(
         facts
@@ -103,8 +140,15 @@ fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
             .filter(|member| member.reachability == Reachability::Unreachable)
             .map(|member| member.member),
     );
-    let is_alone = !unreachable_members.is_empty() && unreachable_members.len() + 1 == facts.members.len();
-    if is_alone && facts.store.is_unconfirmed && facts.incarnations.last().is_some_and(|last| last.reason.is_some()) {
+    let is_alone =
+        !unreachable_members.is_empty() && unreachable_members.len() + 1 == facts.members.len();
+    if is_alone
+        && facts.store.is_unconfirmed
+        && facts
+            .incarnations
+            .last()
+            .is_some_and(|last| last.reason.is_some())
+    {
         let message = "the store may be an old copy and has not synchronised with any peer yet, so it may serve records that \
              have been erased";
         findings.add(finding(
@@ -114,10 +158,13 @@ fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
             "connect the node to any other member; erasures are applied on first contact",
         ));
     }
-    for member in unreachable_members
-        .iter()
-        .filter(|member| facts.store.waived.as_ref().is_some_and(|waived| !waived.contains(member)))
-    {
+    for member in unreachable_members.iter().filter(|member| {
+        facts
+            .store
+            .waived
+            .as_ref()
+            .is_some_and(|waived| !waived.contains(member))
+    }) {
         let remedy = format!(
             "no action needed; if the member is permanently gone, run `vatra charter retention DRAFT TIME \
                  --waive {member}`"
@@ -137,10 +184,13 @@ fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
 fn check_incarnations(facts: &Facts, findings: &mut Findings) {
     if let Some(reason) = &facts.next_incarnation {
         let message = format!("the next start will open a new incarnation: {reason}");
-        let remedy = "no action needed; entries of the previous incarnation will be fetched from peers";
+        let remedy =
+            "no action needed; entries of the previous incarnation will be fetched from peers";
         findings.add(finding(Note, "next-incarnation", message, remedy));
     }
-    let Some(incarnation) = facts.incarnations.last() else { return };
+    let Some(incarnation) = facts.incarnations.last() else {
+        return;
+    };
     if let Some(reason) = &incarnation.reason {
         let message = format!(
             "incarnation {} was opened: {reason}; earlier entries are kept, and missing ones are fetched from \
@@ -160,8 +210,7 @@ fn check_incarnations(facts: &Facts, findings: &mut Findings) {
         .count();
     if recent >= RECENT_INCARNATIONS_MAX {
         let message = format!("{recent} incarnations were opened in the last 24 hours");
-        let remedy =
-            "make sure that nothing is restoring old copies of the store, and that no other node uses this key";
+        let remedy = "make sure that nothing is restoring old copies of the store, and that no other node uses this key";
         findings.add(finding(Warning, "incarnations-many", message, remedy));
     }
 }
@@ -169,15 +218,25 @@ fn check_incarnations(facts: &Facts, findings: &mut Findings) {
 /// Detects another process that writes with this node's key, either in this node's log (causing a fork) or in its own
 /// incarnation.
 fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings: &mut Findings) {
-    let Some(start) = facts.running_since else { return };
+    let Some(start) = facts.running_since else {
+        return;
+    };
     // Without a fork, the new incarnation only means that peers had more entries than a restored store.
     let is_forked = facts.forks.iter().any(|fork| fork.node == facts.identity.0);
-    let is_revealed = incarnation.reason.as_ref().is_some_and(|reason| reason.starts_with(REVEALED));
-    let is_forked_now = is_revealed && is_forked && incarnation.opened.0 >= start.0 + STARTUP_GRACE_MS;
+    let is_revealed = incarnation
+        .reason
+        .as_ref()
+        .is_some_and(|reason| reason.starts_with(REVEALED));
+    let is_forked_now =
+        is_revealed && is_forked && incarnation.opened.0 >= start.0 + STARTUP_GRACE_MS;
     // A restored store receives entries of its earlier incarnations from peers. Those were written before this start,
     // although their timestamps may be ahead by up to the tolerated clock skew.
     let late = start.0 + STARTUP_GRACE_MS + CLOCK_SKEW_FLAG_MS;
-    let foreign = facts.foreign_incarnations.iter().filter(|(_, written)| written.0 >= late).max_by_key(|(_, at)| *at);
+    let foreign = facts
+        .foreign_incarnations
+        .iter()
+        .filter(|(_, written)| written.0 >= late)
+        .max_by_key(|(_, at)| *at);
     let (evidence, since) = match foreign {
         Some((incarnation, written)) => (
             format!(
@@ -186,9 +245,10 @@ fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings
             ),
             *written,
         ),
-        None if is_forked_now => {
-            ("it received entries signed with its key that it did not write".to_owned(), incarnation.opened)
-        }
+        None if is_forked_now => (
+            "it received entries signed with its key that it did not write".to_owned(),
+            incarnation.opened,
+        ),
         None => return,
     };
     let message = format!(
@@ -202,13 +262,22 @@ fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings
 
 /// Reports keys that two processes use at once, so that each displaces the other's links.
 fn check_shared_keys(facts: &Facts, findings: &mut Findings) {
-    for SharedKey { node, addresses: [one, other], since } in &facts.shared_keys {
+    for SharedKey {
+        node,
+        addresses: [one, other],
+        since,
+    } in &facts.shared_keys
+    {
         let owner = node.as_deref().unwrap_or("this node");
         let message = format!(
             "two processes are using the key of {owner}, at {one} and {other}; they keep displacing each \
                  other's links, which delays the alerts of both"
         );
-        let prefix = if node.is_some() { "ask its operator to " } else { "" };
+        let prefix = if node.is_some() {
+            "ask its operator to "
+        } else {
+            ""
+        };
         let remedy = format!(
             "{prefix}stop the process that is a copy (use `vatra node clone` to create a second node with its \
                  own key); if no copy was made, the key is stolen: revoke it with `vatra charter revoke`"
@@ -238,7 +307,10 @@ fn check_clock(facts: &Facts, findings: &mut Findings) {
 fn check_traffic(facts: &Facts, findings: &mut Findings) {
     let traffic = &facts.traffic;
     if traffic.panics > 0 {
-        let message = format!("the node has had {} internal errors (panics) since it started", traffic.panics);
+        let message = format!(
+            "the node has had {} internal errors (panics) since it started",
+            traffic.panics
+        );
         let remedy = "report this as a bug and attach the log; restart the node if anything has stopped working";
         findings.add(finding(Critical, "faults", message, remedy));
     }
@@ -284,7 +356,12 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
             "{} changes were written by a newer software version; they are stored and forwarded",
             traffic.newer
         );
-        findings.add(finding(Note, "newer-changes", message, "upgrade this node to see them in full"));
+        findings.add(finding(
+            Note,
+            "newer-changes",
+            message,
+            "upgrade this node to see them in full",
+        ));
     }
     let rejected: Vec<String> = traffic
         .rejected
@@ -293,7 +370,10 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
         .map(|(reason, count)| format!("{reason} {count}"))
         .collect();
     if !rejected.is_empty() {
-        let message = format!("data from peers has been rejected since the node started: {}", rejected.join(", "));
+        let message = format!(
+            "data from peers has been rejected since the node started: {}",
+            rejected.join(", ")
+        );
         let remedy = "search the node's log for `rejected` to see the peer and the reason";
         findings.add(finding(Note, "refusals", message, remedy));
     }
@@ -302,7 +382,9 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
 /// Reports an unusable or expiring API certificate. Without a valid certificate, browsers and remote clients cannot
 /// connect.
 fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
-    let Some(certificate) = &facts.api_certificate else { return };
+    let Some(certificate) = &facts.api_certificate else {
+        return;
+    };
     let file = certificate.file.display();
     if let Some(error) = &certificate.error {
         let (severity, impact) = match certificate.validity {
@@ -317,7 +399,9 @@ fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
             "fix the certificate file; the node reloads it automatically",
         ));
     }
-    let Some((begins, expires)) = certificate.validity else { return };
+    let Some((begins, expires)) = certificate.validity else {
+        return;
+    };
     let remaining_ms = expires.0.saturating_sub(facts.at.0);
     // For short-lived certificates, warn only in the last quarter of the validity period.
     if remaining_ms > CERTIFICATE_RENEWAL_MS.min(expires.0.saturating_sub(begins.0) / 4) {
@@ -326,30 +410,47 @@ fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
     let (severity, message) = if remaining_ms == 0 {
         (
             Critical,
-            format!("the API's TLS certificate {file} has expired; the console and remote clients cannot connect"),
+            format!(
+                "the API's TLS certificate {file} has expired; the console and remote clients cannot connect"
+            ),
         )
     } else {
-        (Warning, format!("the API's TLS certificate {file} expires in {}", format_minutes(remaining_ms / 60_000)))
+        (
+            Warning,
+            format!(
+                "the API's TLS certificate {file} expires in {}",
+                format_minutes(remaining_ms / 60_000)
+            ),
+        )
     };
     let remedy = "renew the certificate and replace the file; the node reloads it automatically";
-    findings.add(finding(severity, "api-certificate-expires", message, remedy));
+    findings.add(finding(
+        severity,
+        "api-certificate-expires",
+        message,
+        remedy,
+    ));
 }
 
 fn check_configuration(facts: &Facts, findings: &mut Findings) {
     for warning in &facts.warnings {
-        let remedy =
-            format!("fix node.toml, then verify it with `vatra node check --dir {}`", facts.paths.dir.display());
+        let remedy = format!(
+            "fix node.toml, then verify it with `vatra node check --dir {}`",
+            facts.paths.dir.display()
+        );
         findings.add(finding(Warning, "configuration", warning.clone(), remedy));
     }
     check_unapplied_changes(facts, findings);
     if facts.has_no_peers {
         let message = "no peers are configured, so the node does not connect to any other node";
-        let remedy = "set mesh.peers = \"charter\" in node.toml, or add peers with `vatra peer add`";
+        let remedy =
+            "set mesh.peers = \"charter\" in node.toml, or add peers with `vatra peer add`";
         findings.add(finding(Note, "no-peers", message, remedy));
     }
     let (current, configured) = facts.charter_epochs;
     if configured < current {
-        let message = format!("charter.vatra is at epoch {configured}, but the current epoch is {current}");
+        let message =
+            format!("charter.vatra is at epoch {configured}, but the current epoch is {current}");
         findings.add(finding(
             Note,
             "charter-file-old",
@@ -374,8 +475,9 @@ fn check_unapplied_changes(facts: &Facts, findings: &mut Findings) {
     let changes = match &facts.unapplied {
         Ok(changes) => changes,
         Err(error) => {
-            let message =
-                format!("the changed configuration is invalid, so the node is still using the previous one: {error}");
+            let message = format!(
+                "the changed configuration is invalid, so the node is still using the previous one: {error}"
+            );
             return findings.add(finding(
                 Note,
                 "configuration",
@@ -385,12 +487,21 @@ fn check_unapplied_changes(facts: &Facts, findings: &mut Findings) {
         }
     };
     let keys = |needs_restart: bool| {
-        let keys = changes.iter().filter(|change| change.needs_restart == needs_restart).map(|change| change.key);
+        let keys = changes
+            .iter()
+            .filter(|change| change.needs_restart == needs_restart)
+            .map(|change| change.key);
         keys.collect::<Vec<_>>().join(", ")
     };
     for (keys, remedy) in [
-        (keys(false), format!("apply them with `vatra node reload --dir {dir}`")),
-        (keys(true), "restart the node when convenient; these settings require a restart".to_owned()),
+        (
+            keys(false),
+            format!("apply them with `vatra node reload --dir {dir}`"),
+        ),
+        (
+            keys(true),
+            "restart the node when convenient; these settings require a restart".to_owned(),
+        ),
     ] {
         if !keys.is_empty() {
             let message = format!("configuration changes have not been applied yet: {keys}");

@@ -26,11 +26,29 @@ impl fmt::Debug for MeshCollector {
 type PerLane = (&'static str, &'static str, fn(&LaneCounters) -> u64);
 
 const PER_LANE: [PerLane; 5] = [
-    ("vatra_mesh_sent_bytes", "Bytes sent on links, including frame headers", |lane| lane.sent_bytes),
-    ("vatra_mesh_received_bytes", "Bytes received on links, including frame headers", |lane| lane.received_bytes),
-    ("vatra_mesh_sent_frames", "Frames sent on links", |lane| lane.sent_frames),
-    ("vatra_mesh_received_frames", "Frames received on links", |lane| lane.received_frames),
-    ("vatra_mesh_shed_frames", "Frames dropped because a link's send queue was full", |lane| lane.shed),
+    (
+        "vatra_mesh_sent_bytes",
+        "Bytes sent on links, including frame headers",
+        |lane| lane.sent_bytes,
+    ),
+    (
+        "vatra_mesh_received_bytes",
+        "Bytes received on links, including frame headers",
+        |lane| lane.received_bytes,
+    ),
+    ("vatra_mesh_sent_frames", "Frames sent on links", |lane| {
+        lane.sent_frames
+    }),
+    (
+        "vatra_mesh_received_frames",
+        "Frames received on links",
+        |lane| lane.received_frames,
+    ),
+    (
+        "vatra_mesh_shed_frames",
+        "Frames dropped because a link's send queue was full",
+        |lane| lane.shed,
+    ),
 ];
 
 impl Collector for MeshCollector {
@@ -45,12 +63,36 @@ impl Collector for MeshCollector {
         )?)?;
         let totals = self.0.totals();
         for (name, help, value) in [
-            ("vatra_mesh_links_up", "Links that have been established", totals.links_up),
-            ("vatra_mesh_links_down", "Links that have been closed or lost", totals.links_down),
-            ("vatra_mesh_dials", "Outgoing connection attempts", totals.dials),
-            ("vatra_mesh_dials_failed", "Outgoing connection attempts that failed", totals.dials_failed),
-            ("vatra_mesh_refused", "Connections that were rejected", totals.rejected),
-            ("vatra_mesh_rejected_packets", "UDP datagrams that belong to no connection", totals.packets_rejected),
+            (
+                "vatra_mesh_links_up",
+                "Links that have been established",
+                totals.links_up,
+            ),
+            (
+                "vatra_mesh_links_down",
+                "Links that have been closed or lost",
+                totals.links_down,
+            ),
+            (
+                "vatra_mesh_dials",
+                "Outgoing connection attempts",
+                totals.dials,
+            ),
+            (
+                "vatra_mesh_dials_failed",
+                "Outgoing connection attempts that failed",
+                totals.dials_failed,
+            ),
+            (
+                "vatra_mesh_refused",
+                "Connections that were rejected",
+                totals.rejected,
+            ),
+            (
+                "vatra_mesh_rejected_packets",
+                "UDP datagrams that belong to no connection",
+                totals.packets_rejected,
+            ),
             (
                 "vatra_mesh_rejected_handshakes",
                 "Incoming handshakes that failed or exceeded a limit",
@@ -58,7 +100,12 @@ impl Collector for MeshCollector {
             ),
         ] {
             let counter = ConstCounter::new(value);
-            counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;
+            counter.encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                counter.metric_type(),
+            )?)?;
         }
         for (name, help, value) in PER_LANE {
             let kind = ConstCounter::new(0_u64).metric_type();

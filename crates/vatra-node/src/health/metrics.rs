@@ -66,7 +66,11 @@ pub struct Metrics {
 }
 
 /// Creates a metric and registers it under `name`.
-fn register_metric<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
+fn register_metric<M: Metric + Clone + Default>(
+    registry: &mut Registry,
+    name: &str,
+    help: &str,
+) -> M {
     let metric = M::default();
     registry.register(name, help, metric.clone());
     metric
@@ -78,17 +82,29 @@ impl Metrics {
         let epoch = replica.trust().charter().current();
         self.quota.set(epoch.quota.member_bytes.cast_signed());
         self.quota_node.set(epoch.quota.node_bytes.cast_signed());
-        let mut members =
-            std::collections::BTreeMap::from_iter(epoch.members.iter().map(|member| (member.code, (0, 0))));
+        let mut members = std::collections::BTreeMap::from_iter(
+            epoch.members.iter().map(|member| (member.code, (0, 0))),
+        );
         for origin in replica.quota_usage() {
             let (total, largest) = members.entry(origin.member).or_default();
             *total += origin.bytes;
-            *largest = (*largest).max(replica.trust().node(&origin.node).map_or(0, |_| origin.bytes));
+            *largest = (*largest).max(
+                replica
+                    .trust()
+                    .node(&origin.node)
+                    .map_or(0, |_| origin.bytes),
+            );
         }
         for (member, (total, largest)) in members {
-            let label = Member { member: member.to_string() };
-            self.quota_used.get_or_create(&label).set(total.cast_signed());
-            self.quota_node_used.get_or_create(&label).set(largest.cast_signed());
+            let label = Member {
+                member: member.to_string(),
+            };
+            self.quota_used
+                .get_or_create(&label)
+                .set(total.cast_signed());
+            self.quota_node_used
+                .get_or_create(&label)
+                .set(largest.cast_signed());
         }
     }
 
@@ -98,7 +114,11 @@ impl Metrics {
         projector.register(registry);
         registry.register_collector(Box::new(process::ProcessCollector::new()));
         let commit_seconds = Histogram::new(exponential_buckets(0.000_1, 2.0, 16));
-        registry.register("vatra_commit_seconds", "Latency of durable commits", commit_seconds.clone());
+        registry.register(
+            "vatra_commit_seconds",
+            "Latency of durable commits",
+            commit_seconds.clone(),
+        );
         let metrics = Metrics {
             projector,
             commit_seconds,
@@ -112,8 +132,16 @@ impl Metrics {
                 "vatra_statements_rejected",
                 "Erasure and pruning statements that have no effect, by reason",
             ),
-            pushed: register_metric(registry, "vatra_entries_pushed", "Entries pushed to peers, counted once per peer"),
-            served: register_metric(registry, "vatra_entries_served", "Entries sent in response to catch-up requests"),
+            pushed: register_metric(
+                registry,
+                "vatra_entries_pushed",
+                "Entries pushed to peers, counted once per peer",
+            ),
+            served: register_metric(
+                registry,
+                "vatra_entries_served",
+                "Entries sent in response to catch-up requests",
+            ),
             shed: register_metric(
                 registry,
                 "vatra_pushes_shed",
@@ -124,25 +152,53 @@ impl Metrics {
                 "vatra_pushes_throttled",
                 "Pushed entries dropped because their origin exceeded its rate limit (delivered later by catch-up)",
             ),
-            slow_frames: register_metric(registry, "vatra_frames_slow", "Received frames that were slow to verify"),
-            stored: register_metric(registry, "vatra_entries_stored", "Entries written to the store"),
+            slow_frames: register_metric(
+                registry,
+                "vatra_frames_slow",
+                "Received frames that were slow to verify",
+            ),
+            stored: register_metric(
+                registry,
+                "vatra_entries_stored",
+                "Entries written to the store",
+            ),
             commits: register_metric(registry, "vatra_commits", "Successful durable commits"),
             commits_failed: register_metric(registry, "vatra_commits_failed", "Failed commits"),
-            queued: register_metric(registry, "vatra_driver_waiting", "Items queued for the driver thread"),
+            queued: register_metric(
+                registry,
+                "vatra_driver_waiting",
+                "Items queued for the driver thread",
+            ),
             rejected_logs: register_metric(
                 registry,
                 "vatra_logs_rejected",
                 "Number of peer logs that this node does not accept",
             ),
-            search_backlog: register_metric(registry, "vatra_search_backlog", "Changes that the search index lacks"),
-            quota_used: register_metric(registry, "vatra_quota_used_bytes", "Bytes that a member uses of its quota"),
+            search_backlog: register_metric(
+                registry,
+                "vatra_search_backlog",
+                "Changes that the search index lacks",
+            ),
+            quota_used: register_metric(
+                registry,
+                "vatra_quota_used_bytes",
+                "Bytes that a member uses of its quota",
+            ),
             quota_node_used: register_metric(
                 registry,
                 "vatra_quota_node_used_bytes",
                 "Bytes that a member's largest unrevoked node key uses of its share",
             ),
-            quota: register_metric(registry, "vatra_quota_bytes", "Storage quota of each member"),
-            quota_node: register_metric(registry, "vatra_quota_node_bytes", "Share of the quota for each node key"),
+            quota: register_metric(
+                registry,
+                "vatra_quota_bytes",
+                "Storage quota of each member",
+            ),
+            quota_node: register_metric(
+                registry,
+                "vatra_quota_node_bytes",
+                "Share of the quota for each node key",
+            ),
             writable: register_metric(
                 registry,
                 "vatra_store_writable",
@@ -159,15 +215,31 @@ impl Metrics {
                 "vatra_fork_checks_dropped",
                 "Conflicting entries that were not checked for a fork because too many checks were pending",
             ),
-            corrupt: register_metric(registry, "vatra_entries_damaged", "Corrupt entries found in the store"),
-            repaired: register_metric(registry, "vatra_entries_repaired", "Corrupt entries that were repaired"),
+            corrupt: register_metric(
+                registry,
+                "vatra_entries_damaged",
+                "Corrupt entries found in the store",
+            ),
+            repaired: register_metric(
+                registry,
+                "vatra_entries_repaired",
+                "Corrupt entries that were repaired",
+            ),
             reemitted: register_metric(
                 registry,
                 "vatra_events_reemitted",
                 "Events re-emitted after an entry was repaired",
             ),
-            bundles_exported: register_metric(registry, "vatra_bundles_exported", "Bundles exported"),
-            bundles_imported: register_metric(registry, "vatra_bundles_imported", "Bundles imported"),
+            bundles_exported: register_metric(
+                registry,
+                "vatra_bundles_exported",
+                "Bundles exported",
+            ),
+            bundles_imported: register_metric(
+                registry,
+                "vatra_bundles_imported",
+                "Bundles imported",
+            ),
             bundles_rejected: register_metric(
                 registry,
                 "vatra_bundles_refused",
@@ -191,19 +263,31 @@ impl Metrics {
             self.rejects.get_or_create(&Reason { reason }).inc_by(0);
         }
         for reason in InvalidStatement::ALL {
-            self.invalid_statements.get_or_create(&Reason { reason: reason.name() }).inc_by(0);
+            self.invalid_statements
+                .get_or_create(&Reason {
+                    reason: reason.name(),
+                })
+                .inc_by(0);
         }
         self.count_bundle_entries(0, 0, 0);
     }
 
     /// Counts one invalid statement under its reason.
     pub(crate) fn count_invalid_statement(&self, reason: InvalidStatement) {
-        self.invalid_statements.get_or_create(&Reason { reason: reason.name() }).inc();
+        self.invalid_statements
+            .get_or_create(&Reason {
+                reason: reason.name(),
+            })
+            .inc();
     }
 
     /// Returns the number of invalid statements so far for each reason that has occurred.
     pub(crate) fn invalid_statement_counts(&self) -> Vec<(&'static str, u64)> {
-        let count = |reason| self.invalid_statements.get(&Reason { reason }).map_or(0, |count| count.get());
+        let count = |reason| {
+            self.invalid_statements
+                .get(&Reason { reason })
+                .map_or(0, |count| count.get())
+        };
         let counts = InvalidStatement::ALL.map(|reason| (reason.name(), count(reason.name())));
         counts.into_iter().filter(|(_, count)| *count > 0).collect()
     }
@@ -211,21 +295,32 @@ impl Metrics {
     /// Counts the entries of an imported bundle by outcome.
     pub(crate) fn count_bundle_entries(&self, new: u64, duplicates: u64, rejected: u64) {
         for (outcome, count) in [("new", new), ("held", duplicates), ("refused", rejected)] {
-            self.bundle_entries.get_or_create(&Outcome { outcome }).inc_by(count);
+            self.bundle_entries
+                .get_or_create(&Outcome { outcome })
+                .inc_by(count);
         }
     }
 
     /// Counts one rejection under its reason.
     pub(crate) fn count_rejection(&self, reject: &Reject) {
         let reason = reject_reason(reject);
-        debug_assert!(REJECT_REASONS.contains(&reason), "{reason} is missing from REJECT_REASONS");
+        debug_assert!(
+            REJECT_REASONS.contains(&reason),
+            "{reason} is missing from REJECT_REASONS"
+        );
         self.rejects.get_or_create(&Reason { reason }).inc();
     }
 
     /// Returns the number of rejections so far for each reason.
     pub(crate) fn rejection_counts(&self) -> Vec<(&'static str, u64)> {
-        let count = |reason| self.rejects.get(&Reason { reason }).map_or(0, |count| count.get());
-        REJECT_REASONS.map(|reason| (reason, count(reason))).to_vec()
+        let count = |reason| {
+            self.rejects
+                .get(&Reason { reason })
+                .map_or(0, |count| count.get())
+        };
+        REJECT_REASONS
+            .map(|reason| (reason, count(reason)))
+            .to_vec()
     }
 }
 
@@ -286,7 +381,8 @@ mod tests {
         let metrics = Metrics::register(&mut registry);
         metrics.count_rejection(&Reject::OtherFederation);
         let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &registry).expect("writing to a string succeeds");
+        prometheus_client::encoding::text::encode(&mut text, &registry)
+            .expect("writing to a string succeeds");
         for line in [
             r#"vatra_rejects_total{reason="other_federation"} 1"#,
             r#"vatra_rejects_total{reason="full"} 0"#,
@@ -295,7 +391,11 @@ mod tests {
         ] {
             assert!(text.lines().any(|found| found == line), "{line} in {text}");
         }
-        let counted: Vec<_> = metrics.rejection_counts().into_iter().filter(|(_, count)| *count > 0).collect();
+        let counted: Vec<_> = metrics
+            .rejection_counts()
+            .into_iter()
+            .filter(|(_, count)| *count > 0)
+            .collect();
         assert_eq!(counted, [("other_federation", 1)]);
     }
 
@@ -306,19 +406,45 @@ mod tests {
         let metrics = Metrics::register(&mut registry);
         // Series with a member label only exist once a value has been set.
         for family in [&metrics.quota_used, &metrics.quota_node_used] {
-            family.get_or_create(&Member { member: "UA".into() }).set(0);
+            family
+                .get_or_create(&Member {
+                    member: "UA".into(),
+                })
+                .set(0);
         }
-        metrics.projector.set_quarantine_counts([("UA".parse().expect("member code is valid"), 1)].into());
+        metrics
+            .projector
+            .set_quarantine_counts([("UA".parse().expect("member code is valid"), 1)].into());
         let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &registry).expect("writing to a string succeeds");
+        prometheus_client::encoding::text::encode(&mut text, &registry)
+            .expect("writing to a string succeeds");
         let rows = manual.lines().filter(|line| line.starts_with("| `vatra_"));
-        let names = rows.flat_map(|row| row.split('|').nth(1).unwrap_or_default().split('`').skip(1).step_by(2));
-        let ours: Vec<&str> =
-            names.filter(|name| EXCLUDED_PREFIXES.iter().all(|other| !name.starts_with(other))).collect();
+        let names = rows.flat_map(|row| {
+            row.split('|')
+                .nth(1)
+                .unwrap_or_default()
+                .split('`')
+                .skip(1)
+                .step_by(2)
+        });
+        let ours: Vec<&str> = names
+            .filter(|name| {
+                EXCLUDED_PREFIXES
+                    .iter()
+                    .all(|other| !name.starts_with(other))
+            })
+            .collect();
         assert!(ours.len() > 20, "{ours:?}");
         for name in ours {
-            let name = name.split('{').next().unwrap_or_default().trim_end_matches("_total");
-            assert!(text.contains(&format!("# TYPE {name} ")), "{name} is documented but not registered");
+            let name = name
+                .split('{')
+                .next()
+                .unwrap_or_default()
+                .trim_end_matches("_total");
+            assert!(
+                text.contains(&format!("# TYPE {name} ")),
+                "{name} is documented but not registered"
+            );
         }
     }
 }

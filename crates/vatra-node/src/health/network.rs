@@ -26,27 +26,57 @@ impl NetworkFacts {
         config: &NodeConfig,
         now: WallMs,
     ) -> NetworkFacts {
-        let tls = config.mesh.fallback.as_ref().and_then(|fallback| fallback.tls.as_ref()).map(|tls| &tls.certificate);
-        let has_expired = tls.and_then(|tls| tls.validity()).is_some_and(|(_, until)| until < now);
-        let tls_error = tls.and_then(|tls| tls.error()).or(has_expired.then(|| "it has expired".to_owned()));
-        let tls_error = tls_error.map(|error| format!("the certificate of [mesh.tls] cannot be used: {error}"));
-        NetworkFacts { links, listener_errors: tcp_error.map(str::to_owned).into_iter().chain(tls_error).collect() }
+        let tls = config
+            .mesh
+            .fallback
+            .as_ref()
+            .and_then(|fallback| fallback.tls.as_ref())
+            .map(|tls| &tls.certificate);
+        let has_expired = tls
+            .and_then(|tls| tls.validity())
+            .is_some_and(|(_, until)| until < now);
+        let tls_error = tls
+            .and_then(|tls| tls.error())
+            .or(has_expired.then(|| "it has expired".to_owned()));
+        let tls_error =
+            tls_error.map(|error| format!("the certificate of [mesh.tls] cannot be used: {error}"));
+        NetworkFacts {
+            links,
+            listener_errors: tcp_error
+                .map(str::to_owned)
+                .into_iter()
+                .chain(tls_error)
+                .collect(),
+        }
     }
 }
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     check_isolation(facts, findings);
-    for link in facts.network.links.iter().filter(|link| link.transport.is_some_and(|used| used != LinkTransport::Quic))
-    {
-        let name = format!("{}/{}", link.member, link.name.as_deref().unwrap_or_default());
-        let cause = link.route_failure.as_ref().map_or_else(String::new, |failure| format!(" ({failure})"));
+    for link in facts.network.links.iter().filter(|link| {
+        link.transport
+            .is_some_and(|used| used != LinkTransport::Quic)
+    }) {
+        let name = format!(
+            "{}/{}",
+            link.member,
+            link.name.as_deref().unwrap_or_default()
+        );
+        let cause = link
+            .route_failure
+            .as_ref()
+            .map_or_else(String::new, |failure| format!(" ({failure})"));
         let message = format!("the link to {name} uses the TCP fallback instead of QUIC{cause}");
-        let remedy =
-            "allow UDP to the mesh port in both directions if possible; the link returns to QUIC automatically";
-        findings.add(finding(Note, "link-fallback", message, remedy).about(name).since(link.since));
+        let remedy = "allow UDP to the mesh port in both directions if possible; the link returns to QUIC automatically";
+        findings.add(
+            finding(Note, "link-fallback", message, remedy)
+                .about(name)
+                .since(link.since),
+        );
     }
     for error in &facts.network.listener_errors {
-        let message = format!("{error}; peers that cannot use QUIC may be unable to reach this node");
+        let message =
+            format!("{error}; peers that cannot use QUIC may be unable to reach this node");
         let remedy = "renew the certificate, or free the port and restart the node; to use only QUIC, set \
              `mesh.fallback = false`";
         findings.add(finding(Warning, "mesh-listener", message, remedy));
@@ -55,15 +85,30 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
 
 /// Reports a node that reaches no other member, unless a drill is partly the cause.
 fn check_isolation(facts: &Facts, findings: &mut Findings) {
-    let others = || facts.members.iter().filter(|member| member.reachability != Reachability::Own);
-    if !others().all(|member| member.reachability == Reachability::Unreachable && !facts.cuts_off(member)) {
+    let others = || {
+        facts
+            .members
+            .iter()
+            .filter(|member| member.reachability != Reachability::Own)
+    };
+    if !others()
+        .all(|member| member.reachability == Reachability::Unreachable && !facts.cuts_off(member))
+    {
         return;
     }
-    let since = others().filter_map(|member| member.since.or(facts.running_since)).max();
+    let since = others()
+        .filter_map(|member| member.since.or(facts.running_since))
+        .max();
     if since.is_some_and(|since| facts.at.0.saturating_sub(since.0) >= ISOLATED_AFTER_MS) {
-        let message = "this node cannot reach any other member; its alerts stay local, and it receives none";
+        let message =
+            "this node cannot reach any other member; its alerts stay local, and it receives none";
         // A peer's drill changes only the remedy, so that no other node can silence this finding.
-        let remedy = if others().all(|member| member.reason.as_ref().is_some_and(|reason| reason.contains("drill"))) {
+        let remedy = if others().all(|member| {
+            member
+                .reason
+                .as_ref()
+                .is_some_and(|reason| reason.contains("drill"))
+        }) {
             "pass on urgent alerts by telephone; the other members report a link drill, so ask them when it ends"
         } else {
             "pass on urgent alerts by telephone; check this host's uplink, firewall and DNS, using the errors in the \

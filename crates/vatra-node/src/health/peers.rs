@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
-use vatra_api_types::{Finding, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability};
+use vatra_api_types::{
+    Finding, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability,
+};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_model::{LogId, MemberCode};
@@ -26,9 +28,19 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     check_charters(facts, findings);
     for cut in &facts.cuts {
         let members: Vec<String> = cut.members.iter().map(ToString::to_string).collect();
-        let members = if members.is_empty() { "all members".to_owned() } else { members.join(", ") };
-        let message = format!("a drill started by {} has cut this node off from {members}: {}", cut.by, cut.reason);
-        let remedy = format!("wait for the drill to end, or run `vatra link heal --dir {}`", facts.paths.dir.display());
+        let members = if members.is_empty() {
+            "all members".to_owned()
+        } else {
+            members.join(", ")
+        };
+        let message = format!(
+            "a drill started by {} has cut this node off from {members}: {}",
+            cut.by, cut.reason
+        );
+        let remedy = format!(
+            "wait for the drill to end, or run `vatra link heal --dir {}`",
+            facts.paths.dir.display()
+        );
         findings.add(finding(Note, "drill", message, remedy).since(Some(cut.since)));
     }
 }
@@ -59,7 +71,11 @@ fn check_charters(facts: &Facts, findings: &mut Findings) {
 /// already have acted on them.
 fn check_revoked_entries(facts: &Facts, findings: &mut Findings) {
     for revoked in &facts.revoked {
-        let at_least = if revoked.is_truncated { "at least " } else { "" };
+        let at_least = if revoked.is_truncated {
+            "at least "
+        } else {
+            ""
+        };
         let unreadable = match revoked.unreadable {
             0 => String::new(),
             count => format!(" ({count} more cannot be read)"),
@@ -83,14 +99,22 @@ fn check_revoked_entries(facts: &Facts, findings: &mut Findings) {
             revoked.member
         );
         let records = revoked.records.clone();
-        findings.add(Finding { records, ..finding(Note, "revoked-entries", message, remedy).about(revoked.log) });
+        findings.add(Finding {
+            records,
+            ..finding(Note, "revoked-entries", message, remedy).about(revoked.log)
+        });
     }
 }
 
 /// Describes the records that entries of a revoked key affected, listing the first few by ID.
 fn describe_affected_records(revoked: &RevokedEntries) -> String {
     let count = revoked.records.len();
-    let named: Vec<String> = revoked.records.iter().take(LISTED_RECORDS_MAX).map(ToString::to_string).collect();
+    let named: Vec<String> = revoked
+        .records
+        .iter()
+        .take(LISTED_RECORDS_MAX)
+        .map(ToString::to_string)
+        .collect();
     match count - named.len() {
         0 if count == 0 => "they affected no readable record".to_owned(),
         0 => format!("they affected these records: {}", named.join(", ")),
@@ -111,7 +135,8 @@ fn check_members(facts: &Facts, findings: &mut Findings) {
         match member.reachability {
             // The startup grace period applies only to members that have not been seen yet. Losing contact is reported
             // immediately.
-            Reachability::Unreachable if (in_grace_period && member.since.is_none()) || facts.cuts_off(member) => {}
+            Reachability::Unreachable
+                if (in_grace_period && member.since.is_none()) || facts.cuts_off(member) => {}
             Reachability::Unreachable => report_unreachable_member(member, findings),
             Reachability::Own | Reachability::Linked | Reachability::Relayed => {
                 for node in &member.nodes {
@@ -129,8 +154,7 @@ fn check_members(facts: &Facts, findings: &mut Findings) {
                 "{} entries from {} have not reached this node, some for {} s; {eta}",
                 behind.entries, member.member, behind.seconds
             );
-            let remedy =
-                "check the links with `vatra status`; the node keeps requesting missing entries until they arrive";
+            let remedy = "check the links with `vatra status`; the node keeps requesting missing entries until they arrive";
             findings.add(finding(Warning, "behind", message, remedy).about(member.member));
         }
     }
@@ -141,7 +165,10 @@ const REJECTED_BY_PEER: &str = "it rejected this node";
 
 fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
     let code = member.member;
-    let reason = member.reason.as_ref().map_or_else(String::new, |reason| format!(" (last error: {reason})"));
+    let reason = member
+        .reason
+        .as_ref()
+        .map_or_else(String::new, |reason| format!(" (last error: {reason})"));
     let (message, remedy) = if member.nodes.is_empty() {
         (
             format!("no node of {code} has been seen since this node started{reason}"),
@@ -151,10 +178,20 @@ fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
             ),
         )
     } else {
-        let state = if member.since.is_some() { "is unreachable" } else { "has not been seen since this node started" };
+        let state = if member.since.is_some() {
+            "is unreachable"
+        } else {
+            "has not been seen since this node started"
+        };
         (
-            format!("{code} {state}{reason}; alerts are not being exchanged with it in either direction"),
-            if member.reason.as_ref().is_some_and(|text| text.contains(REJECTED_BY_PEER)) {
+            format!(
+                "{code} {state}{reason}; alerts are not being exchanged with it in either direction"
+            ),
+            if member
+                .reason
+                .as_ref()
+                .is_some_and(|text| text.contains(REJECTED_BY_PEER))
+            {
                 "its charter differs from this node's or does not admit this node; get charter.vatra from a \
                      member and import it with `vatra join accept`, which reports the details"
                     .to_owned()
@@ -166,27 +203,56 @@ fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
             },
         )
     };
-    findings.add(finding(Warning, "member-unreachable", message, remedy).about(code).since(member.since));
+    findings.add(
+        finding(Warning, "member-unreachable", message, remedy)
+            .about(code)
+            .since(member.since),
+    );
 }
 
-fn check_node(facts: &Facts, member: &MemberStatus, node: &NodeStatus, in_grace_period: bool, findings: &mut Findings) {
+fn check_node(
+    facts: &Facts,
+    member: &MemberStatus,
+    node: &NodeStatus,
+    in_grace_period: bool,
+    findings: &mut Findings,
+) {
     let name = format!("{}/{}", member.member, node.name);
     if node.writable == Some(false) {
         let message = format!("{name} reports that its store is read-only");
         findings.add(
-            finding(Note, "peer-read-only", message, format!("notify {} if it is not already aware", member.member))
-                .about(&name),
+            finding(
+                Note,
+                "peer-read-only",
+                message,
+                format!("notify {} if it is not already aware", member.member),
+            )
+            .about(&name),
         );
     }
     let is_peer = facts.peers.contains(&node.node);
-    let is_down = matches!(node.reachability, Reachability::Relayed | Reachability::Unreachable);
+    let is_down = matches!(
+        node.reachability,
+        Reachability::Relayed | Reachability::Unreachable
+    );
     if is_peer && is_down && !in_grace_period && !facts.cuts_off(member) {
-        let reason = node.reason.as_ref().map_or_else(String::new, |reason| format!(" (last error: {reason})"));
-        let certificate = |key| facts.received_certificates.iter().find(|certificate| certificate.key == key);
+        let reason = node
+            .reason
+            .as_ref()
+            .map_or_else(String::new, |reason| format!(" (last error: {reason})"));
+        let certificate = |key| {
+            facts
+                .received_certificates
+                .iter()
+                .find(|certificate| certificate.key == key)
+        };
         let (own, other) = (facts.certificates.first(), certificate(node.node));
         let (severity, effect) = if node.reachability == Reachability::Unreachable {
             (Warning, "it is not reachable through other nodes either")
-        } else if own.zip(other).is_some_and(|(own, other)| is_sibling(own, other)) {
+        } else if own
+            .zip(other)
+            .is_some_and(|(own, other)| is_sibling(own, other))
+        {
             (
                 Warning,
                 "other nodes are relaying its entries, but the nodes of a site need direct links to agree on claims",
@@ -197,20 +263,32 @@ fn check_node(facts: &Facts, member: &MemberStatus, node: &NodeStatus, in_grace_
         let message = format!("the link to {name} is down{reason}; {effect}");
         let remedy = "check that the node is running and that its mesh port is open for UDP and TCP; this node reconnects \
              automatically";
-        findings.add(finding(severity, "link-down", message, remedy).about(&name).since(node.since));
+        findings.add(
+            finding(severity, "link-down", message, remedy)
+                .about(&name)
+                .since(node.since),
+        );
     }
 }
 
 fn check_forks(facts: &Facts, findings: &mut Findings) {
     for fork in &facts.forks {
         let is_own = fork.node == facts.identity.0;
-        let owner = if is_own { "this node's".to_owned() } else { format!("{}/{}'s", fork.member, fork.name) };
+        let owner = if is_own {
+            "this node's".to_owned()
+        } else {
+            format!("{}/{}'s", fork.member, fork.name)
+        };
         let message = format!(
             "{owner} log {} is forked: it has two different entries with sequence number {}; both branches are \
                  kept and marked as forked, so no data is lost",
             fork.log, fork.seq
         );
-        let suffix = if fork.settled { "; the node has since moved to a new log" } else { "" };
+        let suffix = if fork.settled {
+            "; the node has since moved to a new log"
+        } else {
+            ""
+        };
         let remedy = match (is_own, fork.settled) {
             (true, true) => {
                 "find out whether a second node uses this key or an old copy of the store was restored; review \
@@ -224,24 +302,39 @@ fn check_forks(facts: &Facts, findings: &mut Findings) {
                 fork.member
             ),
         };
-        let severity = if fork.settled && !is_own { Note } else { Warning };
+        let severity = if fork.settled && !is_own {
+            Note
+        } else {
+            Warning
+        };
         let successor = incarnation_after_fork(facts, fork).filter(|_| is_own && fork.settled);
-        let is_old =
-            successor.is_some_and(|incarnation| facts.at.0.saturating_sub(incarnation.opened.0) > FORK_FRESH_MS);
+        let is_old = successor.is_some_and(|incarnation| {
+            facts.at.0.saturating_sub(incarnation.opened.0) > FORK_FRESH_MS
+        });
         let severity = if is_old { Note } else { severity };
         // If the log was abandoned for another reason, the fork may have been detected later, at an unknown time.
         let is_caused_by_fork = |incarnation: &&IncarnationInfo| {
-            incarnation.reason.as_ref().is_some_and(|reason| reason.starts_with(REVEALED))
+            incarnation
+                .reason
+                .as_ref()
+                .is_some_and(|reason| reason.starts_with(REVEALED))
         };
-        let since = successor.filter(is_caused_by_fork).map(|incarnation| incarnation.opened);
-        findings.add(finding(severity, "fork", format!("{message}{suffix}"), remedy).about(fork.log).since(since));
+        let since = successor
+            .filter(is_caused_by_fork)
+            .map(|incarnation| incarnation.opened);
+        findings.add(
+            finding(severity, "fork", format!("{message}{suffix}"), remedy)
+                .about(fork.log)
+                .since(since),
+        );
     }
 }
 
 /// Returns the incarnation that followed the one containing this node's forked log, or the latest incarnation if there
 /// is no such record.
 fn incarnation_after_fork<'f>(facts: &'f Facts, fork: &ForkStatus) -> Option<&'f IncarnationInfo> {
-    let log = |incarnation: &IncarnationInfo| LogId::derive(fork.member, &fork.node, incarnation.number);
+    let log =
+        |incarnation: &IncarnationInfo| LogId::derive(fork.member, &fork.node, incarnation.number);
     let after = facts
         .incarnations
         .iter()
@@ -256,7 +349,10 @@ const FORK_FRESH_MS: u64 = 7 * 24 * 3_600_000;
 fn check_quarantine(facts: &Facts, findings: &mut Findings) {
     let faults = facts.quarantine.iter().filter(|change| change.is_fault);
     if let Some(last) = faults.clone().map(|change| change.at).max() {
-        let members: BTreeSet<String> = faults.clone().map(|change| change.member.to_string()).collect();
+        let members: BTreeSet<String> = faults
+            .clone()
+            .map(|change| change.member.to_string())
+            .collect();
         let members: Vec<String> = members.into_iter().collect();
         let message = format!(
             "{} changes or entries from {} are quarantined because this version crashes on them; they are \
@@ -264,12 +360,19 @@ fn check_quarantine(facts: &Facts, findings: &mut Findings) {
             faults.count(),
             members.join(", ")
         );
-        let remedy = "report this as a bug and attach the log; they are retried after the next upgrade";
+        let remedy =
+            "report this as a bug and attach the log; they are retried after the next upgrade";
         findings.add(finding(Critical, "held-back", message, remedy).since(Some(last)));
     }
     let mut by_member: BTreeMap<MemberCode, Vec<&QuarantineStatus>> = BTreeMap::new();
-    let is_fresh = |change: &&QuarantineStatus| facts.at.0.saturating_sub(change.at.0) < QUARANTINE_FRESH_MS;
-    for change in facts.quarantine.iter().filter(|change| !change.is_fault).filter(is_fresh) {
+    let is_fresh =
+        |change: &&QuarantineStatus| facts.at.0.saturating_sub(change.at.0) < QUARANTINE_FRESH_MS;
+    for change in facts
+        .quarantine
+        .iter()
+        .filter(|change| !change.is_fault)
+        .filter(is_fresh)
+    {
         by_member.entry(change.member).or_default().push(change);
     }
     for (member, changes) in by_member {
@@ -277,14 +380,24 @@ fn check_quarantine(facts: &Facts, findings: &mut Findings) {
         let reasons: Vec<&str> = reasons.into_iter().collect();
         let last = changes.iter().map(|change| change.at).max();
         // Only the member that wrote the changes can fix the cause.
-        let severity = if member == facts.identity.2 { Warning } else { Note };
+        let severity = if member == facts.identity.2 {
+            Warning
+        } else {
+            Note
+        };
         let message = format!(
             "{} recent changes from {member} are quarantined and have no effect on any node: {}",
             changes.len(),
             reasons.join(", ")
         );
-        let remedy = format!("ask {member} which software or user made them; other changes are not affected");
-        findings.add(finding(severity, "quarantined", message, remedy).about(member).since(last));
+        let remedy = format!(
+            "ask {member} which software or user made them; other changes are not affected"
+        );
+        findings.add(
+            finding(severity, "quarantined", message, remedy)
+                .about(member)
+                .since(last),
+        );
     }
 }
 
@@ -296,14 +409,28 @@ fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
         .members
         .iter()
         .flat_map(|member| member.nodes.iter().map(move |node| (member, node)))
-        .filter_map(|(member, node)| Some((format!("{}/{}", member.member, node.name), node.clock_ahead_ms?)))
+        .filter_map(|(member, node)| {
+            Some((
+                format!("{}/{}", member.member, node.name),
+                node.clock_ahead_ms?,
+            ))
+        })
         .collect();
     let flagged = |ahead: i64| ahead.unsigned_abs() > CLOCK_SKEW_FLAG_MS;
-    let ahead = skews.iter().filter(|(_, ahead)| flagged(*ahead) && *ahead > 0).count();
-    let behind = skews.iter().filter(|(_, ahead)| flagged(*ahead) && *ahead < 0).count();
+    let ahead = skews
+        .iter()
+        .filter(|(_, ahead)| flagged(*ahead) && *ahead > 0)
+        .count();
+    let behind = skews
+        .iter()
+        .filter(|(_, ahead)| flagged(*ahead) && *ahead < 0)
+        .count();
     if skews.len() >= 2 && (ahead == skews.len() || behind == skews.len()) {
         // Every peer is skewed in the same direction, so the local clock is probably the wrong one.
-        let typical = skews.iter().map(|(_, ahead)| *ahead / 1000).min_by_key(|seconds| seconds.unsigned_abs());
+        let typical = skews
+            .iter()
+            .map(|(_, ahead)| *ahead / 1000)
+            .min_by_key(|seconds| seconds.unsigned_abs());
         let direction = if ahead > 0 { "behind" } else { "ahead of" };
         let seconds = typical.unwrap_or(0).unsigned_abs();
         let message = format!(
@@ -320,7 +447,10 @@ fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
     }
     for (name, ahead) in skews.into_iter().filter(|(_, ahead)| flagged(*ahead)) {
         let direction = if ahead > 0 { "ahead of" } else { "behind" };
-        let message = format!("the clock of {name} is {} s {direction} this node's", ahead.unsigned_abs() / 1000);
+        let message = format!(
+            "the clock of {name} is {} s {direction} this node's",
+            ahead.unsigned_abs() / 1000
+        );
         let remedy = "check NTP on both nodes; entries are still accepted";
         findings.add(finding(Warning, "peer-clock", message, remedy).about(name));
     }
@@ -334,17 +464,27 @@ fn check_certificates(facts: &Facts, findings: &mut Findings) {
         let is_own = certificate.key == facts.identity.0;
         if certificate.not_before > facts.at {
             let ahead = (certificate.not_before.0 - facts.at.0) / 1000;
-            let message =
-                format!("the certificate of {name} only becomes valid in {ahead} s according to this node's clock");
+            let message = format!(
+                "the certificate of {name} only becomes valid in {ahead} s according to this node's clock"
+            );
             let remedy = "check this node's clock; the certificate is still accepted";
             findings.add(finding(Warning, "certificate-early", message, remedy).about(&name));
         }
-        let newer =
-            facts.received_certificates.iter().filter(|other| replaces(other, certificate)).max_by_key(|c| c.serial);
+        let newer = facts
+            .received_certificates
+            .iter()
+            .filter(|other| replaces(other, certificate))
+            .max_by_key(|c| c.serial);
         let Some(newer) = newer else { continue };
         let has_new_key = newer.key != certificate.key;
-        let key = if has_new_key { "a different key" } else { "the same key" };
-        let message = format!("{name} is using a newer certificate with {key}, which supersedes the one in node.toml");
+        let key = if has_new_key {
+            "a different key"
+        } else {
+            "the same key"
+        };
+        let message = format!(
+            "{name} is using a newer certificate with {key}, which supersedes the one in node.toml"
+        );
         let remedy = match (is_own, has_new_key) {
             (true, true) => {
                 "two nodes have this name; recreate one of them under a different name with `vatra node init`"
@@ -364,6 +504,7 @@ fn check_certificates(facts: &Facts, findings: &mut Findings) {
 }
 
 fn replaces(newer: &NodeCertificate, older: &NodeCertificate) -> bool {
-    let same_node = newer.key == older.key || (newer.member == older.member && newer.node == older.node);
+    let same_node =
+        newer.key == older.key || (newer.member == older.member && newer.node == older.node);
     same_node && newer.serial > older.serial
 }

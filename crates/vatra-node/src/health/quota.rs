@@ -28,28 +28,64 @@ pub(super) fn check(facts: &QuotaFacts, me: MemberCode, findings: &mut Findings)
         let (total, is_blocked) = members.entry(origin.member).or_default();
         (*total, *is_blocked) = (*total + origin.bytes, *is_blocked || origin.is_blocked);
         if let Some(name) = name {
-            report(name, origin.bytes, facts.quota.node_bytes, origin.member == me, origin.is_blocked, findings);
+            report(
+                name,
+                origin.bytes,
+                facts.quota.node_bytes,
+                origin.member == me,
+                origin.is_blocked,
+                findings,
+            );
         }
     }
     for (member, (used, is_blocked)) in members {
-        report(member.as_str(), used, facts.quota.member_bytes, member == me, is_blocked, findings);
+        report(
+            member.as_str(),
+            used,
+            facts.quota.member_bytes,
+            member == me,
+            is_blocked,
+            findings,
+        );
     }
 }
 
-fn report(subject: &str, used: u64, limit: u64, is_own: bool, is_blocked: bool, findings: &mut Findings) {
+fn report(
+    subject: &str,
+    used: u64,
+    limit: u64,
+    is_own: bool,
+    is_blocked: bool,
+    findings: &mut Findings,
+) {
     if !is_near(used, limit) {
         return;
     }
-    let usage = format!("{subject} uses {} of its storage quota of {}", format_bytes(used), format_bytes(limit));
+    let usage = format!(
+        "{subject} uses {} of its storage quota of {}",
+        format_bytes(used),
+        format_bytes(limit)
+    );
     let remedy = "raise the quota with `vatra charter quota`, or set a retention period with `vatra charter retention`; \
          if a stolen key wrote the entries, void them with `vatra node revoke --keep LOG:SEQ`";
     let found = if used < limit {
-        finding(IssueSeverity::Warning, "quota-low", format!("{usage} ({} %)", used * 100 / limit), remedy)
+        finding(
+            IssueSeverity::Warning,
+            "quota-low",
+            format!("{usage} ({} %)", used * 100 / limit),
+            remedy,
+        )
     } else if is_blocked {
-        let message = format!("{usage}, so this node rejects its entries; flash entries use a bounded reserve");
+        let message = format!(
+            "{usage}, so this node rejects its entries; flash entries use a bounded reserve"
+        );
         finding(IssueSeverity::Critical, "quota-reached", message, remedy)
     } else {
-        let severity = if is_own { IssueSeverity::Critical } else { IssueSeverity::Warning };
+        let severity = if is_own {
+            IssueSeverity::Critical
+        } else {
+            IssueSeverity::Warning
+        };
         let message = format!(
             "{usage}, so it can publish only flash alerts, responses and cancellations, until their reserve is used too"
         );
@@ -66,16 +102,40 @@ mod tests {
 
     #[test]
     fn findings_start_at_80_percent_of_share_or_quota() {
-        let (ua, lt): (MemberCode, MemberCode) = ("UA".parse().expect("valid"), "LT".parse().expect("valid"));
+        let (ua, lt): (MemberCode, MemberCode) =
+            ("UA".parse().expect("valid"), "LT".parse().expect("valid"));
         let found = |me, nodes: &[(u64, bool)]| {
             let origin = |(number, &(bytes, is_blocked))| {
-                (OriginUsage { member: ua, node: NodeKey([number; 32]), bytes, is_blocked }, Some(format!("n{number}")))
+                (
+                    OriginUsage {
+                        member: ua,
+                        node: NodeKey([number; 32]),
+                        bytes,
+                        is_blocked,
+                    },
+                    Some(format!("n{number}")),
+                )
             };
-            let quota = Quota { member_bytes: 200, node_bytes: 100 };
+            let quota = Quota {
+                member_bytes: 200,
+                node_bytes: 100,
+            };
             let mut findings = Findings::default();
-            check(&QuotaFacts { quota, origins: (1..).zip(nodes).map(origin).collect() }, me, &mut findings);
+            check(
+                &QuotaFacts {
+                    quota,
+                    origins: (1..).zip(nodes).map(origin).collect(),
+                },
+                me,
+                &mut findings,
+            );
             let line = |found: vatra_api_types::Finding| {
-                format!("{:?} {} {}", found.severity, found.code, found.subject.expect("set"))
+                format!(
+                    "{:?} {} {}",
+                    found.severity,
+                    found.code,
+                    found.subject.expect("set")
+                )
             };
             Vec::from_iter(findings.0.into_iter().map(line))
         };

@@ -7,13 +7,19 @@ use vatra_model::limits::SECTION_WARNING_PERCENT;
 use super::{Facts, Findings, finding};
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
-    let Some(first) = facts.records_near_limit.first() else { return };
+    let Some(first) = facts.records_near_limit.first() else {
+        return;
+    };
     let message = format!(
         "this member has used at least {SECTION_WARNING_PERCENT}% of the size or history limit in {} of its active \
          records, including {first}",
         facts.records_near_limit.len()
     );
-    let remedy = "remove content that is no longer needed, or end the record and continue in a new one";
+    let remedy =
+        "remove content that is no longer needed, or end the record and continue in a new one";
     let records = facts.records_near_limit.clone();
-    findings.add(Finding { records, ..finding(Note, "record-near-limit", message, remedy) });
+    findings.add(Finding {
+        records,
+        ..finding(Note, "record-near-limit", message, remedy)
+    });
 }

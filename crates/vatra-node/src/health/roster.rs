@@ -31,19 +31,41 @@ pub(crate) struct RosterContact {
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     let has_passed = |at: Option<WallMs>| at.is_some_and(|at| at <= facts.at);
     let has_expired = |contact: &&RosterContact| has_passed(contact.valid_until);
-    let has_expired_key = |contact: &&RosterContact| !has_expired(contact) && has_passed(contact.key_expires);
+    let has_expired_key =
+        |contact: &&RosterContact| !has_expired(contact) && has_passed(contact.key_expires);
     let is_unverified = |contact: &&RosterContact| {
-        !has_expired(contact) && facts.at.0.saturating_sub(contact.verified_at.0) > VERIFICATION_INTERVAL_MS
+        !has_expired(contact)
+            && facts.at.0.saturating_sub(contact.verified_at.0) > VERIFICATION_INTERVAL_MS
     };
     let all = || facts.contacts.iter();
-    let renew =
-        "renew them with `vatra contact update ID --valid-until TIME`, or remove them with `vatra contact remove`";
-    report("contact-ended", "have expired", renew, all().filter(has_expired).collect(), findings);
+    let renew = "renew them with `vatra contact update ID --valid-until TIME`, or remove them with `vatra contact remove`";
+    report(
+        "contact-ended",
+        "have expired",
+        renew,
+        all().filter(has_expired).collect(),
+        findings,
+    );
     let replace = "add the new key with `vatra contact update ID --key`; other members may reject the expired key or be \
              unable to use it";
-    report("contact-key-ended", "have an expired key", replace, all().filter(has_expired_key).collect(), findings);
-    let (gaps, add) = (all().filter(|it| !has_expired(it) && it.has_gap), "add shifts in the console's roster");
-    report("contact-shift-gap", "have shifts that leave a gap in the next three days", add, gaps.collect(), findings);
+    report(
+        "contact-key-ended",
+        "have an expired key",
+        replace,
+        all().filter(has_expired_key).collect(),
+        findings,
+    );
+    let (gaps, add) = (
+        all().filter(|it| !has_expired(it) && it.has_gap),
+        "add shifts in the console's roster",
+    );
+    report(
+        "contact-shift-gap",
+        "have shifts that leave a gap in the next three days",
+        add,
+        gaps.collect(),
+        findings,
+    );
     let call = "call them, then run `vatra contact update ID --verified`";
     report(
         "contact-unchecked",
@@ -54,16 +76,32 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     );
 }
 
-fn report(code: &'static str, message: &str, remedy: &str, contacts: Vec<&RosterContact>, findings: &mut Findings) {
+fn report(
+    code: &'static str,
+    message: &str,
+    remedy: &str,
+    contacts: Vec<&RosterContact>,
+    findings: &mut Findings,
+) {
     if contacts.is_empty() {
         return;
     }
-    let named: Vec<&str> = contacts.iter().take(LISTED_CONTACTS_MAX).map(|contact| contact.name.as_str()).collect();
+    let named: Vec<&str> = contacts
+        .iter()
+        .take(LISTED_CONTACTS_MAX)
+        .map(|contact| contact.name.as_str())
+        .collect();
     let more = match contacts.len() - named.len() {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    let message = format!("these contacts on this member's roster {message}: {}{more}", named.join(", "));
+    let message = format!(
+        "these contacts on this member's roster {message}: {}{more}",
+        named.join(", ")
+    );
     let records = contacts.iter().map(|contact| contact.record).collect();
-    findings.add(Finding { records, ..finding(Note, code, message, remedy) });
+    findings.add(Finding {
+        records,
+        ..finding(Note, code, message, remedy)
+    });
 }

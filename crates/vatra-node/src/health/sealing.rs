@@ -21,8 +21,14 @@ impl SealingFacts {
     pub(crate) fn of(config: &NodeConfig, charter: &Charter) -> SealingFacts {
         let (sealing, member) = (&config.sealing, config.member);
         let is_relay = config.is_relay_only && sealing.keys.is_empty();
-        let missing_key = charter.sealing_key(member).filter(|key| !is_relay && !sealing.keys.contains(key));
-        SealingFacts { missing_key, is_relay, hold: sealing.hold.clone() }
+        let missing_key = charter
+            .sealing_key(member)
+            .filter(|key| !is_relay && !sealing.keys.contains(key));
+        SealingFacts {
+            missing_key,
+            is_relay,
+            hold: sealing.hold.clone(),
+        }
     }
 }
 
@@ -42,7 +48,8 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
         ));
     }
     if facts.is_relay {
-        let message = "this node has no sealing key, so it relays sealed alerts but cannot show them";
+        let message =
+            "this node has no sealing key, so it relays sealed alerts but cannot show them";
         findings.add(finding(
             IssueSeverity::Note,
             "relay-only",
@@ -51,7 +58,9 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
         ));
     }
     for member in &facts.hold {
-        let message = format!("{member} is listed in sealing.hold and cannot decrypt anything that this node seals");
+        let message = format!(
+            "{member} is listed in sealing.hold and cannot decrypt anything that this node seals"
+        );
         let remedy = "once it has a new sealing key, remove it from sealing.hold in node.toml and readdress the alerts \
                  that it missed";
         findings.add(finding(IssueSeverity::Warning, "held-back", message, remedy).about(member));

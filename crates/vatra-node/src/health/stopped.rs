@@ -8,8 +8,8 @@ use vatra_api_types::{Diagnosis, Finding, RunState};
 use vatra_store::{OpenError, StoreLock};
 
 use super::{
-    ApiCertificate, Facts, NodePaths, SealingFacts, StoreFacts, TrafficCounters, diagnose, finding, free_space,
-    old_copies,
+    ApiCertificate, Facts, NodePaths, SealingFacts, StoreFacts, TrafficCounters, diagnose, finding,
+    free_space, old_copies,
 };
 use crate::config::NodeConfig;
 use crate::maintenance::{self, StoppedStore};
@@ -35,7 +35,10 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Fails if the configuration, a key, the certificate or the charter is invalid.
 pub fn diagnose_offline(dir: &Path, api_error: Option<&str>) -> anyhow::Result<Diagnosis> {
     let config = NodeConfig::load(dir)?;
-    let store_exists = probe_store(&config.store.path, api_error.map_or(Duration::ZERO, |_| SHUTDOWN_TIMEOUT));
+    let store_exists = probe_store(
+        &config.store.path,
+        api_error.map_or(Duration::ZERO, |_| SHUTDOWN_TIMEOUT),
+    );
     let is_locked = matches!(store_exists, Err(OpenError::Locked { .. }));
     let mut is_lost = false;
     let (stored, store_finding) = match store_exists {
@@ -44,24 +47,49 @@ pub fn diagnose_offline(dir: &Path, api_error: Option<&str>) -> anyhow::Result<D
                 is_lost = has_lost;
                 (None, None)
             }
-            Err(error) => (None, Some(unreadable_store_finding(dir, &format!("{error:#}")))),
+            Err(error) => (
+                None,
+                Some(unreadable_store_finding(dir, &format!("{error:#}"))),
+            ),
         },
         Ok(true) => match maintenance::inspect(&config) {
             Ok(stored) => (Some(stored), None),
-            Err(error) => (None, Some(unreadable_store_finding(dir, &format!("{error:#}")))),
+            Err(error) => (
+                None,
+                Some(unreadable_store_finding(dir, &format!("{error:#}"))),
+            ),
         },
-        Err(OpenError::Locked { pid, .. }) => (None, Some(locked_store_finding(pid, &config, api_error))),
-        Err(error) => (None, Some(unreadable_store_finding(dir, &format!("{:#}", anyhow::Error::new(error))))),
+        Err(OpenError::Locked { pid, .. }) => {
+            (None, Some(locked_store_finding(pid, &config, api_error)))
+        }
+        Err(error) => (
+            None,
+            Some(unreadable_store_finding(
+                dir,
+                &format!("{:#}", anyhow::Error::new(error)),
+            )),
+        ),
     };
     let exists = stored.is_some() || store_finding.is_some();
     let mut facts = collect_facts(config, stored, exists);
     facts.store.is_lost = is_lost;
-    let Diagnosis { node, name, member, at, mut findings, .. } = diagnose(&facts);
+    let Diagnosis {
+        node,
+        name,
+        member,
+        at,
+        mut findings,
+        ..
+    } = diagnose(&facts);
     findings.splice(..0, store_finding);
     if !is_locked {
         findings.insert(0, stopped_finding(dir, api_error.is_none()));
     }
-    let state = if is_locked { RunState::Running } else { RunState::Stopped };
+    let state = if is_locked {
+        RunState::Running
+    } else {
+        RunState::Stopped
+    };
     Ok(Diagnosis::new(node, name, member, at, state, findings))
 }
 
@@ -71,7 +99,9 @@ fn probe_store(store: &Path, timeout: Duration) -> Result<bool, OpenError> {
     loop {
         // Release the lock immediately, because opening the store acquires it again.
         match StoreLock::acquire(store) {
-            Err(OpenError::Locked { .. }) if Instant::now() < deadline => std::thread::sleep(LOCK_POLL_INTERVAL),
+            Err(OpenError::Locked { .. }) if Instant::now() < deadline => {
+                std::thread::sleep(LOCK_POLL_INTERVAL)
+            }
             result => return result.map(|lock| lock.is_some()),
         }
     }
@@ -85,13 +115,21 @@ fn stopped_finding(dir: &Path, is_expected: bool) -> Finding {
         dir.display()
     );
     let message = "the node is not running, so it is not receiving, storing or forwarding alerts";
-    finding(if is_expected { Note } else { Critical }, STOPPED, message, remedy)
+    finding(
+        if is_expected { Note } else { Critical },
+        STOPPED,
+        message,
+        remedy,
+    )
 }
 
 fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool) -> Facts {
     let stored = stored.unwrap_or_default();
     let own = config.certificate.certificate().clone();
-    let peers = config.peers.iter().map(|peer| peer.certificate.certificate().clone());
+    let peers = config
+        .peers
+        .iter()
+        .map(|peer| peer.certificate.certificate().clone());
     let configured = config.charter.current().epoch;
     Facts {
         at: wall(),
@@ -156,9 +194,13 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
 fn locked_store_finding(pid: Option<u32>, config: &NodeConfig, api_error: Option<&str>) -> Finding {
     let process = pid.map_or_else(|| "a process".to_owned(), |pid| format!("process {pid}"));
     let Some(api_error) = api_error else {
-        let message =
-            format!("{process} has the store open, so the node is running and cannot be fully diagnosed offline");
-        let remedy = format!("omit --stopped: `vatra doctor --dir {}` queries the running node", config.dir.display());
+        let message = format!(
+            "{process} has the store open, so the node is running and cannot be fully diagnosed offline"
+        );
+        let remedy = format!(
+            "omit --stopped: `vatra doctor --dir {}` queries the running node",
+            config.dir.display()
+        );
         return finding(Warning, RUNNING, message, remedy);
     };
     let message = format!(
@@ -175,5 +217,10 @@ fn unreadable_store_finding(dir: &Path, reason: &str) -> Finding {
              the store and the fence file away and start with an empty store, which peers will refill",
         dir.display()
     );
-    finding(Critical, "store-unreadable", format!("failed to open the store: {reason}"), remedy)
+    finding(
+        Critical,
+        "store-unreadable",
+        format!("failed to open the store: {reason}"),
+        remedy,
+    )
 }

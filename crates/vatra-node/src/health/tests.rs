@@ -65,16 +65,31 @@ fn member(member: &str, node: NodeStatus) -> MemberStatus {
 
 /// Returns the facts of a healthy node that is linked to two other members.
 fn healthy() -> Facts {
-    let certificates = vec![certificate("UA", "ua-1", ME), certificate("LT", "lt-1", PEER)];
+    let certificates = vec![
+        certificate("UA", "ua-1", ME),
+        certificate("LT", "lt-1", PEER),
+    ];
     Facts {
         at: NOW,
         identity: (ME, "ua-1".to_owned(), code("UA")),
-        paths: NodePaths { dir: PathBuf::from("DIR"), store: PathBuf::from("DIR/store"), is_lab: false },
+        paths: NodePaths {
+            dir: PathBuf::from("DIR"),
+            store: PathBuf::from("DIR/store"),
+            is_lab: false,
+        },
         running_since: Some(ago(3_600_000)),
-        incarnations: vec![IncarnationInfo { number: Incarnation(7), opened: ago(9_000_000), reason: None }],
+        incarnations: vec![IncarnationInfo {
+            number: Incarnation(7),
+            opened: ago(9_000_000),
+            reason: None,
+        }],
         foreign_incarnations: Vec::new(),
         next_incarnation: None,
-        store: StoreFacts { exists: true, free_bytes: Some(1 << 40), ..StoreFacts::default() },
+        store: StoreFacts {
+            exists: true,
+            free_bytes: Some(1 << 40),
+            ..StoreFacts::default()
+        },
         forks: Vec::new(),
         revoked: Vec::new(),
         members: vec![
@@ -120,19 +135,44 @@ fn api_certificate_expiry_is_reported_in_advance() {
         let day = 24 * 3_600_000;
         let expires = NOW.0 + days * day;
         let validity = Some((WallMs(expires - lifetime_days * day), WallMs(expires)));
-        Some(ApiCertificate { file: PathBuf::from("console.pem"), validity, error: None })
+        Some(ApiCertificate {
+            file: PathBuf::from("console.pem"),
+            validity,
+            error: None,
+        })
     };
     check(|facts| facts.api_certificate = certificate(30, 365), &[]);
-    check(|facts| facts.api_certificate = certificate(9, 365), &[(Warning, "api-certificate-expires")]);
+    check(
+        |facts| facts.api_certificate = certificate(9, 365),
+        &[(Warning, "api-certificate-expires")],
+    );
     check(|facts| facts.api_certificate = certificate(1, 2), &[]);
-    check(|facts| facts.api_certificate = certificate(0, 365), &[(Critical, "api-certificate-expires")]);
-    let lost = ApiCertificate { file: PathBuf::from("console.pem"), validity: None, error: Some("gone".to_owned()) };
-    check(|facts| facts.api_certificate = Some(lost.clone()), &[(Critical, "api-certificate")]);
+    check(
+        |facts| facts.api_certificate = certificate(0, 365),
+        &[(Critical, "api-certificate-expires")],
+    );
+    let lost = ApiCertificate {
+        file: PathBuf::from("console.pem"),
+        validity: None,
+        error: Some("gone".to_owned()),
+    };
+    check(
+        |facts| facts.api_certificate = Some(lost.clone()),
+        &[(Critical, "api-certificate")],
+    );
 }
 
 fn fork(key: NodeKey, settled: bool) -> ForkStatus {
     let (name, member) = ("lt-1".to_owned(), code("LT"));
-    ForkStatus { log: LogId([9; 16]), node: key, name, member, seq: 4, strays: 2, settled }
+    ForkStatus {
+        log: LogId([9; 16]),
+        node: key,
+        name,
+        member,
+        seq: 4,
+        strays: 2,
+        settled,
+    }
 }
 
 #[test]
@@ -147,12 +187,16 @@ fn entries_of_revoked_key_are_reported() {
         is_truncated: false,
         records,
     };
-    check(|facts| facts.revoked = vec![entries(Vec::new())], &[(Note, "revoked-entries")]);
+    check(
+        |facts| facts.revoked = vec![entries(Vec::new())],
+        &[(Note, "revoked-entries")],
+    );
     let mut facts = healthy();
     facts.revoked = vec![entries(vec![RecordId([7; 16])])];
     let first = diagnose(&facts).findings.remove(0);
     assert!(
-        first.message.contains(&RecordId([7; 16]).to_string()) && first.remedy.contains("LT must republish"),
+        first.message.contains(&RecordId([7; 16]).to_string())
+            && first.remedy.contains("LT must republish"),
         "{first:?}"
     );
 }
@@ -171,12 +215,22 @@ fn revoked_entries_finding_lists_all_records() {
         records: records.clone(),
     };
     let mut facts = healthy();
-    facts.revoked = vec![revoked.clone(), RevokedEntries { is_truncated: true, ..revoked }];
+    facts.revoked = vec![
+        revoked.clone(),
+        RevokedEntries {
+            is_truncated: true,
+            ..revoked
+        },
+    ];
     let findings = diagnose(&facts).findings;
     let (whole, truncated) = (&findings[0], &findings[1]);
     assert_eq!(whole.records, records);
-    for part in ["40 entries from lt-2 (LT) (3 more cannot be read)", "40 records", "24 more", "`vatra doctor --json`"]
-    {
+    for part in [
+        "40 entries from lt-2 (LT) (3 more cannot be read)",
+        "40 records",
+        "24 more",
+        "`vatra doctor --json`",
+    ] {
         assert!(whole.message.contains(part), "{part} in {}", whole.message);
     }
     assert!(
@@ -185,11 +239,19 @@ fn revoked_entries_finding_lists_all_records() {
         whole.remedy,
         truncated.remedy
     );
-    assert!(truncated.message.starts_with("at least 40 entries"), "{}", truncated.message);
+    assert!(
+        truncated.message.starts_with("at least 40 entries"),
+        "{}",
+        truncated.message
+    );
 }
 
 fn incarnation(age: u64, reason: &str) -> IncarnationInfo {
-    IncarnationInfo { number: Incarnation(age), opened: ago(age), reason: Some(reason.to_owned()) }
+    IncarnationInfo {
+        number: Incarnation(age),
+        opened: ago(age),
+        reason: Some(reason.to_owned()),
+    }
 }
 
 /// Applies `change` to a healthy node and asserts the severities and codes of the findings.
@@ -197,12 +259,23 @@ fn check(change: impl FnOnce(&mut Facts), expected: &[(IssueSeverity, &str)]) {
     let mut facts = healthy();
     change(&mut facts);
     let diagnosis = diagnose(&facts);
-    let actual: Vec<(IssueSeverity, &str)> =
-        diagnosis.findings.iter().map(|actual| (actual.severity, &*actual.code)).collect();
+    let actual: Vec<(IssueSeverity, &str)> = diagnosis
+        .findings
+        .iter()
+        .map(|actual| (actual.severity, &*actual.code))
+        .collect();
     assert_eq!(actual, expected, "{:#?}", diagnosis.findings);
-    assert_eq!(diagnosis.healthy, expected.iter().all(|(severity, _)| *severity == IssueSeverity::Note));
+    assert_eq!(
+        diagnosis.healthy,
+        expected
+            .iter()
+            .all(|(severity, _)| *severity == IssueSeverity::Note)
+    );
     for finding in &diagnosis.findings {
-        assert!(!finding.remedy.is_empty() && !finding.message.contains("  "), "{finding:?}");
+        assert!(
+            !finding.remedy.is_empty() && !finding.message.contains("  "),
+            "{finding:?}"
+        );
     }
 }
 
@@ -215,8 +288,17 @@ fn healthy_node_has_no_findings() {
 
 #[test]
 fn node_not_admitted_by_charter_is_critical() {
-    let not_admitted = |reason| Some(NotAdmitted { epoch: 3, member: code("UA"), reason });
-    check(|facts| facts.not_admitted = not_admitted(AdmitError::Revoked(ME)), &[(Critical, "key-revoked")]);
+    let not_admitted = |reason| {
+        Some(NotAdmitted {
+            epoch: 3,
+            member: code("UA"),
+            reason,
+        })
+    };
+    check(
+        |facts| facts.not_admitted = not_admitted(AdmitError::Revoked(ME)),
+        &[(Critical, "key-revoked")],
+    );
     check(
         |facts| facts.not_admitted = not_admitted(AdmitError::UnknownMember(code("UA"))),
         &[(Critical, "not-admitted")],
@@ -224,40 +306,90 @@ fn node_not_admitted_by_charter_is_critical() {
     let mut facts = healthy();
     facts.not_admitted = not_admitted(AdmitError::Revoked(ME));
     let first = diagnose(&facts).findings.remove(0);
-    assert!(first.message.contains("epoch 3") && first.message.contains("is revoked"), "{}", first.message);
-    assert!(first.remedy.contains("UA's root key") && first.remedy.contains("vatra node init"), "{}", first.remedy);
+    assert!(
+        first.message.contains("epoch 3") && first.message.contains("is revoked"),
+        "{}",
+        first.message
+    );
+    assert!(
+        first.remedy.contains("UA's root key") && first.remedy.contains("vatra node init"),
+        "{}",
+        first.remedy
+    );
 }
 
 #[test]
 fn store_and_disk_problems_are_reported() {
     check(|facts| facts.store.exists = false, &[(Note, "store-new")]);
-    check(|facts| (facts.store.exists, facts.store.is_lost) = (false, true), &[(Critical, "store-lost")]);
-    check(|facts| facts.store.read_only_reason = Some(ReadOnlyReason::Full), &[(Critical, "store-read-only")]);
-    check(|facts| facts.store.corrupt_rows = 1, &[(Warning, "store-damaged")]);
-    check(|facts| facts.store.free_bytes = Some((1 << 30) - 1), &[(Warning, "disk-low")]);
-    check(|facts| facts.store.free_bytes = Some(1), &[(Critical, "disk-low")]);
+    check(
+        |facts| (facts.store.exists, facts.store.is_lost) = (false, true),
+        &[(Critical, "store-lost")],
+    );
+    check(
+        |facts| facts.store.read_only_reason = Some(ReadOnlyReason::Full),
+        &[(Critical, "store-read-only")],
+    );
+    check(
+        |facts| facts.store.corrupt_rows = 1,
+        &[(Warning, "store-damaged")],
+    );
+    check(
+        |facts| facts.store.free_bytes = Some((1 << 30) - 1),
+        &[(Warning, "disk-low")],
+    );
+    check(
+        |facts| facts.store.free_bytes = Some(1),
+        &[(Critical, "disk-low")],
+    );
     check(|facts| facts.store.free_bytes = None, &[]);
-    check(|facts| facts.store.old_copies = vec![(PathBuf::from("DIR/store.x"), 1)], &[(Note, "old-copy")]);
+    check(
+        |facts| facts.store.old_copies = vec![(PathBuf::from("DIR/store.x"), 1)],
+        &[(Note, "old-copy")],
+    );
 }
 
 #[test]
 fn incarnations_and_duplicate_writers_are_reported() {
-    check(|facts| facts.incarnations = vec![incarnation(5, "it was restored")], &[(Note, "incarnation")]);
-    check(|facts| facts.next_incarnation = Some("it was restored".into()), &[(Note, "next-incarnation")]);
-    let recent: Vec<IncarnationInfo> = (1..=4).map(|age| incarnation(age * 1000, "peers showed more")).collect();
-    check(|facts| facts.incarnations = recent, &[(Warning, "incarnations-many"), (Note, "incarnation")]);
-    let old: Vec<IncarnationInfo> = (1..=4).map(|age| incarnation(age * 86_400_000, "peers showed more")).collect();
+    check(
+        |facts| facts.incarnations = vec![incarnation(5, "it was restored")],
+        &[(Note, "incarnation")],
+    );
+    check(
+        |facts| facts.next_incarnation = Some("it was restored".into()),
+        &[(Note, "next-incarnation")],
+    );
+    let recent: Vec<IncarnationInfo> = (1..=4)
+        .map(|age| incarnation(age * 1000, "peers showed more"))
+        .collect();
+    check(
+        |facts| facts.incarnations = recent,
+        &[(Warning, "incarnations-many"), (Note, "incarnation")],
+    );
+    let old: Vec<IncarnationInfo> = (1..=4)
+        .map(|age| incarnation(age * 86_400_000, "peers showed more"))
+        .collect();
     check(|facts| facts.incarnations = old, &[(Note, "incarnation")]);
     // The node started an hour ago, and its log is forked.
     let with_fork = |facts: &mut Facts, age: u64| {
         facts.incarnations = vec![incarnation(age, vatra_projection::incarnations::REVEALED)];
         facts.forks = vec![fork(ME, true)];
     };
-    check(|facts| with_fork(facts, 5_000), &[(Critical, "twin"), (Warning, "fork"), (Note, "incarnation")]);
-    check(|facts| with_fork(facts, 3_590_000), &[(Warning, "fork"), (Note, "incarnation")]);
-    check(|facts| with_fork(facts, 3_610_000), &[(Warning, "fork"), (Note, "incarnation")]);
     check(
-        |facts| facts.incarnations = vec![incarnation(5_000, vatra_projection::incarnations::REVEALED)],
+        |facts| with_fork(facts, 5_000),
+        &[(Critical, "twin"), (Warning, "fork"), (Note, "incarnation")],
+    );
+    check(
+        |facts| with_fork(facts, 3_590_000),
+        &[(Warning, "fork"), (Note, "incarnation")],
+    );
+    check(
+        |facts| with_fork(facts, 3_610_000),
+        &[(Warning, "fork"), (Note, "incarnation")],
+    );
+    check(
+        |facts| {
+            facts.incarnations = vec![incarnation(5_000, vatra_projection::incarnations::REVEALED)]
+        },
         &[(Note, "incarnation")],
     );
     // A log that is both corrupt and forked does not indicate a second process.
@@ -279,39 +411,75 @@ fn incarnations_and_duplicate_writers_are_reported() {
 fn duplicate_writer_in_foreign_incarnation_is_critical() {
     // The node started an hour ago. Entries from before then, allowing for tolerated clock skew, are from its own
     // earlier incarnations.
-    let elsewhere = |age: u64| move |facts: &mut Facts| facts.foreign_incarnations = vec![(Incarnation(9), ago(age))];
+    let elsewhere = |age: u64| {
+        move |facts: &mut Facts| facts.foreign_incarnations = vec![(Incarnation(9), ago(age))]
+    };
     check(elsewhere(3_700_000), &[]);
     check(elsewhere(3_590_000), &[]);
     check(elsewhere(1_000), &[(Critical, "twin")]);
     let mut facts = healthy();
     elsewhere(1_000)(&mut facts);
     let first = diagnose(&facts).findings.remove(0);
-    assert!(first.message.contains("incarnation 0000000000000009"), "{}", first.message);
+    assert!(
+        first.message.contains("incarnation 0000000000000009"),
+        "{}",
+        first.message
+    );
 }
 
 #[test]
 fn traffic_counters_produce_findings() {
     check(|facts| facts.traffic.panics = 1, &[(Critical, "faults")]);
-    check(|facts| facts.traffic.commits_failed = 1, &[(Warning, "commits-failed")]);
-    check(|facts| facts.traffic.queued = 10_000, &[(Warning, "queue-long")]);
+    check(
+        |facts| facts.traffic.commits_failed = 1,
+        &[(Warning, "commits-failed")],
+    );
+    check(
+        |facts| facts.traffic.queued = 10_000,
+        &[(Warning, "queue-long")],
+    );
     check(|facts| facts.traffic.queued = 9_999, &[]);
     check(
-        |facts| (facts.traffic.shed, facts.traffic.throttled, facts.traffic.newer) = (1, 1, 1),
-        &[(Note, "pushes-shed"), (Note, "pushes-throttled"), (Note, "newer-changes")],
+        |facts| {
+            (
+                facts.traffic.shed,
+                facts.traffic.throttled,
+                facts.traffic.newer,
+            ) = (1, 1, 1)
+        },
+        &[
+            (Note, "pushes-shed"),
+            (Note, "pushes-throttled"),
+            (Note, "newer-changes"),
+        ],
     );
-    check(|facts| facts.traffic.rejected = vec![("malformed", 2), ("full", 0)], &[(Note, "refusals")]);
+    check(
+        |facts| facts.traffic.rejected = vec![("malformed", 2), ("full", 0)],
+        &[(Note, "refusals")],
+    );
 }
 
 #[test]
 fn unreachable_members_are_reported_with_start_time() {
-    let gone = |facts: &mut Facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Unreachable));
+    let gone = |facts: &mut Facts| {
+        facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Unreachable))
+    };
     check(gone, &[(Warning, "member-unreachable")]);
     let mut facts = healthy();
     gone(&mut facts);
     facts.members[0].reason = Some("silent for 2.2 s".to_owned());
     let first = diagnose(&facts).findings.remove(0);
-    assert_eq!((first.subject.as_deref(), first.since), (Some("LT"), Some(ago(90_000))));
-    assert!(first.message.starts_with("LT is unreachable (last error: silent for 2.2 s);"), "{}", first.message);
+    assert_eq!(
+        (first.subject.as_deref(), first.since),
+        (Some("LT"), Some(ago(90_000)))
+    );
+    assert!(
+        first
+            .message
+            .starts_with("LT is unreachable (last error: silent for 2.2 s);"),
+        "{}",
+        first.message
+    );
 
     check(
         |facts| {
@@ -329,7 +497,13 @@ fn unreachable_members_are_reported_with_start_time() {
         },
         &[(Warning, "member-unreachable")],
     );
-    let cut = CutStatus { members: vec![code("LT")], since: NOW, until: NOW, reason: "r".into(), by: "b".into() };
+    let cut = CutStatus {
+        members: vec![code("LT")],
+        since: NOW,
+        until: NOW,
+        reason: "r".into(),
+        by: "b".into(),
+    };
     check(
         |facts| {
             gone(facts);
@@ -338,16 +512,26 @@ fn unreachable_members_are_reported_with_start_time() {
         &[(Note, "drill")],
     );
     check(|facts| facts.members[0].nodes.clear(), &[]);
-    check(|facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Relayed)), &[(Note, "link-down")]);
+    check(
+        |facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Relayed)),
+        &[(Note, "link-down")],
+    );
     check(
         |facts| {
-            facts.members[2].nodes.push(node("ua-2", PEER, Reachability::Relayed));
+            facts.members[2]
+                .nodes
+                .push(node("ua-2", PEER, Reachability::Relayed));
             facts.received_certificates[1] = certificate("UA", "ua-2", PEER);
             facts.certificates.truncate(1);
         },
         &[(Warning, "link-down")],
     );
-    check(|facts| facts.members[1] = member("PL", node("pl-1", NodeKey([3; 32]), Reachability::Relayed)), &[]);
+    check(
+        |facts| {
+            facts.members[1] = member("PL", node("pl-1", NodeKey([3; 32]), Reachability::Relayed))
+        },
+        &[],
+    );
 }
 
 #[test]
@@ -355,15 +539,35 @@ fn node_that_reaches_no_member_is_critical_unless_drill_or_brief() {
     let is_isolated = |change: &dyn Fn(&mut Facts)| {
         let mut facts = healthy();
         facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Unreachable));
-        facts.members[1] = member("PL", node("pl-1", NodeKey([3; 32]), Reachability::Unreachable));
+        facts.members[1] = member(
+            "PL",
+            node("pl-1", NodeKey([3; 32]), Reachability::Unreachable),
+        );
         change(&mut facts);
-        diagnose(&facts).findings.iter().any(|found| (found.severity, &*found.code) == (Critical, "isolated"))
+        diagnose(&facts)
+            .findings
+            .iter()
+            .any(|found| (found.severity, &*found.code) == (Critical, "isolated"))
     };
     assert!(is_isolated(&|_| ()));
-    assert!(is_isolated(&|facts| facts.members.iter_mut().for_each(|member| member.since = None)));
-    assert!(!is_isolated(&|facts| facts.members[0].since = Some(ago(5_000))));
-    assert!(!is_isolated(&|facts| drop(facts.members.drain(..2))), "a federation of one member");
-    let drill = CutStatus { members: vec![code("LT")], since: NOW, until: NOW, reason: "r".into(), by: "b".into() };
+    assert!(is_isolated(&|facts| facts
+        .members
+        .iter_mut()
+        .for_each(|member| member.since = None)));
+    assert!(!is_isolated(
+        &|facts| facts.members[0].since = Some(ago(5_000))
+    ));
+    assert!(
+        !is_isolated(&|facts| drop(facts.members.drain(..2))),
+        "a federation of one member"
+    );
+    let drill = CutStatus {
+        members: vec![code("LT")],
+        since: NOW,
+        until: NOW,
+        reason: "r".into(),
+        by: "b".into(),
+    };
     assert!(!is_isolated(&|facts| facts.cuts = vec![drill.clone()]));
 }
 
@@ -381,22 +585,40 @@ fn node_without_links_is_starting_during_grace_period() {
         let diagnosis = diagnose(&facts);
         (diagnosis.state, diagnosis.healthy, diagnosis.findings.len())
     };
-    assert_eq!(state(&|_| ()), (RunState::Starting, false, 0), "a starting node is neither healthy nor failing");
-    assert_eq!(state(&|facts| facts.running_since = Some(ago(15_000))), (RunState::Running, false, 2));
-    let link = |facts: &mut Facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Linked));
+    assert_eq!(
+        state(&|_| ()),
+        (RunState::Starting, false, 0),
+        "a starting node is neither healthy nor failing"
+    );
+    assert_eq!(
+        state(&|facts| facts.running_since = Some(ago(15_000))),
+        (RunState::Running, false, 2)
+    );
+    let link = |facts: &mut Facts| {
+        facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Linked))
+    };
     assert_eq!(state(&link), (RunState::Running, true, 0));
     assert_eq!(
         state(&|facts| drop(facts.members.drain(..2))),
         (RunState::Running, true, 0),
         "there are no other members"
     );
-    let drill = CutStatus { members: vec![], since: NOW, until: NOW, reason: "r".into(), by: "b".into() };
+    let drill = CutStatus {
+        members: vec![],
+        since: NOW,
+        until: NOW,
+        reason: "r".into(),
+        by: "b".into(),
+    };
     assert_eq!(
         state(&|facts| facts.cuts = vec![drill.clone()]),
         (RunState::Running, true, 1),
         "a drill cuts off all members"
     );
-    assert_eq!(state(&|facts| facts.running_since = None).0, RunState::Stopped);
+    assert_eq!(
+        state(&|facts| facts.running_since = None).0,
+        RunState::Stopped
+    );
 }
 
 #[test]
@@ -404,14 +626,29 @@ fn shared_key_finding_names_both_addresses() {
     let addresses = ["10.0.0.3:4100", "10.0.0.7:4100"].map(|text| text.parse().unwrap());
     let shared = |node: Option<&str>| {
         let mut facts = healthy();
-        facts.shared_keys = vec![SharedKey { node: node.map(str::to_owned), addresses, since: ago(5) }];
+        facts.shared_keys = vec![SharedKey {
+            node: node.map(str::to_owned),
+            addresses,
+            since: ago(5),
+        }];
         diagnose(&facts).findings.remove(0)
     };
     let (theirs, ours) = (shared(Some("PL/pl-1")), shared(None));
-    assert_eq!((theirs.severity, &*theirs.code, theirs.subject.as_deref()), (Warning, "twin", Some("PL/pl-1")));
+    assert_eq!(
+        (theirs.severity, &*theirs.code, theirs.subject.as_deref()),
+        (Warning, "twin", Some("PL/pl-1"))
+    );
     let location = "at 10.0.0.3:4100 and 10.0.0.7:4100";
-    assert!(theirs.message.contains("the key of PL/pl-1") && theirs.message.contains(location), "{}", theirs.message);
-    assert!(ours.message.contains("the key of this node") && ours.message.contains(location), "{}", ours.message);
+    assert!(
+        theirs.message.contains("the key of PL/pl-1") && theirs.message.contains(location),
+        "{}",
+        theirs.message
+    );
+    assert!(
+        ours.message.contains("the key of this node") && ours.message.contains(location),
+        "{}",
+        ours.message
+    );
 }
 
 #[test]
@@ -425,10 +662,21 @@ fn expired_and_unverified_roster_contacts_are_notes() {
         verified_at: ago(182 * 86_400_000),
     };
     check(|facts| facts.contacts = vec![contact("desk")], &[]);
-    let expired =
-        RosterContact { valid_until: Some(NOW), key_expires: Some(ago(5)), verified_at: WallMs(0), ..contact("old") };
-    let expired_key = RosterContact { key_expires: Some(ago(5)), ..contact("with key") };
-    let unverified = RosterContact { has_gap: true, verified_at: ago(183 * 86_400_000), ..contact("unchecked") };
+    let expired = RosterContact {
+        valid_until: Some(NOW),
+        key_expires: Some(ago(5)),
+        verified_at: WallMs(0),
+        ..contact("old")
+    };
+    let expired_key = RosterContact {
+        key_expires: Some(ago(5)),
+        ..contact("with key")
+    };
+    let unverified = RosterContact {
+        has_gap: true,
+        verified_at: ago(183 * 86_400_000),
+        ..contact("unchecked")
+    };
     check(
         |facts| facts.contacts = vec![expired.clone(), expired_key, unverified],
         &[
@@ -441,21 +689,40 @@ fn expired_and_unverified_roster_contacts_are_notes() {
     let mut facts = healthy();
     facts.contacts = vec![expired; 9];
     let first = diagnose(&facts).findings.remove(0);
-    assert!(first.message.ends_with("old, old and 1 more") && first.records.len() == 9, "{first:?}");
+    assert!(
+        first.message.ends_with("old, old and 1 more") && first.records.len() == 9,
+        "{first:?}"
+    );
 }
 
 #[test]
 fn lag_is_reported_after_one_minute() {
-    let behind = |seconds| ReplicationLag { entries: 4, seconds, eta_seconds: Some(3) };
+    let behind = |seconds| ReplicationLag {
+        entries: 4,
+        seconds,
+        eta_seconds: Some(3),
+    };
     check(|facts| facts.members[0].behind = behind(59), &[]);
-    check(|facts| facts.members[0].behind = behind(60), &[(Warning, "behind")]);
+    check(
+        |facts| facts.members[0].behind = behind(60),
+        &[(Warning, "behind")],
+    );
 }
 
 #[test]
 fn fork_severity_depends_on_owner_and_age() {
-    check(|facts| facts.forks = vec![fork(PEER, false)], &[(Warning, "fork")]);
-    check(|facts| facts.forks = vec![fork(PEER, true)], &[(Note, "fork")]);
-    check(|facts| facts.forks = vec![fork(ME, false)], &[(Warning, "fork")]);
+    check(
+        |facts| facts.forks = vec![fork(PEER, false)],
+        &[(Warning, "fork")],
+    );
+    check(
+        |facts| facts.forks = vec![fork(PEER, true)],
+        &[(Note, "fork")],
+    );
+    check(
+        |facts| facts.forks = vec![fork(ME, false)],
+        &[(Warning, "fork")],
+    );
     check(
         |facts| {
             facts.forks = vec![fork(ME, true)];
@@ -477,17 +744,31 @@ fn own_fork_is_dated_by_incarnation_that_it_caused() {
     let since = |reason: &str| {
         let mut facts = healthy();
         let log = LogId::derive(code("UA"), &ME, Incarnation(7));
-        facts.forks = vec![ForkStatus { log, member: code("UA"), ..fork(ME, true) }];
-        facts.incarnations.extend([incarnation(5_000, reason), incarnation(1_000, "the store was restored")]);
+        facts.forks = vec![ForkStatus {
+            log,
+            member: code("UA"),
+            ..fork(ME, true)
+        }];
+        facts.incarnations.extend([
+            incarnation(5_000, reason),
+            incarnation(1_000, "the store was restored"),
+        ]);
         let findings = diagnose(&facts).findings;
-        findings.into_iter().find(|finding| finding.code == "fork").map(|fork| (fork.severity, fork.since))
+        findings
+            .into_iter()
+            .find(|finding| finding.code == "fork")
+            .map(|fork| (fork.severity, fork.since))
     };
     assert_eq!(
         since(vatra_projection::incarnations::REVEALED),
         Some((Warning, Some(ago(5_000)))),
         "the time must not come from the latest incarnation"
     );
-    assert_eq!(since("the store was restored"), Some((Warning, None)), "the detection time is unknown");
+    assert_eq!(
+        since("the store was restored"),
+        Some((Warning, None)),
+        "the detection time is unknown"
+    );
 }
 
 #[test]
@@ -503,13 +784,25 @@ fn quarantined_changes_are_reported_per_member() {
         at: ago(age),
     };
     let day = 86_400_000;
-    check(|facts| facts.quarantine = vec![change("LT", false, day), change("UA", false, day)], &[]);
+    check(
+        |facts| facts.quarantine = vec![change("LT", false, day), change("UA", false, day)],
+        &[],
+    );
     // Only the node's own member gets a warning, because only the author can fix the cause.
     check(
-        |facts| facts.quarantine = vec![change("LT", false, 5), change("UA", false, 5), change("PL", false, day)],
+        |facts| {
+            facts.quarantine = vec![
+                change("LT", false, 5),
+                change("UA", false, 5),
+                change("PL", false, day),
+            ]
+        },
         &[(Warning, "quarantined"), (Note, "quarantined")],
     );
-    check(|facts| facts.quarantine = vec![change("LT", true, day)], &[(Critical, "held-back")]);
+    check(
+        |facts| facts.quarantine = vec![change("LT", true, day)],
+        &[(Critical, "held-back")],
+    );
 }
 
 #[test]
@@ -519,44 +812,97 @@ fn clock_skew_is_attributed_to_outlier() {
             member.nodes[0].clock_ahead_ms = Some(ms);
         }
     };
-    check(|facts| ahead(facts, [400_000, 5]), &[(Warning, "peer-clock")]);
-    check(|facts| ahead(facts, [-400_000, 5]), &[(Warning, "peer-clock")]);
-    check(|facts| ahead(facts, [400_000, 300_001]), &[(Warning, "clock")]);
-    check(|facts| ahead(facts, [400_000, -400_000]), &[(Warning, "peer-clock"), (Warning, "peer-clock")]);
+    check(
+        |facts| ahead(facts, [400_000, 5]),
+        &[(Warning, "peer-clock")],
+    );
+    check(
+        |facts| ahead(facts, [-400_000, 5]),
+        &[(Warning, "peer-clock")],
+    );
+    check(
+        |facts| ahead(facts, [400_000, 300_001]),
+        &[(Warning, "clock")],
+    );
+    check(
+        |facts| ahead(facts, [400_000, -400_000]),
+        &[(Warning, "peer-clock"), (Warning, "peer-clock")],
+    );
     check(|facts| ahead(facts, [300_000, -300_000]), &[]);
 }
 
 #[test]
 fn hlc_far_ahead_of_wall_clock_is_note() {
     check(|facts| facts.hlc_time = WallMs(NOW.0 + 300_000), &[]);
-    check(|facts| facts.hlc_time = WallMs(NOW.0 + 300_001), &[(Note, "stamp-ahead")]);
+    check(
+        |facts| facts.hlc_time = WallMs(NOW.0 + 300_001),
+        &[(Note, "stamp-ahead")],
+    );
     let mut facts = healthy();
     facts.hlc_time = WallMs(NOW.0 + 400 * 86_400_000);
     let first = diagnose(&facts).findings.remove(0);
-    assert!(first.message.contains("are 400 days ahead"), "{}", first.message);
+    assert!(
+        first.message.contains("are 400 days ahead"),
+        "{}",
+        first.message
+    );
 }
 
 #[test]
 fn superseded_and_not_yet_valid_certificates_are_reported() {
-    let newer = |key| NodeCertificate { serial: 6, ..certificate("LT", "lt-1", key) };
-    check(|facts| facts.received_certificates.push(newer(PEER)), &[(Note, "certificate-superseded")]);
-    check(|facts| facts.received_certificates.push(newer(NodeKey([8; 32]))), &[(Warning, "certificate-superseded")]);
-    check(|facts| facts.certificates[1].not_before = WallMs(NOW.0 + 5_000), &[(Warning, "certificate-early")]);
-    let late = NodeCertificate { not_before: WallMs(0), ..certificate("UA", "ua-1", ME) };
+    let newer = |key| NodeCertificate {
+        serial: 6,
+        ..certificate("LT", "lt-1", key)
+    };
+    check(
+        |facts| facts.received_certificates.push(newer(PEER)),
+        &[(Note, "certificate-superseded")],
+    );
+    check(
+        |facts| facts.received_certificates.push(newer(NodeKey([8; 32]))),
+        &[(Warning, "certificate-superseded")],
+    );
+    check(
+        |facts| facts.certificates[1].not_before = WallMs(NOW.0 + 5_000),
+        &[(Warning, "certificate-early")],
+    );
+    let late = NodeCertificate {
+        not_before: WallMs(0),
+        ..certificate("UA", "ua-1", ME)
+    };
     check(|facts| facts.certificates[0] = late, &[]);
 }
 
 #[test]
 fn configuration_and_charter_problems_are_reported() {
-    check(|facts| facts.warnings = vec!["peer x is not admitted".into()], &[(Warning, "configuration")]);
+    check(
+        |facts| facts.warnings = vec!["peer x is not admitted".into()],
+        &[(Warning, "configuration")],
+    );
     let change = |key, needs_restart| Change { key, needs_restart };
-    let changes = vec![change("peer", false), change("mesh.listen", true), change("api.token", false)];
-    check(|facts| facts.unapplied = Ok(changes), &[(Note, "configuration"), (Note, "configuration")]);
-    check(|facts| facts.unapplied = Err("node.toml:3: no".into()), &[(Note, "configuration")]);
+    let changes = vec![
+        change("peer", false),
+        change("mesh.listen", true),
+        change("api.token", false),
+    ];
+    check(
+        |facts| facts.unapplied = Ok(changes),
+        &[(Note, "configuration"), (Note, "configuration")],
+    );
+    check(
+        |facts| facts.unapplied = Err("node.toml:3: no".into()),
+        &[(Note, "configuration")],
+    );
     check(|facts| facts.has_no_peers = true, &[(Note, "no-peers")]);
-    check(|facts| facts.charter_epochs = (3, 2), &[(Note, "charter-file-old")]);
+    check(
+        |facts| facts.charter_epochs = (3, 2),
+        &[(Note, "charter-file-old")],
+    );
     check(|facts| facts.charter_epochs = (2, 3), &[]);
-    check(|facts| facts.other_charters = vec!["PL/pl-1".to_owned()], &[(Critical, "charter-split")]);
+    check(
+        |facts| facts.other_charters = vec!["PL/pl-1".to_owned()],
+        &[(Critical, "charter-split")],
+    );
     check(|facts| facts.paths.is_lab = true, &[(Note, "lab-key")]);
 }
 
@@ -566,6 +912,15 @@ fn findings_are_truncated_at_limit() {
     facts.warnings = (0..300).map(|number| format!("warning {number}")).collect();
     let diagnosis = diagnose(&facts);
     assert_eq!(diagnosis.findings.len(), FINDINGS_MAX + 1);
-    assert!(diagnosis.findings.last().unwrap().message.starts_with("100 more"), "{:?}", diagnosis.findings.last());
+    assert!(
+        diagnosis
+            .findings
+            .last()
+            .unwrap()
+            .message
+            .starts_with("100 more"),
+        "{:?}",
+        diagnosis.findings.last()
+    );
     assert!(!diagnosis.healthy);
 }

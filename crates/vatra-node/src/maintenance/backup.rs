@@ -26,7 +26,9 @@ use vatra_store::{Commit, MetaKey, OpenError, Reader, StoreLock, create_private_
 pub use self::archive::Manifest;
 use self::archive::is_inside;
 use self::files::Location::{Configured, Named};
-use self::files::{copy_store, display_path, exchange, list_files, remove_dir, sibling_path, sync_parent};
+use self::files::{
+    copy_store, display_path, exchange, list_files, remove_dir, sibling_path, sync_parent,
+};
 pub use self::latest::record_backup;
 pub(crate) use self::latest::{BackupCollector, LatestBackup};
 pub use self::repair::{RepairOutcome, StoreOwner, rebuild, repair};
@@ -34,7 +36,8 @@ pub(crate) use self::repair::{check_space, earlier_repair};
 pub use self::restore::{BackupSource, restore_archive, verify_backup};
 use crate::config::directory::ensure_absent;
 use crate::config::{
-    ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, KEY_FILE, NodeConfig, TOKENS_FILE, retired_keys,
+    ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, KEY_FILE, NodeConfig, TOKENS_FILE,
+    retired_keys,
 };
 use crate::core::boot::{self, restore_logs};
 use crate::privileges::as_owner;
@@ -45,7 +48,13 @@ const BACKUP_STORE: &str = "store";
 const BACKUP_INBOX: &str = "store.inbox";
 /// The files and directories that a backup restores only on a disk where the node has not run. They hold tokens, sinks,
 /// sources and the progress of outputs.
-const STATE_FILES: [&str; 5] = [TOKENS_FILE, "site-state", "accepted-sinks", "audit-cursors", "served"];
+const STATE_FILES: [&str; 5] = [
+    TOKENS_FILE,
+    "site-state",
+    "accepted-sinks",
+    "audit-cursors",
+    "served",
+];
 /// Suffix of the snapshot directory, which is named after the store.
 const SNAPSHOT: &str = "snapshot";
 
@@ -72,17 +81,24 @@ pub struct Restoration {
 /// snapshot.
 pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
     static IN_PROGRESS: Mutex<()> = Mutex::new(());
-    let _guard = IN_PROGRESS.try_lock().map_err(|_| anyhow!("another snapshot is being written"))?;
-    let (staged, target) =
-        (sibling_path(&config.store.path, "snapshotting"), sibling_path(&config.store.path, SNAPSHOT));
-    let _snapshot_lock = StoreLock::acquire(&target).context("the previous snapshot is still being copied")?;
+    let _guard = IN_PROGRESS
+        .try_lock()
+        .map_err(|_| anyhow!("another snapshot is being written"))?;
+    let (staged, target) = (
+        sibling_path(&config.store.path, "snapshotting"),
+        sibling_path(&config.store.path, SNAPSHOT),
+    );
+    let _snapshot_lock =
+        StoreLock::acquire(&target).context("the previous snapshot is still being copied")?;
     remove_dir(&staged).and_then(|()| remove_dir(&target))?;
     // Require twice the store's size, because the backup may be written to the same disk.
     repair::check_staging_space(&config.store.path, 2 * reader.disk_bytes())?;
     let filled = boot::open_at(config, &staged)
         .map_err(anyhow::Error::new)
         .and_then(|new| Ok(new.fill_from(&reader.snapshot()?)?));
-    filled.and_then(|()| Ok(fs::rename(&staged, &target)?)).and(remove_dir(&staged))
+    filled
+        .and_then(|()| Ok(fs::rename(&staged, &target)?))
+        .and(remove_dir(&staged))
 }
 
 /// Removes the temporary copies left by an interrupted backup, verification or restore.
@@ -92,7 +108,10 @@ pub(crate) fn remove_snapshots(config: &NodeConfig) {
         if let Ok(_lock) = StoreLock::acquire(&path)
             && let Err(error) = remove_dir(&path)
         {
-            tracing::warn!(error = format!("{error:#}"), "failed to remove stale snapshot");
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "failed to remove stale snapshot"
+            );
         }
     }
 }
@@ -125,10 +144,19 @@ pub fn back_up(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Ma
 ///
 /// Fails if `node.toml` cannot be read.
 pub fn external_files(config: &NodeConfig) -> anyhow::Result<Vec<PathBuf>> {
-    Ok(ConfigFile::read(&config.dir)?.tls_files().filter(|path| !is_inside(path)).map(Path::to_owned).collect())
+    Ok(ConfigFile::read(&config.dir)?
+        .tls_files()
+        .filter(|path| !is_inside(path))
+        .map(Path::to_owned)
+        .collect())
 }
 
-fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
+fn back_up_from(
+    config: &NodeConfig,
+    store: &Path,
+    to: &Path,
+    now: WallMs,
+) -> anyhow::Result<Manifest> {
     // Opening a missing store would create it. This lock is released at once, because opening acquires it again.
     lock(store)?;
     check_restorable(config, store)?;
@@ -137,14 +165,25 @@ fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> an
     let partial = sibling_path(to, "part");
     let file = as_owner(to, || {
         ensure_absent(&[to.to_owned()])?;
-        to.parent().map_or(Ok(()), create_private_dir).with_context(|| display_path(to))?;
+        to.parent()
+            .map_or(Ok(()), create_private_dir)
+            .with_context(|| display_path(to))?;
         let _may_be_absent = fs::remove_file(&partial);
-        File::options().write(true).create_new(true).mode(0o600).open(&partial).with_context(|| display_path(&partial))
+        File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&partial)
+            .with_context(|| display_path(&partial))
     })?;
     // Rename last, so that an incomplete file is never mistaken for a backup.
     let written = archive::write(config, files, now, &file).and_then(|manifest| {
         file.sync_all().with_context(|| display_path(&partial))?;
-        as_owner(to, || fs::rename(&partial, to).with_context(|| display_path(to)).and_then(|()| sync_parent(to)))?;
+        as_owner(to, || {
+            fs::rename(&partial, to)
+                .with_context(|| display_path(to))
+                .and_then(|()| sync_parent(to))
+        })?;
         Ok(manifest)
     });
     written.inspect_err(|_| drop(as_owner(to, || fs::remove_file(&partial))))
@@ -159,9 +198,20 @@ fn files_of(config: &NodeConfig, store: &Path) -> anyhow::Result<Vec<(PathBuf, P
         (BACKUP_STORE, store.to_owned()),
         (BACKUP_INBOX, config.store.inbox_path()),
     ];
-    let names = [CONFIG_FILE, ADMIN_TOKEN_FILE, retired_keys::FILE, "sealing", "audit"].into_iter().chain(STATE_FILES);
-    let names = names.map(Path::new).chain(file.tls_files().filter(|path| is_inside(path)));
-    let mut roots = std::collections::BTreeMap::from_iter(names.map(|name| (name, config.dir.join(name))));
+    let names = [
+        CONFIG_FILE,
+        ADMIN_TOKEN_FILE,
+        retired_keys::FILE,
+        "sealing",
+        "audit",
+    ]
+    .into_iter()
+    .chain(STATE_FILES);
+    let names = names
+        .map(Path::new)
+        .chain(file.tls_files().filter(|path| is_inside(path)));
+    let mut roots =
+        std::collections::BTreeMap::from_iter(names.map(|name| (name, config.dir.join(name))));
     roots.extend(renamed.map(|(name, path)| (Path::new(name), path)));
     let mut files = Vec::new();
     for (name, path) in roots {
@@ -175,12 +225,14 @@ fn files_of(config: &NodeConfig, store: &Path) -> anyhow::Result<Vec<(PathBuf, P
 
 /// Verifies that a store can be opened as it would be on restore.
 fn check_restorable(config: &NodeConfig, store: &Path) -> anyhow::Result<()> {
-    let opened = boot::open_at(config, store).map_err(anyhow::Error::new).and_then(|store| {
-        let reader = store.reader();
-        check_store_owner(config, &reader)?;
-        restore_logs(&reader)?;
-        Ok(())
-    });
+    let opened = boot::open_at(config, store)
+        .map_err(anyhow::Error::new)
+        .and_then(|store| {
+            let reader = store.reader();
+            check_store_owner(config, &reader)?;
+            restore_logs(&reader)?;
+            Ok(())
+        });
     opened.map_err(|error| without_copy_path(&error, store)).with_context(|| {
         format!(
             "a copy of the store at {} cannot be restored, so no backup was made; run `vatra fsck`, and copy \
@@ -194,7 +246,10 @@ fn check_restorable(config: &NodeConfig, store: &Path) -> anyhow::Result<()> {
 fn without_copy_path(error: &anyhow::Error, copy: &Path) -> anyhow::Error {
     match error.downcast_ref::<OpenError>() {
         Some(OpenError::Engine { source, .. }) => anyhow!("{source}"),
-        _ => anyhow!("{}", format!("{error:#}").replace(&display_path(copy), "the copy")),
+        _ => anyhow!(
+            "{}",
+            format!("{error:#}").replace(&display_path(copy), "the copy")
+        ),
     }
 }
 
@@ -210,28 +265,60 @@ pub fn restore_copy(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Re
     let lock = StoreLock::acquire(store_path).context("stop the node first")?;
     let source = as_owner(from, || find_store(from))?;
     let identity = |store: &Path| fs::metadata(store).map(|found| (found.dev(), found.ino()));
-    let theirs = as_owner(&source, || identity(&source).with_context(|| display_path(&source)))?;
-    ensure!(identity(store_path).ok() != Some(theirs), "{} is the node's own store", source.display());
+    let theirs = as_owner(&source, || {
+        identity(&source).with_context(|| display_path(&source))
+    })?;
+    ensure!(
+        identity(store_path).ok() != Some(theirs),
+        "{} is the node's own store",
+        source.display()
+    );
     let _source_lock = as_owner(&source, || self::lock(&source))?;
-    let own = Vec::from_iter(retired_keys::local_secrets(&config.dir, &config.key).into_iter().map(|(key, _)| key));
+    let own = Vec::from_iter(
+        retired_keys::local_secrets(&config.dir, &config.key)
+            .into_iter()
+            .map(|(key, _)| key),
+    );
     as_owner(from, || check_declared_owner(from, &own))?;
     let staged = sibling_path(store_path, "restoring");
     remove_dir(&staged)?;
-    let prepared = copy_store(Named(&source), Configured(&staged))
-        .and_then(|()| prepare(config, &staged, IncarnationRequest::Restored, check_store_owner));
+    let prepared = copy_store(Named(&source), Configured(&staged)).and_then(|()| {
+        prepare(
+            config,
+            &staged,
+            IncarnationRequest::Restored,
+            check_store_owner,
+        )
+    });
     let entries = match prepared {
         Ok(entries) => entries,
         Err(error) => {
             // Discard the staged copy. The node's store has not been touched.
             let _ = fs::remove_dir_all(&staged);
-            let remedy = if error.downcast_ref::<OpenError>().is_some() { UNREADABLE_REMEDY } else { "" };
-            let message = format!("failed to restore the backup {} (the node's store is unchanged)", from.display());
+            let remedy = if error.downcast_ref::<OpenError>().is_some() {
+                UNREADABLE_REMEDY
+            } else {
+                ""
+            };
+            let message = format!(
+                "failed to restore the backup {} (the node's store is unchanged)",
+                from.display()
+            );
             return Err(without_copy_path(&error, &staged).context(format!("{message}{remedy}")));
         }
     };
-    let kept = exchange(store_path, &staged, &sibling_path(store_path, &format!("before-restore-{}", now.0)))?;
+    let kept = exchange(
+        store_path,
+        &staged,
+        &sibling_path(store_path, &format!("before-restore-{}", now.0)),
+    )?;
     drop(lock);
-    Ok(Restoration { store: store_path.clone(), kept, entries, ..Restoration::default() })
+    Ok(Restoration {
+        store: store_path.clone(),
+        kept,
+        entries,
+        ..Restoration::default()
+    })
 }
 
 /// Copies a stopped node's store to `store`, for a new node of the same member.
@@ -244,7 +331,9 @@ pub fn restore_copy(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Re
 pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter, u64)> {
     let _lock = lock(&source.store.path)?;
     let staged = sibling_path(store, "cloning");
-    as_owner(&staged, || ensure_absent(&[store.to_owned()]).and_then(|()| remove_dir(&staged)))?;
+    as_owner(&staged, || {
+        ensure_absent(&[store.to_owned()]).and_then(|()| remove_dir(&staged))
+    })?;
     let mut charter = source.charter.clone();
     let prepared = copy_store(Configured(&source.store.path), Named(&staged)).and_then(|()| {
         as_owner(&staged, || {
@@ -254,7 +343,8 @@ pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter
             })
         })
     });
-    let entries = prepared.inspect_err(|_| drop(as_owner(&staged, || fs::remove_dir_all(&staged))))?;
+    let entries =
+        prepared.inspect_err(|_| drop(as_owner(&staged, || fs::remove_dir_all(&staged))))?;
     as_owner(&staged, || {
         fs::rename(&staged, store).with_context(|| display_path(store))?;
         sync_parent(store)
@@ -287,15 +377,24 @@ fn prepare(
 fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
     if let Some(bytes) = reader.meta(MetaKey::CHARTER)? {
         let charter = Charter::decode(&bytes).context("invalid charter in the backup")?;
-        ensure!(charter.founding_hash() == config.charter.founding_hash(), "the backup belongs to another federation");
+        ensure!(
+            charter.founding_hash() == config.charter.founding_hash(),
+            "the backup belongs to another federation"
+        );
     }
-    let Some(incarnation) = current_incarnation(reader)? else { return Ok(()) };
+    let Some(incarnation) = current_incarnation(reader)? else {
+        return Ok(());
+    };
     let own = retired_keys::local_secrets(&config.dir, &config.key);
     for log in restore_logs(reader)?.logs {
         let descriptor = &log.row.descriptor;
-        let Ok(signed) = SignedCertificate::decode(&descriptor.certificate) else { continue };
+        let Ok(signed) = SignedCertificate::decode(&descriptor.certificate) else {
+            continue;
+        };
         let writer = signed.certificate();
-        if descriptor.incarnation == incarnation.number && own.iter().all(|(key, _)| *key != writer.key) {
+        if descriptor.incarnation == incarnation.number
+            && own.iter().all(|(key, _)| *key != writer.key)
+        {
             bail!(
                 "the backup belongs to another node ({} of {}); to create a node from another node's store, use \
                      `vatra node clone`",
@@ -309,7 +408,11 @@ fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()>
 
 /// Fails if the copy has a `node.toml` that names another node's key.
 fn check_declared_owner(from: &Path, own: &[vatra_model::NodeKey]) -> anyhow::Result<()> {
-    if from.join(CONFIG_FILE).try_exists().with_context(|| display_path(from))? {
+    if from
+        .join(CONFIG_FILE)
+        .try_exists()
+        .with_context(|| display_path(from))?
+    {
         let identity = ConfigFile::read(from)?.identity()?;
         ensure!(
             own.contains(&identity.certificate.certificate().key),
@@ -325,7 +428,11 @@ fn check_declared_owner(from: &Path, own: &[vatra_model::NodeKey]) -> anyhow::Re
 /// Locates the store in `from`, which may be a copy of a node directory or of a store directory.
 fn find_store(from: &Path) -> anyhow::Result<PathBuf> {
     for store in [from.to_owned(), from.join(BACKUP_STORE)] {
-        if store.join("FORMAT").try_exists().with_context(|| display_path(&store))? {
+        if store
+            .join("FORMAT")
+            .try_exists()
+            .with_context(|| display_path(&store))?
+        {
             // In a copy of a node directory, the node's user may have chosen the target of such a link.
             ensure!(
                 store == from || !store.is_symlink(),
@@ -335,7 +442,10 @@ fn find_store(from: &Path) -> anyhow::Result<PathBuf> {
             return Ok(store);
         }
     }
-    bail!("no store found in {}: neither FORMAT nor {BACKUP_STORE}/FORMAT exists", from.display())
+    bail!(
+        "no store found in {}: neither FORMAT nor {BACKUP_STORE}/FORMAT exists",
+        from.display()
+    )
 }
 
 fn lock(store: &Path) -> anyhow::Result<StoreLock> {

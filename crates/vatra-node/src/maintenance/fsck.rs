@@ -50,9 +50,14 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     let origins = Arc::new(Origins::load(&snapshot).unwrap_or_default());
     origins.keys.unlock(&reader, &config.sealing.keys);
     origins.apply_charter(&charter);
-    let progress_row = vatra_projection::rows::stored_deletion_progress(&reader).unwrap_or_default();
+    let progress_row =
+        vatra_projection::rows::stored_deletion_progress(&reader).unwrap_or_default();
     let mut inspector = NodeInspector {
-        unrestored: progress_row.restoring.ranges().chain(progress_row.missing.ranges()).collect(),
+        unrestored: progress_row
+            .restoring
+            .ranges()
+            .chain(progress_row.missing.ranges())
+            .collect(),
         origins: origins.clone(),
         removed: vatra_projection::rows::stored_erasure_ledger(&reader).unwrap_or_default(),
         charter,
@@ -73,12 +78,18 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     {
         global_findings.push(problem);
     }
-    Ok(FsckOutcome { report, global_findings, entries: inspector.entries })
+    Ok(FsckOutcome {
+        report,
+        global_findings,
+        entries: inspector.entries,
+    })
 }
 
 /// Returns whether a stopped node's store can be opened and has corruption in data other than entries.
 pub(crate) fn has_non_entry_corruption(config: &NodeConfig) -> bool {
-    let report = boot::open(config).ok().and_then(|store| verify(&store.reader(), &mut ()).ok());
+    let report = boot::open(config)
+        .ok()
+        .and_then(|store| verify(&store.reader(), &mut ()).ok());
     report.is_some_and(|report| !report.findings.iter().all(Finding::concerns_entry))
 }
 
@@ -125,17 +136,28 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
     fn verify_entry(&mut self, log: LogId, bytes: &[u8]) -> Result<CheckedEntry, String> {
         let entry = unpack_entry(&mut self.packer, bytes).map_err(|error| format!("{error:#}"))?;
         // Strays are stored under IDs of their own, so take the log from the entry's header.
-        let owner_log = if self.logs.contains_key(&log) { log } else { entry.header.log };
-        let state = self.logs.get(&owner_log).ok_or("log row is missing or unreadable")?;
-        let entry = entry.check(&state.public).map_err(|error| error.to_string())?;
+        let owner_log = if self.logs.contains_key(&log) {
+            log
+        } else {
+            entry.header.log
+        };
+        let state = self
+            .logs
+            .get(&owner_log)
+            .ok_or("log row is missing or unreadable")?;
+        let entry = entry
+            .check(&state.public)
+            .map_err(|error| error.to_string())?;
         let (seq, end) = (entry.header().seq, self.origins.end_of(&owner_log));
-        let is_excused =
-            self.unrestored.has_entry(owner_log, seq.0) || end.is_some_and(|end| !end.covers(seq, entry.hash()));
+        let is_excused = self.unrestored.has_entry(owner_log, seq.0)
+            || end.is_some_and(|end| !end.covers(seq, entry.hash()));
         if !is_excused && !state.dropped.permits_omissions(&entry) {
             return Err(vatra_model::EntryError::Erased.to_string());
         }
         if owner_log != log && !is_storage_id_of(log, owner_log, entry.hash()) {
-            return Err("entry is stored under an ID that matches neither its log nor its hash".into());
+            return Err(
+                "entry is stored under an ID that matches neither its log nor its hash".into(),
+            );
         }
         Ok(entry)
     }
@@ -143,7 +165,11 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
     fn check_heads(&mut self) {
         for (log, state) in &self.logs {
             if state.next_expected(&self.unrestored, *log)
-                < state.head.height.min(self.origins.end_of(log).map_or(u64::MAX, |end| end.height()))
+                < state.head.height.min(
+                    self.origins
+                        .end_of(log)
+                        .map_or(u64::MAX, |end| end.height()),
+                )
             {
                 let missing = state.head.height - state.seen.height;
                 self.global_findings.push(format!(
@@ -178,7 +204,8 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
 
     fn log(&mut self, log: LogId, bytes: &[u8]) -> Result<(), String> {
         let row: LogRow = codec::decode(bytes, "log row").map_err(|error| error.to_string())?;
-        let signed = SignedCertificate::decode(&row.descriptor.certificate).map_err(|error| error.to_string())?;
+        let signed = SignedCertificate::decode(&row.descriptor.certificate)
+            .map_err(|error| error.to_string())?;
         // Accept logs of former members and revoked nodes, because their entries are retained.
         self.charter
             .admit_in_term(&signed, row.descriptor.incarnation.term())
@@ -190,7 +217,9 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         let public = Public::new(&certificate.key.0).map_err(|error| error.to_string())?;
         let mut head = row.head;
         if let Some(fork) = self.forks.get(&log) {
-            fork.proof.check(log, &public).map_err(|error| error.to_string())?;
+            fork.proof
+                .check(log, &public)
+                .map_err(|error| error.to_string())?;
             // The row may predate the detection of the fork.
             head.height = head.height.min(fork.seq);
         }
@@ -213,19 +242,38 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         let header = *entry.header();
         let is_stray = !self.logs.contains_key(&row.log);
         if (header.log != row.log && !is_stray) || header.seq != row.seq {
-            return Err(format!("row contains entry {} of log {} instead", header.seq, header.log));
+            return Err(format!(
+                "row contains entry {} of log {} instead",
+                header.seq, header.log
+            ));
         }
         self.entries += 1;
-        if is_stray || self.forks.get(&row.log).is_some_and(|fork| header.seq.0 >= fork.seq) {
+        if is_stray
+            || self
+                .forks
+                .get(&row.log)
+                .is_some_and(|fork| header.seq.0 >= fork.seq)
+        {
             return Ok(());
         }
-        let state = self.logs.get_mut(&row.log).ok_or("log row is missing or unreadable")?;
-        if (state.seen.height..=state.next_expected(&self.unrestored, row.log)).contains(&header.seq.0) {
+        let state = self
+            .logs
+            .get_mut(&row.log)
+            .ok_or("log row is missing or unreadable")?;
+        if (state.seen.height..=state.next_expected(&self.unrestored, row.log))
+            .contains(&header.seq.0)
+        {
             if header.seq.0 == state.seen.height && header.prev != state.seen.head {
                 return Err("entry does not chain to its predecessor".into());
             }
-            state.seen = Head { height: header.seq.0 + 1, head: entry.hash() };
-            if state.has_head_hash && state.seen.height == state.head.height && state.seen.head != state.head.head {
+            state.seen = Head {
+                height: header.seq.0 + 1,
+                head: entry.hash(),
+            };
+            if state.has_head_hash
+                && state.seen.height == state.head.height
+                && state.seen.head != state.head.head
+            {
                 return Err("entry hash does not match the head in the log row".into());
             }
         }
@@ -239,17 +287,28 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         }
         let (_, entry) = self.last.as_ref().expect("last is set above");
         let entry: &Entry = entry.entry();
-        let slot =
-            entry.changes.get(usize::from(row.change_index)).ok_or("change index is out of range for the entry")?;
-        let Some(bytes) = slot.bytes().filter(|_| !row.is_notice()) else { return Ok(()) };
+        let slot = entry
+            .changes
+            .get(usize::from(row.change_index))
+            .ok_or("change index is out of range for the entry")?;
+        let Some(bytes) = slot.bytes().filter(|_| !row.is_notice()) else {
+            return Ok(());
+        };
         let opened = match row.key.and_then(|id| self.origins.keys.get(id)) {
-            Some(key) => Some(key.open(&mut self.packer, bytes).map_err(|error| error.to_string())?),
+            Some(key) => Some(
+                key.open(&mut self.packer, bytes)
+                    .map_err(|error| error.to_string())?,
+            ),
             // Without the key, only the entry's hash and signature can be verified.
             None if is_masked(row) => return Ok(()),
             None => None,
         };
-        match Change::decode(opened.as_deref().unwrap_or(bytes)).map_err(|error| error.to_string())? {
-            Change::Edit(edit) if edit.record != row.record => Err("change refers to another record".into()),
+        match Change::decode(opened.as_deref().unwrap_or(bytes))
+            .map_err(|error| error.to_string())?
+        {
+            Change::Edit(edit) if edit.record != row.record => {
+                Err("change refers to another record".into())
+            }
             Change::Create(_) | Change::Edit(_) => Ok(()),
             Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => {
                 Err("change does not refer to a record".into())
@@ -258,11 +317,17 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
     }
 
     fn document(&mut self, record: RecordId, bytes: &[u8]) -> Result<(), String> {
-        let Some(bytes) = &self.origins.open_document(bytes).map_err(|error| format!("{error:#}"))? else {
+        let Some(bytes) = &self
+            .origins
+            .open_document(bytes)
+            .map_err(|error| format!("{error:#}"))?
+        else {
             return Ok(());
         };
-        let DocumentRow { digest_item: item, record: loaded } =
-            DocumentRow::decode(bytes).map_err(|error| format!("{error:#}"))?;
+        let DocumentRow {
+            digest_item: item,
+            record: loaded,
+        } = DocumentRow::decode(bytes).map_err(|error| format!("{error:#}"))?;
         if DocumentRow::is_without_record(bytes) {
             return Ok(());
         }
@@ -272,13 +337,19 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         }
         self.records += 1;
         let expected = loaded.view().map(|view| view.digest_item());
-        if expected == item { Ok(()) } else { Err("stored digest item does not match the record's view".into()) }
+        if expected == item {
+            Ok(())
+        } else {
+            Err("stored digest item does not match the record's view".into())
+        }
     }
 }
 
 /// Recomputes the digest from all views. Returns a finding if it differs from the stored digest.
 fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option<String>> {
-    let Some(bytes) = reader.meta(STATE)? else { return Ok(None) };
+    let Some(bytes) = reader.meta(STATE)? else {
+        return Ok(None);
+    };
     let state: StateRow = codec::decode(&bytes, "store state")?;
     let views = vatra_projection::views::Views::new(reader.clone(), origins);
     let snapshot = reader.snapshot()?;
@@ -291,6 +362,9 @@ fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option
     }
     let is_mismatch = digest.0 != state.digest;
     Ok(is_mismatch.then(|| {
-        format!("digest mismatch: computed {digest} from the views, but the store has {}", Digest(state.digest))
+        format!(
+            "digest mismatch: computed {digest} from the views, but the store has {}",
+            Digest(state.digest)
+        )
     }))
 }

@@ -41,17 +41,29 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
     let mut heads = Vec::new();
     for stored in restore_logs(&store.reader())?.logs {
         let (descriptor, head) = (&stored.row.descriptor, stored.row.head);
-        let certificate = SignedCertificate::decode(&descriptor.certificate).context("corrupt log descriptor")?;
-        let (member, log) = (certificate.certificate().member, certificate.certificate().log(descriptor.incarnation));
+        let certificate =
+            SignedCertificate::decode(&descriptor.certificate).context("corrupt log descriptor")?;
+        let (member, log) = (
+            certificate.certificate().member,
+            certificate.certificate().log(descriptor.incarnation),
+        );
         let next_kept = |seq| ledger.for_member(member).pruned.next_kept(log, seq);
-        let last = last_before_gap(head.height, stored.ahead.iter().chain(&stored.strays), next_kept);
+        let last = last_before_gap(
+            head.height,
+            stored.ahead.iter().chain(&stored.strays),
+            next_kept,
+        );
         let last = last.or(head.height.checked_sub(1).map(|seq| (Seq(seq), head.head)));
         let kept = statements_by_log(ledger.statements(member)).remove(&log);
         let cut = Cut {
             logs: last.map(|last| (log, last)).into_iter().collect(),
             statements: kept.into_iter().flatten().map(|kept| kept.id).collect(),
         };
-        heads.push(StoredHead { certificate, incarnation: descriptor.incarnation, cut });
+        heads.push(StoredHead {
+            certificate,
+            incarnation: descriptor.incarnation,
+            cut,
+        });
     }
     Ok(Some(heads))
 }
@@ -67,13 +79,22 @@ pub(crate) fn statements_by_log<'l>(
             Statement::Checkpoint { .. } => StatementKind::Checkpoint,
             Statement::DeleteNow { .. } => continue,
         };
-        by_log.entry(by.log).or_default().push(LogStatement { id: by.id, seq: by.seq, kind, deleted: held.is_due });
+        by_log.entry(by.log).or_default().push(LogStatement {
+            id: by.id,
+            seq: by.seq,
+            kind,
+            deleted: held.is_due,
+        });
     }
     by_log
 }
 
 /// Returns the last entry of a forked log that the branches reach without a gap from the fork point `fork_seq`.
-pub(crate) fn last_stray(reader: &Reader, log: LogId, fork_seq: u64) -> anyhow::Result<Option<(Seq, EntryHash)>> {
+pub(crate) fn last_stray(
+    reader: &Reader,
+    log: LogId,
+    fork_seq: u64,
+) -> anyhow::Result<Option<(Seq, EntryHash)>> {
     let mut rows = rows_from(reader, log, fork_seq, fork_seq, &mut Default::default())?;
     rows.extend(strays::listed(reader, log)?);
     Ok(last_before_gap(fork_seq, rows.iter(), |seq| seq))
@@ -88,6 +109,10 @@ fn last_before_gap<'r>(
     next_kept: impl Fn(u64) -> u64,
 ) -> Option<(Seq, EntryHash)> {
     let hashes: BTreeMap<u64, EntryHash> = rows.map(|row| (row.seq, row.hash)).collect();
-    let entry_from = |seq| hashes.get_key_value(&next_kept(seq)).map(|(seq, hash)| (Seq(*seq), *hash));
+    let entry_from = |seq| {
+        hashes
+            .get_key_value(&next_kept(seq))
+            .map(|(seq, hash)| (Seq(*seq), *hash))
+    };
     std::iter::successors(entry_from(from), |(seq, _)| entry_from(seq.next()?.0)).last()
 }

@@ -21,13 +21,17 @@ const OWN_LOGS_COMPLETE: MetaKey = MetaKey::new("own logs whole");
 
 /// Records in `commit` that the store has every entry that this node wrote.
 pub fn mark_own_logs_complete(commit: &mut Commit, incarnation: Incarnation) {
-    commit.meta.push((OWN_LOGS_COMPLETE, codec::encode(&incarnation)));
+    commit
+        .meta
+        .push((OWN_LOGS_COMPLETE, codec::encode(&incarnation)));
 }
 
 pub(crate) fn are_own_logs_complete(reader: &Reader) -> anyhow::Result<bool> {
-    let confirmed =
-        reader.meta(OWN_LOGS_COMPLETE)?.and_then(|bytes| codec::decode::<Incarnation>(&bytes, "incarnation").ok());
-    Ok(rows::current_incarnation(reader)?.is_some_and(|incarnation| confirmed == Some(incarnation.number)))
+    let confirmed = reader
+        .meta(OWN_LOGS_COMPLETE)?
+        .and_then(|bytes| codec::decode::<Incarnation>(&bytes, "incarnation").ok());
+    Ok(rows::current_incarnation(reader)?
+        .is_some_and(|incarnation| confirmed == Some(incarnation.number)))
 }
 
 /// Prepares a stopped node for key rotation: requests a new incarnation and returns a cut that keeps all entries and
@@ -42,7 +46,10 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
          them on all nodes. Start the node, wait until it links with a peer, then stop it and run this command \
          again; or use --force if it has published no other alerts";
     // This lock is released immediately, because opening the store acquires it again.
-    if StoreLock::acquire(&config.store.path).context("stop the node first")?.is_none() {
+    if StoreLock::acquire(&config.store.path)
+        .context("stop the node first")?
+        .is_none()
+    {
         ensure!(is_forced, "this node has no store: {remedy}");
         return Ok(Cut::default());
     }
@@ -55,9 +62,17 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
     let mut commit = Commit::default();
     IncarnationRequest::Rekeyed.save(&mut commit);
     store.commit(&commit)?;
-    let mut cut: Cut = logs.iter().filter_map(|log| last_entry(config, log)).collect();
-    let statements = super::heads::statements_by_log(stored_erasure_ledger(&store.reader())?.statements(config.member));
-    let own = statements.iter().filter(|(log, _)| cut.logs.contains_key(log)).flat_map(|(_, statements)| statements);
+    let mut cut: Cut = logs
+        .iter()
+        .filter_map(|log| last_entry(config, log))
+        .collect();
+    let statements = super::heads::statements_by_log(
+        stored_erasure_ledger(&store.reader())?.statements(config.member),
+    );
+    let own = statements
+        .iter()
+        .filter(|(log, _)| cut.logs.contains_key(log))
+        .flat_map(|(_, statements)| statements);
     cut.statements = own.map(|statement| statement.id).collect();
     Ok(cut)
 }
@@ -70,8 +85,21 @@ fn last_entry(config: &NodeConfig, log: &RestoredLog) -> Option<(LogId, Seq, Ent
     let signed = SignedCertificate::decode(&descriptor.certificate).ok()?;
     let (writer, me) = (signed.certificate(), config.certificate.certificate());
     let is_own = (writer.member, writer.key) == (me.member, me.key);
-    let contiguous = log.row.head.height.checked_sub(1).map(|seq| (seq, log.row.head.head));
-    let others = log.ahead.iter().chain(&log.strays).map(|row| (row.seq, row.hash));
-    let (seq, hash) = contiguous.into_iter().chain(others).max_by_key(|(seq, _)| *seq).filter(|_| is_own)?;
+    let contiguous = log
+        .row
+        .head
+        .height
+        .checked_sub(1)
+        .map(|seq| (seq, log.row.head.head));
+    let others = log
+        .ahead
+        .iter()
+        .chain(&log.strays)
+        .map(|row| (row.seq, row.hash));
+    let (seq, hash) = contiguous
+        .into_iter()
+        .chain(others)
+        .max_by_key(|(seq, _)| *seq)
+        .filter(|_| is_own)?;
     Some((writer.log(descriptor.incarnation), Seq(seq), hash))
 }

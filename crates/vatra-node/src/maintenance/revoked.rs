@@ -22,7 +22,10 @@ const ENTRIES_MAX: usize = if cfg!(test) { 32 } else { 65_536 };
 /// Maximum number of records listed per log. A longer result is marked as truncated.
 const RECORDS_MAX: usize = if cfg!(test) { 32 } else { 16_384 };
 /// Row and byte limits of each read.
-const PAGE: PageLimits = PageLimits { rows_max: if cfg!(test) { 8 } else { 512 }, bytes_max: 16 << 20 };
+const PAGE: PageLimits = PageLimits {
+    rows_max: if cfg!(test) { 8 } else { 512 },
+    bytes_max: 16 << 20,
+};
 
 /// Returns a summary of the entries past the valid end of each revoked log in `logs`. Logs without such entries are
 /// omitted.
@@ -37,8 +40,13 @@ pub fn scan(
 ) -> anyhow::Result<Vec<RevokedEntries>> {
     let mut found = Vec::new();
     for (log, descriptor) in logs {
-        let Ok(signed) = SignedCertificate::decode(&descriptor.certificate) else { continue };
-        let Some(end) = charter.log_end(Writer::new(signed.certificate(), descriptor.incarnation), &log) else {
+        let Ok(signed) = SignedCertificate::decode(&descriptor.certificate) else {
+            continue;
+        };
+        let Some(end) = charter.log_end(
+            Writer::new(signed.certificate(), descriptor.incarnation),
+            &log,
+        ) else {
             continue;
         };
         let past = past_end(reader, log, end, signed.certificate())?;
@@ -49,7 +57,12 @@ pub fn scan(
     Ok(found)
 }
 
-fn past_end(reader: &Reader, log: LogId, end: LogEnd, origin: &NodeCertificate) -> anyhow::Result<RevokedEntries> {
+fn past_end(
+    reader: &Reader,
+    log: LogId,
+    end: LogEnd,
+    origin: &NodeCertificate,
+) -> anyhow::Result<RevokedEntries> {
     let mut evidence = Evidence::new(origin.member);
     let mut next = end.last.map_or(Seq(0), |(last, _)| last);
     let mut read = 0;
@@ -69,10 +82,20 @@ fn past_end(reader: &Reader, log: LogId, end: LogEnd, origin: &NodeCertificate) 
         }
     }
     // A forked log also has strays, which are stored separately.
-    let strays = reader.strays(log, PageLimits { rows_max: STRAYS_MAX, bytes_max: PAGE.bytes_max })?;
+    let strays = reader.strays(
+        log,
+        PageLimits {
+            rows_max: STRAYS_MAX,
+            bytes_max: PAGE.bytes_max,
+        },
+    )?;
     evidence.is_truncated |= strays.has_more;
     evidence.unreadable += strays.corrupt.len() as u64;
-    for stray in strays.rows.iter().filter(|stray| !end.covers(stray.seq, stray.hash)) {
+    for stray in strays
+        .rows
+        .iter()
+        .filter(|stray| !end.covers(stray.seq, stray.hash))
+    {
         match reader.entry(stray_log(log, stray.hash), stray.seq) {
             Ok(Some(bytes)) => evidence.add(&bytes, end),
             Ok(None) | Err(ReadError::Corrupt(_)) => evidence.unreadable += 1,
@@ -121,7 +144,11 @@ impl Evidence {
             return;
         };
         self.entries += 1;
-        for change in entry.changes.iter().filter_map(|slot| Change::decode(slot.bytes()?).ok()) {
+        for change in entry
+            .changes
+            .iter()
+            .filter_map(|slot| Change::decode(slot.bytes()?).ok())
+        {
             let record = match change {
                 Change::Create(create) => record_id(self.owner, &create),
                 Change::Edit(edit) => edit.record,
@@ -151,7 +178,10 @@ mod tests {
     #[test]
     fn strays_past_revoked_log_end_are_reported() {
         let mut fixture = ProjectorFixture::new();
-        let creation = |number| Create { writers: vec![member(LT)], ..create(number) };
+        let creation = |number| Create {
+            writers: vec![member(LT)],
+            ..create(number)
+        };
         let record = |number| record_id(member(LT), &creation(number));
         let first = fixture.entry(LT, &[Change::Create(creation(1))]);
         fixture.ingest(vec![first.clone()]);
@@ -161,21 +191,44 @@ mod tests {
         twin.heads.insert(LT, (1, first.hash()));
         let strays = [3, 4].map(|number| twin.entry(LT, &[Change::Create(creation(number))]));
         let hashes = strays.iter().map(|stray| stray.hash()).collect();
-        fixture.commit_chunk(&Batch { entries: strays.to_vec(), strays: hashes, ..Batch::default() });
+        fixture.commit_chunk(&Batch {
+            entries: strays.to_vec(),
+            strays: hashes,
+            ..Batch::default()
+        });
         let scan_log = |fixture: &ProjectorFixture| {
             let logs = [(log_of(LT), log_row(LT, Head::EMPTY).descriptor)];
-            let revoked = scan(&fixture.store.reader(), &revoking_charter(LT, Some(&first)), logs);
+            let revoked = scan(
+                &fixture.store.reader(),
+                &revoking_charter(LT, Some(&first)),
+                logs,
+            );
             revoked.expect("in-memory store is readable").remove(0)
         };
         let all = scan_log(&fixture);
         let touched: BTreeSet<RecordId> = [2, 3, 4].map(record).into();
-        assert_eq!((all.entries, all.unreadable, all.is_truncated), (3, 0, false));
+        assert_eq!(
+            (all.entries, all.unreadable, all.is_truncated),
+            (3, 0, false)
+        );
         assert_eq!(all.records.into_iter().collect::<BTreeSet<_>>(), touched);
         fixture.corrupt_entry(stray_log(log_of(LT), strays[0].hash()), &strays[0]);
         let rest = scan_log(&fixture);
-        assert_eq!((rest.entries, rest.unreadable, rest.records.contains(&record(4))), (2, 1, true));
-        let many: Vec<_> = (5..45).map(|number| fixture.entry(LT, &[Change::Create(creation(number))])).collect();
+        assert_eq!(
+            (
+                rest.entries,
+                rest.unreadable,
+                rest.records.contains(&record(4))
+            ),
+            (2, 1, true)
+        );
+        let many: Vec<_> = (5..45)
+            .map(|number| fixture.entry(LT, &[Change::Create(creation(number))]))
+            .collect();
         fixture.ingest(many);
-        assert!(scan_log(&fixture).is_truncated, "a truncated result must be marked");
+        assert!(
+            scan_log(&fixture).is_truncated,
+            "a truncated result must be marked"
+        );
     }
 }

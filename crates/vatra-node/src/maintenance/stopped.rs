@@ -11,7 +11,9 @@ use vatra_replica::RestoredLog;
 use vatra_store::{Fence, FenceState, Health, OpenError, ReadOnlyReason, Reader, StoreLock};
 
 use crate::config::{EngineKind, NodeConfig, NotAdmitted};
-use crate::core::boot::{self, StoredLogs, fence_path, new_incarnation_reason, newest_charter, restore_logs};
+use crate::core::boot::{
+    self, StoredLogs, fence_path, new_incarnation_reason, newest_charter, restore_logs,
+};
 use crate::health::RevokedEntries;
 use crate::maintenance::revoked;
 
@@ -52,7 +54,10 @@ pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
     let stored = restore_logs(&reader)?;
     let current = newest_charter(&reader, &config.charter)?;
     let logs = stored.logs.iter().filter_map(|log| {
-        let (origin, descriptor) = (certificate(&log.row.descriptor.certificate)?, log.row.descriptor.clone());
+        let (origin, descriptor) = (
+            certificate(&log.row.descriptor.certificate)?,
+            log.row.descriptor.clone(),
+        );
         let id = origin.log(descriptor.incarnation);
         Some((id, descriptor))
     });
@@ -69,7 +74,11 @@ pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
         forks: forks(&stored.logs),
         hlc_time: stored_state(&reader)?.hlc.wall(),
         charter_epoch: current.current().epoch,
-        certificates: stored.logs.iter().filter_map(|log| certificate(&log.row.descriptor.certificate)).collect(),
+        certificates: stored
+            .logs
+            .iter()
+            .filter_map(|log| certificate(&log.row.descriptor.certificate))
+            .collect(),
     })
 }
 
@@ -105,20 +114,37 @@ pub fn not_admitted(config: &NodeConfig) -> anyhow::Result<Option<NotAdmitted>> 
 /// Returns the status of each forked log. A fork is settled if the same node also has a log that is not forked.
 fn forks(logs: &[RestoredLog]) -> Vec<ForkStatus> {
     let origin = |log: &RestoredLog| certificate(&log.row.descriptor.certificate);
-    let unforked = logs.iter().filter(|log| log.fork.is_none()).filter_map(origin);
-    let unforked_nodes: BTreeSet<(MemberCode, NodeKey)> = unforked.map(|node| (node.member, node.key)).collect();
+    let unforked = logs
+        .iter()
+        .filter(|log| log.fork.is_none())
+        .filter_map(origin);
+    let unforked_nodes: BTreeSet<(MemberCode, NodeKey)> =
+        unforked.map(|node| (node.member, node.key)).collect();
     let fork = |log: &RestoredLog| {
         let (origin, descriptor) = (origin(log)?, &log.row.descriptor);
         let id = origin.log(descriptor.incarnation);
         let seq = log.fork.as_ref()?.fork_point(id).ok()?;
-        let (strays, settled) = (log.strays.len() as u64, unforked_nodes.contains(&(origin.member, origin.key)));
-        Some(ForkStatus { log: id, node: origin.key, name: origin.node, member: origin.member, seq, strays, settled })
+        let (strays, settled) = (
+            log.strays.len() as u64,
+            unforked_nodes.contains(&(origin.member, origin.key)),
+        );
+        Some(ForkStatus {
+            log: id,
+            node: origin.key,
+            name: origin.node,
+            member: origin.member,
+            seq,
+            strays,
+            settled,
+        })
     };
     logs.iter().filter_map(fork).collect()
 }
 
 fn certificate(bytes: &[u8]) -> Option<NodeCertificate> {
-    SignedCertificate::decode(bytes).ok().map(|signed| signed.certificate().clone())
+    SignedCertificate::decode(bytes)
+        .ok()
+        .map(|signed| signed.certificate().clone())
 }
 
 fn next_incarnation(
@@ -130,7 +156,9 @@ fn next_incarnation(
     if let Some(request) = IncarnationRequest::read(reader)? {
         return Ok(Some(request.reason().to_owned()));
     }
-    let Some(incarnation) = current_incarnation(reader)? else { return Ok(None) };
+    let Some(incarnation) = current_incarnation(reader)? else {
+        return Ok(None);
+    };
     let me = config.certificate.certificate();
     Ok(new_incarnation_reason(reader, fence, stored, me, incarnation)?.map(str::to_owned))
 }

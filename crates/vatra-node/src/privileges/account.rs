@@ -22,7 +22,12 @@ pub(super) struct Previous(Account);
 
 impl Account {
     pub(super) fn root() -> Account {
-        Account { uid: Uid::ROOT, gid: process::getgid(), groups: Vec::new(), name: None }
+        Account {
+            uid: Uid::ROOT,
+            gid: process::getgid(),
+            groups: Vec::new(),
+            name: None,
+        }
     }
 
     /// Returns the account of a file's owner from `/etc/passwd` and `/etc/group`.
@@ -37,18 +42,27 @@ impl Account {
         // Both files have lines of the form `name:password:id:field`. The field is the user's primary group, or the
         // members of the group.
         fn entries(text: &str) -> impl Iterator<Item = (&str, u32, &str)> {
-            text.lines().filter_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
-                [name, _, id, field, ..] => Some((name, id.parse().ok()?, field)),
-                _ => None,
-            })
+            text.lines()
+                .filter_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+                    [name, _, id, field, ..] => Some((name, id.parse().ok()?, field)),
+                    _ => None,
+                })
         }
         let user = entries(passwd).find(|(_, id, _)| *id == uid);
         let name = user.map(|(name, _, _)| name);
         let fallback = if file_gid == 0 { NO_GROUP } else { file_gid };
-        let gid = user.and_then(|(_, _, gid)| gid.parse().ok()).unwrap_or(fallback);
-        let groups = entries(group).filter(|(_, _, members)| members.split(',').any(|member| Some(member) == name));
+        let gid = user
+            .and_then(|(_, _, gid)| gid.parse().ok())
+            .unwrap_or(fallback);
+        let groups = entries(group)
+            .filter(|(_, _, members)| members.split(',').any(|member| Some(member) == name));
         let groups = groups.map(|(_, gid, _)| Gid::from_raw(gid)).collect();
-        Account { uid: Uid::from_raw(uid), gid: Gid::from_raw(gid), groups, name: name.map(str::to_owned) }
+        Account {
+            uid: Uid::from_raw(uid),
+            gid: Gid::from_raw(gid),
+            groups,
+            name: name.map(str::to_owned),
+        }
     }
 
     pub(super) fn is_in_group(&self, gid: u32) -> bool {
@@ -66,13 +80,20 @@ impl Account {
         set_thread_res_gid(None, self.gid, None)?;
         set_thread_res_uid(None, self.uid, None)?;
         // A change of credentials resets this flag to the value of the sysctl `fs.suid_dumpable`.
-        Ok(process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+        Ok(process::set_dumpable_behavior(
+            DumpableBehavior::NotDumpable,
+        )?)
     }
 
     /// Like [`Account::assume`], until the returned guard is dropped.
     pub(super) fn assume_for_scope(&self) -> io::Result<Previous> {
         let (uid, gid) = (process::geteuid(), process::getegid());
-        let previous = Previous(Account { uid, gid, groups: process::getgroups()?, name: None });
+        let previous = Previous(Account {
+            uid,
+            gid,
+            groups: process::getgroups()?,
+            name: None,
+        });
         self.assume().map(|()| previous)
     }
 
@@ -81,7 +102,9 @@ impl Account {
         self.assume()?;
         set_thread_res_gid(self.gid, self.gid, self.gid)?;
         set_thread_res_uid(self.uid, self.uid, self.uid)?;
-        Ok(process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+        Ok(process::set_dumpable_behavior(
+            DumpableBehavior::NotDumpable,
+        )?)
     }
 }
 
@@ -107,13 +130,17 @@ impl Drop for Previous {
 mod tests {
     use super::*;
 
-    const PASSWD: &str = "root:x:0:0::/root:/bin/sh\n+\nvatra:x:998:997:Vatra nodes:/var/lib/vatra:/bin/false\n";
+    const PASSWD: &str =
+        "root:x:0:0::/root:/bin/sh\n+\nvatra:x:998:997:Vatra nodes:/var/lib/vatra:/bin/false\n";
     const GROUP: &str = "root:x:0:\nssl-cert:x:110:postgres,vatra\nadm:x:4:vatra2\n";
 
     #[test]
     fn listed_user_gets_its_own_groups() {
         let account = Account::look_up(998, 0, PASSWD, GROUP);
-        assert_eq!((account.gid, &account.groups[..]), (Gid::from_raw(997), &[Gid::from_raw(110)][..]));
+        assert_eq!(
+            (account.gid, &account.groups[..]),
+            (Gid::from_raw(997), &[Gid::from_raw(110)][..])
+        );
         assert_eq!(account.to_string(), "user vatra (uid 998)");
     }
 

@@ -45,16 +45,33 @@ pub(super) fn node_user(dir: &Path) -> anyhow::Result<Option<Account>> {
     if let Some(control) = of(dir)? {
         return Ok(Some(control.user));
     }
-    let fixed = [CONFIG_FILE, "store", TOKENS_FILE, ADMIN_TOKEN_FILE, "sealing", "audit"].map(|name| dir.join(name));
+    let fixed = [
+        CONFIG_FILE,
+        "store",
+        TOKENS_FILE,
+        ADMIN_TOKEN_FILE,
+        "sealing",
+        "audit",
+    ]
+    .map(|name| dir.join(name));
     if let Some(user) = first_owner(&fixed)? {
         return Ok(Some(user));
     }
     ensure_exclusive(dir)?;
     // Only root can have written this configuration. If it is invalid, the command itself reports that.
-    let Ok(file) = ConfigFile::read(dir) else { return Ok(None) };
+    let Ok(file) = ConfigFile::read(dir) else {
+        return Ok(None);
+    };
     let store = file.store(dir).ok().map(|store| store.path);
-    let identity = file.identity().into_iter().flat_map(|identity| [identity.key_file, identity.charter_file]);
-    let configured: Vec<PathBuf> = store.iter().cloned().chain(identity.map(|path| dir.join(path))).collect();
+    let identity = file
+        .identity()
+        .into_iter()
+        .flat_map(|identity| [identity.key_file, identity.charter_file]);
+    let configured: Vec<PathBuf> = store
+        .iter()
+        .cloned()
+        .chain(identity.map(|path| dir.join(path)))
+        .collect();
     let user = first_owner(&configured)?;
     if user.is_none() {
         store.as_deref().map(ensure_exclusive).transpose()?;
@@ -78,7 +95,9 @@ fn first_owner(paths: &[PathBuf]) -> anyhow::Result<Option<Account>> {
 /// Fails if users other than root can write to the directory `dir`, which belongs to root.
 fn ensure_exclusive(dir: &Path) -> anyhow::Result<()> {
     let is_shared = fs::metadata(dir).is_ok_and(|found| {
-        found.is_dir() && (found.mode() & OTHERS_WRITE != 0 || (found.mode() & GROUP_WRITE != 0 && found.gid() != 0))
+        found.is_dir()
+            && (found.mode() & OTHERS_WRITE != 0
+                || (found.mode() & GROUP_WRITE != 0 && found.gid() != 0))
     });
     ensure!(
         !is_shared,
@@ -102,7 +121,9 @@ fn resolve(path: &Path) -> anyhow::Result<Option<Control>> {
     let (mut control, mut links) = (None::<Control>, 0);
     loop {
         let mut components = pending.components();
-        let Some(name) = components.next() else { return Ok(control) };
+        let Some(name) = components.next() else {
+            return Ok(control);
+        };
         let rest = components.as_path().to_owned();
         let entry = match openat(&directory, name.as_os_str(), flags, Mode::empty()) {
             Ok(entry) => entry,
@@ -110,17 +131,32 @@ fn resolve(path: &Path) -> anyhow::Result<Option<Control>> {
             Err(error) => return Err(error.into()),
         };
         let found = fstat(&entry)?;
-        let owner = || (!is_root(found.st_uid)).then(|| Account::of_owner(found.st_uid, found.st_gid));
+        let owner =
+            || (!is_root(found.st_uid)).then(|| Account::of_owner(found.st_uid, found.st_gid));
         match FileType::from_raw_mode(found.st_mode) {
             FileType::Directory => {
                 let writer = || {
-                    let (_, user) = NODE.get().filter(|_| control.is_none() && found.st_mode & STICKY == 0)?;
-                    let group = if user.is_in_group(found.st_gid) { GROUP_WRITE } else { 0 };
+                    let (_, user) = NODE
+                        .get()
+                        .filter(|_| control.is_none() && found.st_mode & STICKY == 0)?;
+                    let group = if user.is_in_group(found.st_gid) {
+                        GROUP_WRITE
+                    } else {
+                        0
+                    };
                     (found.st_mode & (group | OTHERS_WRITE) != 0).then(|| user.clone())
                 };
-                let is_new = |user: &Account| control.as_ref().is_none_or(|control| control.user.uid != user.uid);
+                let is_new = |user: &Account| {
+                    control
+                        .as_ref()
+                        .is_none_or(|control| control.user.uid != user.uid)
+                };
                 if let Some(user) = owner().or_else(writer).filter(is_new) {
-                    control = Some(Control { user, directory: entry.try_clone()?, rest: rest.clone() });
+                    control = Some(Control {
+                        user,
+                        directory: entry.try_clone()?,
+                        rest: rest.clone(),
+                    });
                 }
                 (directory, pending) = (entry, rest);
             }
@@ -135,8 +171,13 @@ fn resolve(path: &Path) -> anyhow::Result<Option<Control>> {
             }
             kind => {
                 // In a directory such as `/tmp`, the owner of a file can replace it with a link.
-                let is_replaceable = kind == FileType::Symlink || fstat(&directory)?.st_mode & OTHERS_WRITE != 0;
-                return Ok(owner().filter(|_| is_replaceable).map(|user| Control { user, directory, rest: pending }));
+                let is_replaceable =
+                    kind == FileType::Symlink || fstat(&directory)?.st_mode & OTHERS_WRITE != 0;
+                return Ok(owner().filter(|_| is_replaceable).map(|user| Control {
+                    user,
+                    directory,
+                    rest: pending,
+                }));
             }
         }
     }

@@ -32,30 +32,49 @@ type Listener = (TcpListener, Option<Arc<Tls>>);
 /// Binds all configured API addresses.
 pub(super) fn bind(config: &crate::config::ApiConfig) -> anyhow::Result<Vec<Listener>> {
     let bind = |key: &str, address: SocketAddr| {
-        TcpListener::bind(address)
-            .with_context(|| format!("failed to bind the API address {address} (check {key} in node.toml)"))
+        TcpListener::bind(address).with_context(|| {
+            format!("failed to bind the API address {address} (check {key} in node.toml)")
+        })
     };
     let mut listeners = vec![(bind("api.listen", config.listen)?, None)];
     if let Some(tls) = &config.tls {
-        listeners.push((bind("api.tls.listen", tls.listen)?, Some(Arc::clone(&tls.certificate))));
+        listeners.push((
+            bind("api.tls.listen", tls.listen)?,
+            Some(Arc::clone(&tls.certificate)),
+        ));
     }
     Ok(listeners)
 }
 
 /// The operations of the helper token: those of `vatra status`, `doctor`, `token`, `node reload` and `node backup`.
-const HELPER_OPERATIONS: &[Operation] =
-    &[Operation::ReadStatus, Operation::Diagnose, Operation::Reload, Operation::WriteSnapshot, Operation::RevokeToken];
+const HELPER_OPERATIONS: &[Operation] = &[
+    Operation::ReadStatus,
+    Operation::Diagnose,
+    Operation::Reload,
+    Operation::WriteSnapshot,
+    Operation::RevokeToken,
+];
 
 /// Creates the token with which commands on this host work without `admin.token`, and writes it to the node directory.
 ///
 /// It grants nothing that a reader of that directory could not obtain anyway. Returns `None` if it cannot be written.
 pub(super) fn create_helper_token(config: &NodeConfig) -> Option<Token> {
     let path = config.dir.join(HELPER_TOKEN_FILE);
-    let write = |secret: String| Ok(vatra_store::replace_file(&path, secret.as_bytes()).map(|()| secret)?);
-    let secret =
-        random_token().and_then(write).inspect_err(|error| tracing::warn!(%error, "failed to write helper token"));
-    let token = Token::new(HELPER_TOKEN_NAME, Sha256::digest(secret.ok()?).into(), Role::Admin, Tlp::Red);
-    Some(Token { operations: Some(HELPER_OPERATIONS), ..token })
+    let write =
+        |secret: String| Ok(vatra_store::replace_file(&path, secret.as_bytes()).map(|()| secret)?);
+    let secret = random_token()
+        .and_then(write)
+        .inspect_err(|error| tracing::warn!(%error, "failed to write helper token"));
+    let token = Token::new(
+        HELPER_TOKEN_NAME,
+        Sha256::digest(secret.ok()?).into(),
+        Role::Admin,
+        Tlp::Red,
+    );
+    Some(Token {
+        operations: Some(HELPER_OPERATIONS),
+        ..token
+    })
 }
 
 /// Derives the API's configuration from the node's.
@@ -115,23 +134,51 @@ impl ApiTask {
             origin_filter: node.shared.origin_filter.clone(),
             node_changes: node.shared.node_changes.subscribe(),
         };
-        let node = Origin { member: config.member, node: config.certificate.certificate().key };
-        let limits = HubConfig { subscribers_max: config.limits.subscribers, ..HubConfig::default() };
+        let node = Origin {
+            member: config.member,
+            node: config.certificate.certificate().key,
+        };
+        let limits = HubConfig {
+            subscribers_max: config.limits.subscribers,
+            ..HubConfig::default()
+        };
         let hub = Hub::start(Arc::new(source), node, limits);
-        let api = Api::new(service.clone(), hub.clone(), api_config(&config, helper), metrics, Arc::new(registry));
+        let api = Api::new(
+            service.clone(),
+            hub.clone(),
+            api_config(&config, helper),
+            metrics,
+            Arc::new(registry),
+        );
         let sinks = tokio::spawn(service.run_sinks(hub.clone(), api.clone()));
         let access = tokio::spawn(api.clone().maintain_access());
         let stop = watch::Sender::new(false);
-        let server = ServerConfig { drain_timeout: DRAIN_TIMEOUT, ..ServerConfig::default() };
+        let server = ServerConfig {
+            drain_timeout: DRAIN_TIMEOUT,
+            ..ServerConfig::default()
+        };
         let mut servers = JoinSet::new();
         for (listener, tls) in listeners {
             let mut stopped = stop.subscribe();
-            servers.spawn(vatra_api::serve(api.clone(), listener, tls, server, async move {
-                // A dropped sender also means shutdown.
-                let _ = stopped.wait_for(|stopped| *stopped).await;
-            }));
+            servers.spawn(vatra_api::serve(
+                api.clone(),
+                listener,
+                tls,
+                server,
+                async move {
+                    // A dropped sender also means shutdown.
+                    let _ = stopped.wait_for(|stopped| *stopped).await;
+                },
+            ));
         }
-        ApiTask { api, hub, stop, servers, sinks, access }
+        ApiTask {
+            api,
+            hub,
+            stop,
+            servers,
+            sinks,
+            access,
+        }
     }
 
     /// Closes event streams immediately and waits for other requests to finish.

@@ -30,7 +30,9 @@ impl LogControl {
     pub(crate) fn set(&self, level: LogLevel) -> anyhow::Result<()> {
         match &self.0 {
             Some(control) => Ok(control.reload(filter(level))?),
-            None => anyhow::bail!("log.level has no effect while {LOG_ENV_VAR} is set in the node's environment"),
+            None => anyhow::bail!(
+                "log.level has no effect while {LOG_ENV_VAR} is set in the node's environment"
+            ),
         }
     }
 }
@@ -78,7 +80,8 @@ impl Write for Line {
 /// Returns whether standard error is the stream that `JOURNAL_STREAM` names (systemd.exec(5)). A process can inherit
 /// the variable while its output is redirected.
 fn is_journal() -> bool {
-    let stream = rustix::fs::fstat(io::stderr()).map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino));
+    let stream =
+        rustix::fs::fstat(io::stderr()).map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino));
     stream.is_ok_and(|stream| std::env::var("JOURNAL_STREAM") == Ok(stream))
 }
 
@@ -88,7 +91,9 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
         Ok(text) => {
             let env_filter = text.parse::<Targets>();
             Some(env_filter.map_err(|error| {
-                anyhow::anyhow!("invalid value {text:?} in environment variable {LOG_ENV_VAR}: {error}")
+                anyhow::anyhow!(
+                    "invalid value {text:?} in environment variable {LOG_ENV_VAR}: {error}"
+                )
             })?)
         }
         Err(_) => None,
@@ -96,7 +101,9 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
     let has_env_filter = env_filter.is_some();
     let (filter, control) = reload::Layer::new(env_filter.unwrap_or_else(|| filter(level)));
     let lines = fmt::layer()
-        .with_writer(Stderr { is_journal: is_journal() })
+        .with_writer(Stderr {
+            is_journal: is_journal(),
+        })
         // Reporting a failed write would panic if standard error is a file on a full disk.
         .log_internal_errors(false)
         .with_target(false)
@@ -105,7 +112,9 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
         LogFormat::Text => lines.boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    let started = tracing_subscriber::registry().with(lines.with_filter(filter)).try_init();
+    let started = tracing_subscriber::registry()
+        .with(lines.with_filter(filter))
+        .try_init();
     started.map_err(|error| anyhow::anyhow!("logging is already initialised: {error}"))?;
     Ok(LogControl((!has_env_filter).then_some(control)))
 }
@@ -121,7 +130,11 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Trace => LevelFilter::TRACE,
     };
     // openraft logs an error for every heartbeat to an unreachable node.
-    let raft = if level > LevelFilter::INFO { LevelFilter::INFO } else { LevelFilter::OFF };
+    let raft = if level > LevelFilter::INFO {
+        LevelFilter::INFO
+    } else {
+        LevelFilter::OFF
+    };
     // The indexer reports the failures of tantivy itself.
     Targets::new()
         .with_default(level)

@@ -66,7 +66,11 @@ impl Reloader {
             let result = self.reload().await;
             self.sync_charter_file().await;
             match &result {
-                Ok(ReloadResult { changed, needs_restart, warnings }) => {
+                Ok(ReloadResult {
+                    changed,
+                    needs_restart,
+                    warnings,
+                }) => {
                     tracing::info!(changed = changed.join(", "), "reloaded configuration");
                     for key in needs_restart {
                         tracing::warn!(key, "configuration change needs a restart");
@@ -75,7 +79,9 @@ impl Reloader {
                         tracing::warn!("{warning}");
                     }
                 }
-                Err(error) => tracing::error!(%error, "failed to reload configuration; keeping the previous one"),
+                Err(error) => {
+                    tracing::error!(%error, "failed to reload configuration; keeping the previous one")
+                }
             }
             if let Some(reply) = reply {
                 // The client may have disconnected.
@@ -88,7 +94,10 @@ impl Reloader {
     /// left alone.
     async fn sync_charter_file(&self) {
         let charter = self.shared.trust.read().charter().clone();
-        let (dir, path) = (self.config.borrow().dir.clone(), self.config.borrow().charter_file.clone());
+        let (dir, path) = (
+            self.config.borrow().dir.clone(),
+            self.config.borrow().charter_file.clone(),
+        );
         let write = {
             let charter = charter.clone();
             move || -> anyhow::Result<()> {
@@ -107,52 +116,83 @@ impl Reloader {
                 Ok(replace_file(&path, &bytes)?)
             }
         };
-        let written = tokio::task::spawn_blocking(write).await.map_err(anyhow::Error::from);
+        let written = tokio::task::spawn_blocking(write)
+            .await
+            .map_err(anyhow::Error::from);
         if let Err(error) = written.and_then(|written| written) {
             let error = format!("{error:#}");
-            return tracing::warn!(error, "failed to update charter file; the store contains the current charter");
+            return tracing::warn!(
+                error,
+                "failed to update charter file; the store contains the current charter"
+            );
         }
-        self.config.send_modify(|config| Arc::make_mut(config).charter = charter);
+        self.config
+            .send_modify(|config| Arc::make_mut(config).charter = charter);
     }
 
     async fn reload(&self) -> Result<ReloadResult, ServiceError> {
         let dir = self.config.borrow().dir.clone();
         let read = tokio::task::spawn_blocking(move || NodeConfig::load(&dir)).await;
-        let read = read.map_err(|error| ServiceError::new(ServiceErrorKind::Fault, error.to_string()))?;
+        let read =
+            read.map_err(|error| ServiceError::new(ServiceErrorKind::Fault, error.to_string()))?;
         let newer = read.map_err(|error| {
-            ServiceError::new(ServiceErrorKind::Invalid, format!("{error:#}"))
-                .with_remedy("fix the configuration and reload again; the node is still using the previous one")
+            ServiceError::new(ServiceErrorKind::Invalid, format!("{error:#}")).with_remedy(
+                "fix the configuration and reload again; the node is still using the previous one",
+            )
         })?;
         Ok(self.apply(self.with_revocations(newer)))
     }
 
     fn with_revocations(&self, mut config: NodeConfig) -> NodeConfig {
-        config.api.apply_revocations(self.shared.site.read(|state| state.revoked_tokens.clone()));
+        config
+            .api
+            .apply_revocations(self.shared.site.read(|state| state.revoked_tokens.clone()));
         config
     }
 
     fn apply(&self, newer: NodeConfig) -> ReloadResult {
         let running = self.config.borrow().clone();
-        let mut reloaded = ReloadResult { warnings: newer.warnings.clone(), ..ReloadResult::default() };
+        let mut reloaded = ReloadResult {
+            warnings: newer.warnings.clone(),
+            ..ReloadResult::default()
+        };
         for change in running.changes_to(&newer) {
-            let keys = if change.needs_restart { &mut reloaded.needs_restart } else { &mut reloaded.changed };
+            let keys = if change.needs_restart {
+                &mut reloaded.needs_restart
+            } else {
+                &mut reloaded.changed
+            };
             keys.push(change.key.to_owned());
         }
         let config = Arc::new(running.updated_by(newer));
         self.hub.set_subscribers_max(config.limits.subscribers);
-        self.api.reconfigure(api_config(&config, self.helper.as_ref()));
+        self.api
+            .reconfigure(api_config(&config, self.helper.as_ref()));
         self.config.send_replace(config.clone());
         let peer_policy = PeerPolicy::new(config.mesh.peers, &config.peers);
-        if self.shared.mailbox.try_post(Urgency::Control, Weight::SMALL, DriverInput::PeerPolicy(peer_policy)).is_err()
+        if self
+            .shared
+            .mailbox
+            .try_post(
+                Urgency::Control,
+                Weight::SMALL,
+                DriverInput::PeerPolicy(peer_policy),
+            )
+            .is_err()
         {
-            reloaded
-                .warnings
-                .push("peer changes were not applied because the node is overloaded; reload again".to_owned());
+            reloaded.warnings.push(
+                "peer changes were not applied because the node is overloaded; reload again"
+                    .to_owned(),
+            );
         }
         if self
             .shared
             .mailbox
-            .try_post(Urgency::Control, Weight::SMALL, DriverInput::Sealing(config.sealing.clone()))
+            .try_post(
+                Urgency::Control,
+                Weight::SMALL,
+                DriverInput::Sealing(config.sealing.clone()),
+            )
             .is_err()
         {
             reloaded.warnings.push(
@@ -160,7 +200,10 @@ impl Reloader {
                     .to_owned(),
             );
         }
-        self.origin_rate.store(config.limits.origin_entries_per_second, std::sync::atomic::Ordering::Relaxed);
+        self.origin_rate.store(
+            config.limits.origin_entries_per_second,
+            std::sync::atomic::Ordering::Relaxed,
+        );
         if let Some(tls) = &config.api.tls {
             tls.certificate.refresh();
         }
@@ -172,7 +215,9 @@ impl Reloader {
         match self.reload_charter(&config) {
             Ok(true) => reloaded.changed.push("node.charter_file".to_owned()),
             Ok(false) => {}
-            Err(reason) => reloaded.warnings.push(format!("the charter file was not applied: {reason}")),
+            Err(reason) => reloaded
+                .warnings
+                .push(format!("the charter file was not applied: {reason}")),
         }
         reloaded
     }
@@ -181,7 +226,10 @@ impl Reloader {
     fn reload_charter(&self, config: &NodeConfig) -> Result<bool, String> {
         let trust = self.shared.trust.read().clone();
         let bytes = config.charter.encode();
-        let merged = trust.charter().merged(&bytes).map_err(|error| error.to_string())?;
+        let merged = trust
+            .charter()
+            .merged(&bytes)
+            .map_err(|error| error.to_string())?;
         if let Some(epoch) = merged.diverged {
             return Err(format!(
                 "its epoch {epoch} conflicts with the current charter; run `vatra doctor` for instructions"
@@ -190,9 +238,17 @@ impl Reloader {
         if merged.charter.is_none() {
             return Ok(false);
         }
-        let weight = Weight { bytes: bytes.len(), ..Weight::SMALL };
-        let posted =
-            self.shared.mailbox.try_post(Urgency::Control, weight, DriverInput::Replica(Input::Charter { bytes }));
-        posted.map(|()| true).map_err(|_| "the node is overloaded; reload again".to_owned())
+        let weight = Weight {
+            bytes: bytes.len(),
+            ..Weight::SMALL
+        };
+        let posted = self.shared.mailbox.try_post(
+            Urgency::Control,
+            weight,
+            DriverInput::Replica(Input::Charter { bytes }),
+        );
+        posted
+            .map(|()| true)
+            .map_err(|_| "the node is overloaded; reload again".to_owned())
     }
 }

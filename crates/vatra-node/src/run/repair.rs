@@ -40,10 +40,16 @@ impl AutoRepair {
     /// existing store.
     pub(super) fn begin(config: &NodeConfig) -> AutoRepair {
         if std::env::var_os(REPAIR_ENV_VAR).is_none() {
-            return AutoRepair { has_failed: false, keep_alive: None };
+            return AutoRepair {
+                has_failed: false,
+                keep_alive: None,
+            };
         }
         let keep_alive = Some(keep_alive());
-        AutoRepair { has_failed: !repair(config), keep_alive }
+        AutoRepair {
+            has_failed: !repair(config),
+            keep_alive,
+        }
     }
 
     /// Stops the keep-alive notifications. The node is now serving and notifies the watchdog itself.
@@ -69,7 +75,13 @@ impl AutoRepair {
         loop {
             ticks.tick().await;
             // An engine that finds corruption in its own structures stays read-only until the store is rebuilt.
-            let is_engine_intact = !matches!(reader.health(), Health::ReadOnly { reason: ReadOnlyReason::Corrupt, .. });
+            let is_engine_intact = !matches!(
+                reader.health(),
+                Health::ReadOnly {
+                    reason: ReadOnlyReason::Corrupt,
+                    ..
+                }
+            );
             if is_engine_intact && !reader.needs_rebuild() {
                 continue;
             }
@@ -79,7 +91,8 @@ impl AutoRepair {
             if !is_logged {
                 let old_store = maintenance::earlier_repair(config);
                 tracing::error!(
-                    old_store = old_store.map(|old_store| tracing::field::display(old_store.display().to_string())),
+                    old_store = old_store
+                        .map(|old_store| tracing::field::display(old_store.display().to_string())),
                     "store is corrupt and a rebuild was already attempted; check the disk, then run `vatra fsck \
                          --repair`"
                 );
@@ -94,7 +107,10 @@ fn keep_alive() -> Sender<()> {
     let (sender, ended) = mpsc::channel();
     std::thread::spawn(move || {
         loop {
-            notify(&[NotifyState::ExtendTimeoutUsec(START_TIMEOUT_EXTENSION_US), NotifyState::Watchdog]);
+            notify(&[
+                NotifyState::ExtendTimeoutUsec(START_TIMEOUT_EXTENSION_US),
+                NotifyState::Watchdog,
+            ]);
             if ended.recv_timeout(KEEP_ALIVE_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 break;
             }
@@ -108,13 +124,20 @@ fn repair(config: &NodeConfig) -> bool {
     tracing::warn!("rebuilding store from its entries");
     let started = Instant::now();
     match maintenance::repair(config, crate::wall(), |_, _| ()) {
-        Ok(RepairOutcome { kept, entries, lost }) => {
+        Ok(RepairOutcome {
+            kept,
+            entries,
+            lost,
+        }) => {
             let (elapsed, old_store) = (started.elapsed(), kept.display());
             tracing::warn!(entries, lost, ?elapsed, %old_store, "rebuilt store; check the disk, then delete the old store");
             true
         }
         Err(error) => {
-            tracing::error!(error = format!("{error:#}"), "failed to rebuild store; it is unchanged");
+            tracing::error!(
+                error = format!("{error:#}"),
+                "failed to rebuild store; it is unchanged"
+            );
             false
         }
     }
@@ -122,7 +145,13 @@ fn repair(config: &NodeConfig) -> bool {
 
 /// Re-executes the current binary with the repair flag set. Returns only on failure.
 pub(super) fn restart_for_repair() -> anyhow::Error {
-    let arguments = std::env::args_os().skip(1).map(|argument| crate::privileges::alias(argument.as_ref()));
-    let error = Command::new("/proc/self/exe").args(arguments).env(REPAIR_ENV_VAR, "1").exec();
-    anyhow!(error).context("failed to restart the node to rebuild its store; run `vatra fsck --repair`")
+    let arguments = std::env::args_os()
+        .skip(1)
+        .map(|argument| crate::privileges::alias(argument.as_ref()));
+    let error = Command::new("/proc/self/exe")
+        .args(arguments)
+        .env(REPAIR_ENV_VAR, "1")
+        .exec();
+    anyhow!(error)
+        .context("failed to restart the node to rebuild its store; run `vatra fsck --repair`")
 }

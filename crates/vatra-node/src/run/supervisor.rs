@@ -58,7 +58,13 @@ pub(super) fn start_threads(
     let me = config.certificate.certificate();
     let ingest = || {
         let (mailbox, trust) = (shared.mailbox.clone(), shared.trust.clone());
-        Ingest::new(mailbox, trust, shared.links.clone(), shared.metrics.clone(), origin_rate.clone())
+        Ingest::new(
+            mailbox,
+            trust,
+            shared.links.clone(),
+            shared.metrics.clone(),
+            origin_rate.clone(),
+        )
     };
     let egress = || Egress {
         mesh: mesh.clone(),
@@ -73,7 +79,13 @@ pub(super) fn start_threads(
         faults: faults.clone(),
         must_not_exit,
     };
-    let MeshEvents { links: link_events, control, urgent, bulk, .. } = events;
+    let MeshEvents {
+        links: link_events,
+        control,
+        urgent,
+        bulk,
+        ..
+    } = events;
     let mut tasks = JoinSet::new();
     let mut task = |component: &'static str, work: TaskFuture| {
         let guard = guard(component, false);
@@ -83,49 +95,84 @@ pub(super) fn start_threads(
         });
     };
     // The control lane runs as a task, because site messages need a Tokio runtime.
-    let control_ingest = Ingest { site: Some((shared.site.clone(), me.clone())), ..ingest() };
-    let link_events =
-        lifecycle::run(link_events, control, control_ingest, shared.mailbox.clone(), shared.links.clone());
+    let control_ingest = Ingest {
+        site: Some((shared.site.clone(), me.clone())),
+        ..ingest()
+    };
+    let link_events = lifecycle::run(
+        link_events,
+        control,
+        control_ingest,
+        shared.mailbox.clone(),
+        shared.links.clone(),
+    );
     task("the link event task", Box::pin(link_events));
     task(
         "the RTT reporting task",
-        Box::pin(lifecycle::report_links(mesh.clone(), shared.clone(), config.mesh.announces_lan)),
+        Box::pin(lifecycle::report_links(
+            mesh.clone(),
+            shared.clone(),
+            config.mesh.announces_lan,
+        )),
     );
-    task("the serial number task", Box::pin(shared.serials.clone().run(shared.clone(), me.clone())));
-    task("the claim notification task", Box::pin(forward_claim_changes(shared.clone())));
-    task("the claim erasure task", Box::pin(erase_claims(shared.clone())));
+    task(
+        "the serial number task",
+        Box::pin(shared.serials.clone().run(shared.clone(), me.clone())),
+    );
+    task(
+        "the claim notification task",
+        Box::pin(forward_claim_changes(shared.clone())),
+    );
+    task(
+        "the claim erasure task",
+        Box::pin(erase_claims(shared.clone())),
+    );
     let (serve_queue, reader) = (shared.serve_queue.clone(), shared.views.reader.clone());
     let (ingest_urgent, ingest_bulk) = (ingest(), ingest());
     let mut threads = vec![
         spawn(guard("vatra-driver", true), move || driver.run())?,
-        spawn(guard("vatra-urgent", false), move || ingest_urgent.run(urgent))?,
+        spawn(guard("vatra-urgent", false), move || {
+            ingest_urgent.run(urgent)
+        })?,
         spawn(guard("vatra-bulk", false), move || ingest_bulk.run(bulk))?,
     ];
     let (scrub, stored) = (shared.scrub.clone(), reader.clone());
-    threads.push(spawn(guard("vatra-scrub", false), move || scrub.run(&stored))?);
+    threads.push(spawn(guard("vatra-scrub", false), move || {
+        scrub.run(&stored)
+    })?);
     if reader.engine() == vatra_store::EngineKind::Redb {
         let (shared, stored, dir) = (shared.clone(), reader.clone(), config.store.path.clone());
         let compact = move || shared.scrub.run_compaction(&stored, &dir, &shared.search);
         threads.push(spawn(guard("vatra-compact", false), compact)?);
     }
     let is_on_disk = config.store.engine != crate::config::EngineKind::Memory;
-    let indexer = Indexer::new(shared.clone(), is_on_disk.then(|| config.store.index_path()));
+    let indexer = Indexer::new(
+        shared.clone(),
+        is_on_disk.then(|| config.store.index_path()),
+    );
     threads.push(spawn(guard("vatra-index", false), move || indexer.run())?);
     for _ in 0..SERVE_THREADS {
         let (server, serve_queue, reader) = (egress(), serve_queue.clone(), reader.clone());
-        threads.push(spawn(guard("vatra-answer", false), move || server.run(&serve_queue, &reader))?);
+        threads.push(spawn(guard("vatra-answer", false), move || {
+            server.run(&serve_queue, &reader)
+        })?);
     }
     Ok((threads, tasks))
 }
 
-fn spawn(guard: FaultGuard, work: impl FnOnce() + Send + 'static) -> anyhow::Result<JoinHandle<()>> {
+fn spawn(
+    guard: FaultGuard,
+    work: impl FnOnce() + Send + 'static,
+) -> anyhow::Result<JoinHandle<()>> {
     let name = guard.component;
     let builder = std::thread::Builder::new().name(name.to_owned());
     let work = move || {
         let _guard = guard;
         work();
     };
-    builder.spawn(work).with_context(|| format!("failed to start thread {name}"))
+    builder
+        .spawn(work)
+        .with_context(|| format!("failed to start thread {name}"))
 }
 
 #[cfg(test)]
@@ -134,19 +181,38 @@ mod tests {
 
     use super::*;
 
-    fn run_guarded(component: &'static str, must_not_exit: bool, work: impl FnOnce() + Send + 'static) -> (bool, u64) {
+    fn run_guarded(
+        component: &'static str,
+        must_not_exit: bool,
+        work: impl FnOnce() + Send + 'static,
+    ) -> (bool, u64) {
         let metrics = Arc::new(Metrics::register(&mut Registry::default()));
         let (faults, faults_rx) = watch::channel(None);
-        let guard = FaultGuard { component, metrics: metrics.clone(), faults, must_not_exit };
+        let guard = FaultGuard {
+            component,
+            metrics: metrics.clone(),
+            faults,
+            must_not_exit,
+        };
         // The guard reports how the thread exited.
         let _ = spawn(guard, work).expect("thread starts").join();
-        (*faults_rx.borrow() == Some(component), metrics.projector.panics.get())
+        (
+            *faults_rx.borrow() == Some(component),
+            metrics.projector.panics.get(),
+        )
     }
 
     #[test]
     fn panic_or_unexpected_exit_is_reported_as_fault() {
         assert_eq!(run_guarded("checking", false, || ()), (false, 0));
-        assert_eq!(run_guarded("checking", false, || panic!("deliberate test panic")), (true, 1));
-        assert_eq!(run_guarded("driving", true, || ()), (true, 0), "the driver must never exit");
+        assert_eq!(
+            run_guarded("checking", false, || panic!("deliberate test panic")),
+            (true, 1)
+        );
+        assert_eq!(
+            run_guarded("driving", true, || ()),
+            (true, 0),
+            "the driver must never exit"
+        );
     }
 }

@@ -46,13 +46,27 @@ impl AddressBook {
         let row = |(node, member, addresses): (NodeKey, String, Vec<SocketAddr>)| -> Option<Row> {
             Some((node, (member.parse().ok()?, addresses)))
         };
-        let names = reader.meta(RESOLVED_NAMES_KEY)?.and_then(|bytes| codec::decode(&bytes, "resolved names").ok());
-        let (nodes, names) = (rows.into_iter().filter_map(row).collect(), names.unwrap_or_default());
-        Ok(AddressBook { nodes, names, is_dirty: false, last_write: None })
+        let names = reader
+            .meta(RESOLVED_NAMES_KEY)?
+            .and_then(|bytes| codec::decode(&bytes, "resolved names").ok());
+        let (nodes, names) = (
+            rows.into_iter().filter_map(row).collect(),
+            names.unwrap_or_default(),
+        );
+        Ok(AddressBook {
+            nodes,
+            names,
+            is_dirty: false,
+            last_write: None,
+        })
     }
 
     /// Records the currently announced addresses, and removes nodes that the charter no longer admits.
-    pub(crate) fn learn(&mut self, trust: &Trust, announced: impl Iterator<Item = (NodeKey, Vec<SocketAddr>)>) {
+    pub(crate) fn learn(
+        &mut self,
+        trust: &Trust,
+        announced: impl Iterator<Item = (NodeKey, Vec<SocketAddr>)>,
+    ) {
         let charter = trust.charter();
         let before = self.nodes.len();
         self.nodes.retain(|node, (member, _)| {
@@ -60,7 +74,9 @@ impl AddressBook {
         });
         self.is_dirty |= self.nodes.len() != before;
         for (node, addresses) in announced.filter(|(_, addresses)| !addresses.is_empty()) {
-            let Some(member) = trust.member(&node) else { continue };
+            let Some(member) = trust.member(&node) else {
+                continue;
+            };
             let entry = (member, addresses);
             if self.nodes.get(&node) != Some(&entry) {
                 self.nodes.insert(node, entry);
@@ -84,7 +100,9 @@ impl AddressBook {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&NodeKey, &[SocketAddr])> {
-        self.nodes.iter().map(|(node, (_, addresses))| (node, addresses.as_slice()))
+        self.nodes
+            .iter()
+            .map(|(node, (_, addresses))| (node, addresses.as_slice()))
     }
 
     /// Makes pending changes due immediately. Called at shutdown.
@@ -94,7 +112,9 @@ impl AddressBook {
 
     /// Returns a commit with the pending changes if a write is due, and marks them as written.
     pub(crate) fn take_pending_commit(&mut self, now: Instant) -> Option<Commit> {
-        let is_due = self.last_write.is_none_or(|written| now.duration_since(written) >= WRITE_INTERVAL);
+        let is_due = self
+            .last_write
+            .is_none_or(|written| now.duration_since(written) >= WRITE_INTERVAL);
         if !self.is_dirty || !is_due {
             return None;
         }
@@ -105,7 +125,9 @@ impl AddressBook {
         let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> = self.nodes.iter().map(row).collect();
         let mut commit = Commit::default();
         commit.meta.push((ADDRESS_BOOK_KEY, codec::encode(&rows)));
-        commit.meta.push((RESOLVED_NAMES_KEY, codec::encode(&self.names)));
+        commit
+            .meta
+            .push((RESOLVED_NAMES_KEY, codec::encode(&self.names)));
         Some(commit)
     }
 }

@@ -13,11 +13,16 @@ pub(crate) struct Clock {
 
 impl Clock {
     pub(crate) fn start() -> Clock {
-        Clock { start: Instant::now() }
+        Clock {
+            start: Instant::now(),
+        }
     }
 
     pub(crate) fn now(&self) -> Now {
-        Now { mono: self.mono(Instant::now()), wall: wall() }
+        Now {
+            mono: self.mono(Instant::now()),
+            wall: wall(),
+        }
     }
 
     /// Converts an `Instant` to the core's monotonic time.
@@ -31,7 +36,9 @@ impl Clock {
         // The limit avoids overflow. The caller asks the core for a new deadline when this one passes.
         let day = Duration::from_secs(86_400);
         let now = Instant::now();
-        self.start.checked_add(Duration::from_millis(at.0)).map_or(now + day, |instant| instant.min(now + day))
+        self.start
+            .checked_add(Duration::from_millis(at.0))
+            .map_or(now + day, |instant| instant.min(now + day))
     }
 
     /// Converts the core's monotonic time to wall-clock time, using the current offset between the two.
@@ -43,6 +50,8 @@ impl Clock {
 
 /// Returns the current wall-clock time. A time before the Unix epoch is clamped to the epoch.
 pub fn wall() -> WallMs {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

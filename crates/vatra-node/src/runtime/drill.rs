@@ -42,7 +42,11 @@ struct State {
 
 impl Drills {
     pub(crate) fn new(mesh: Mesh, trust: SharedTrust) -> Drills {
-        Drills { mesh, trust, state: Mutex::default() }
+        Drills {
+            mesh,
+            trust,
+            state: Mutex::default(),
+        }
     }
 
     /// Returns the active drill.
@@ -51,19 +55,37 @@ impl Drills {
     }
 
     /// Cuts the links to `members`, or to all members if the set is empty, for `seconds`. Replaces any active drill.
-    pub(crate) fn cut(self: &Arc<Self>, members: BTreeSet<MemberCode>, seconds: u64, reason: String, by: String) {
+    pub(crate) fn cut(
+        self: &Arc<Self>,
+        members: BTreeSet<MemberCode>,
+        seconds: u64,
+        reason: String,
+        by: String,
+    ) {
         let ms = seconds.saturating_mul(1000);
         let since = wall();
         let mut state = self.lock();
         state.count += 1;
         let until = WallMs(since.0.saturating_add(ms));
-        let drill = Drill { members, since, by, until, reason, number: state.count };
+        let drill = Drill {
+            members,
+            since,
+            by,
+            until,
+            reason,
+            number: state.count,
+        };
         state.drill = Some(drill.clone());
         self.mesh.set_cut(Some(self.affected(&drill.members)));
         drop(state);
         let members = match drill.members.is_empty() {
             true => "all".to_owned(),
-            false => drill.members.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
+            false => drill
+                .members
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(","),
         };
         tracing::warn!(members, until = %drill.until, reason = drill.reason, by = drill.by,
             "drill started; links are cut");
@@ -83,7 +105,10 @@ impl Drills {
 
     fn end(&self, number: Option<u64>) -> bool {
         let mut state = self.lock();
-        let ends = state.drill.as_ref().is_some_and(|drill| number.is_none_or(|number| drill.number == number));
+        let ends = state
+            .drill
+            .as_ref()
+            .is_some_and(|drill| number.is_none_or(|number| drill.number == number));
         if ends {
             state.drill = None;
             self.mesh.set_cut(None);

@@ -57,21 +57,40 @@ pub(crate) enum DriverInput {
     /// An input that is passed to the replica unchanged.
     Replica(Input),
     /// A replica input from a link. It is dropped if that link is no longer current.
-    FromLink { node: NodeKey, link: LinkId, input: Input },
+    FromLink {
+        node: NodeKey,
+        link: LinkId,
+        input: Input,
+    },
     /// The peer configuration has changed.
     PeerPolicy(PeerPolicy),
     /// The sealing keys or the `sealing.hold` list have changed.
     Sealing(SealingConfig),
     /// A link was established.
-    LinkUp { node: NodeKey, link: LinkId, cost: Cost },
+    LinkUp {
+        node: NodeKey,
+        link: LinkId,
+        cost: Cost,
+    },
     /// A link was closed or lost.
     LinkDown { node: NodeKey, link: LinkId },
     /// Operations from a local client.
-    Call { ops: Vec<LocalOp>, options: CallOptions, reply: oneshot::Sender<Vec<LocalResult>> },
+    Call {
+        ops: Vec<LocalOp>,
+        options: CallOptions,
+        reply: oneshot::Sender<Vec<LocalResult>>,
+    },
     /// Entries from a bundle.
-    Import { logs: Vec<CheckedLog>, entries: Vec<Arc<CheckedEntry>>, reply: oneshot::Sender<ImportResult> },
+    Import {
+        logs: Vec<CheckedLog>,
+        entries: Vec<Arc<CheckedEntry>>,
+        reply: oneshot::Sender<ImportResult>,
+    },
     /// Rows of the site's Raft state to commit.
-    WriteSiteRows { rows: Vec<RowChange>, done: oneshot::Sender<Result<(), String>> },
+    WriteSiteRows {
+        rows: Vec<RowChange>,
+        done: oneshot::Sender<Result<(), String>>,
+    },
     /// A query of the core's state.
     Query(CoreQuery),
 }
@@ -127,16 +146,25 @@ impl DriverHandle {
             // The requester may have dropped its receiver.
             let _ = reply.send(read(core, now));
         }));
-        self.mailbox.try_post(Urgency::Control, Weight::SMALL, read).ok().map(|()| response)
+        self.mailbox
+            .try_post(Urgency::Control, Weight::SMALL, read)
+            .ok()
+            .map(|()| response)
     }
 
     /// Applies the quarantine rules to the records in `listing` that were created at `from` or later.
     pub(crate) fn withhold_quarantined(&self, listing: &mut Listing, from: Position) {
-        let snapshot = (!self.origin_filter.rules().is_empty()).then(|| self.views.reader.snapshot().ok()).flatten();
+        let snapshot = (!self.origin_filter.rules().is_empty())
+            .then(|| self.views.reader.snapshot().ok())
+            .flatten();
         // A record that cannot be read here cannot be served either.
         listing.withhold(from, |row| {
-            u8::try_from(self.origin_filter.rule_for(&self.views, snapshot.as_ref()?, row.record, row.latest).ok()??)
-                .ok()
+            u8::try_from(
+                self.origin_filter
+                    .rule_for(&self.views, snapshot.as_ref()?, row.record, row.latest)
+                    .ok()??,
+            )
+            .ok()
         });
     }
 
@@ -152,14 +180,22 @@ impl DriverHandle {
         let at = update.events.first().map_or(at, |event| event.received_at);
         let mut summaries = update.summaries;
         let hiding = update.events.iter().filter(|event| event.summary.is_none());
-        summaries.extend(
-            hiding.filter_map(|event| Some((event.record, event.position, listing.get(event.record)?.summary))),
-        );
+        summaries.extend(hiding.filter_map(|event| {
+            Some((
+                event.record,
+                event.position,
+                listing.get(event.record)?.summary,
+            ))
+        }));
         summaries.sort_by_key(|(_, position, _)| *position);
-        let has_removals = update.stale_to.is_some() || !update.hidden.is_empty() || !update.pruned.is_empty();
+        let has_removals =
+            update.stale_to.is_some() || !update.hidden.is_empty() || !update.pruned.is_empty();
         let has_changes = has_removals || !summaries.is_empty();
         let first = summaries.first().map(|(_, position, _)| *position);
-        let responses = update.events.iter().filter(|event| event.event_type == EventType::AlertResponded);
+        let responses = update
+            .events
+            .iter()
+            .filter(|event| event.event_type == EventType::AlertResponded);
         let responses = BTreeSet::from_iter(responses.map(|event| event.position));
         for (record, position, summary) in summaries {
             listing.apply(record, position, at, summary, responses.contains(&position));
@@ -168,8 +204,12 @@ impl DriverHandle {
             self.withhold_quarantined(&mut listing, first);
         }
         update.hidden.iter().for_each(|record| listing.hide(record));
-        update.pruned.iter().for_each(|record| listing.remove(record));
-        self.listing_changes.fetch_add(has_changes.into(), Ordering::Release);
+        update
+            .pruned
+            .iter()
+            .for_each(|record| listing.remove(record));
+        self.listing_changes
+            .fetch_add(has_changes.into(), Ordering::Release);
         drop(listing);
         if has_removals {
             self.search.note_removal();
@@ -249,12 +289,22 @@ impl Driver {
         let mut items = Vec::new();
         self.trust_changed();
         let mut quota_due = Instant::now();
-        while self.shared.mailbox.receive(self.deadline(), ROUND_CHANGES_MAX, &mut items) {
+        while self
+            .shared
+            .mailbox
+            .receive(self.deadline(), ROUND_CHANGES_MAX, &mut items)
+        {
             self.round(items.drain(..));
             self.update_neighbours();
             let gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
-            self.shared.metrics.queued.set(gauge(self.shared.mailbox.len()));
-            self.shared.metrics.rejected_logs.set(gauge(self.core.replica().rejected_logs()));
+            self.shared
+                .metrics
+                .queued
+                .set(gauge(self.shared.mailbox.len()));
+            self.shared
+                .metrics
+                .rejected_logs
+                .set(gauge(self.core.replica().rejected_logs()));
             if quota_due <= Instant::now() {
                 quota_due = Instant::now() + std::time::Duration::from_secs(1);
                 self.shared.metrics.set_quota(self.core.replica());
@@ -280,7 +330,9 @@ impl Driver {
         if !self.late_inputs.is_empty() {
             return Instant::now();
         }
-        self.clock.instant(self.core.deadline(self.clock.now())).min(Instant::now() + HOUSEKEEPING_INTERVAL)
+        self.clock
+            .instant(self.core.deadline(self.clock.now()))
+            .min(Instant::now() + HOUSEKEEPING_INTERVAL)
     }
 
     fn round(&mut self, items: impl Iterator<Item = DriverInput>) {
@@ -327,23 +379,49 @@ impl Driver {
             }
             DriverInput::Sealing(sealing) => {
                 if let Err(error) = self.set_sealing(sealing) {
-                    tracing::error!(error = format!("{error:#}"), "failed to apply sealing keys; restart the node");
+                    tracing::error!(
+                        error = format!("{error:#}"),
+                        "failed to apply sealing keys; restart the node"
+                    );
                 }
                 return None;
             }
-            DriverInput::Call { ops, options: terms, reply } => {
+            DriverInput::Call {
+                ops,
+                options: terms,
+                reply,
+            } => {
                 let call = self.allocate_id();
                 self.callers.insert(call, reply);
-                CoreInput::Call { call, ops, options: terms }
+                CoreInput::Call {
+                    call,
+                    ops,
+                    options: terms,
+                }
             }
-            DriverInput::Import { logs, entries, reply } => {
+            DriverInput::Import {
+                logs,
+                entries,
+                reply,
+            } => {
                 let import = self.allocate_id();
                 self.importers.insert(import, reply);
-                CoreInput::Import { import, logs, entries }
+                CoreInput::Import {
+                    import,
+                    logs,
+                    entries,
+                }
             }
             DriverInput::WriteSiteRows { rows, done } => {
-                let commit = Commit { site: rows, ..Commit::default() };
-                let result = if commit.is_empty() { Ok(()) } else { self.core.commit_rows(&commit) };
+                let commit = Commit {
+                    site: rows,
+                    ..Commit::default()
+                };
+                let result = if commit.is_empty() {
+                    Ok(())
+                } else {
+                    self.core.commit_rows(&commit)
+                };
                 // The site may already have shut down.
                 let _ = done.send(result.map_err(|error| error.to_string()));
                 return None;
@@ -357,7 +435,10 @@ impl Driver {
 
     fn set_sealing(&mut self, sealing: SealingConfig) -> anyhow::Result<()> {
         if self.core.set_sealing(sealing)? {
-            let bounds = ClockBounds { not_before: self.core.not_before(), served: self.shared.served.get() };
+            let bounds = ClockBounds {
+                not_before: self.core.not_before(),
+                served: self.shared.served.get(),
+            };
             let mut listing = Listing::load_with(&self.shared.views, bounds)?;
             self.shared.withhold_quarantined(&mut listing, Position(0));
             *self.shared.listing.write() = listing;
@@ -372,10 +453,15 @@ impl Driver {
             return;
         }
         self.quarantine_changes.mark_unchanged();
-        if self.core.set_quarantined(self.shared.site.read(|state| state.quarantined())) {
+        if self
+            .core
+            .set_quarantined(self.shared.site.read(|state| state.quarantined()))
+        {
             let mut listing = self.shared.listing.write();
             self.shared.withhold_quarantined(&mut listing, Position(0));
-            self.shared.quarantine_changes.fetch_add(1, Ordering::Release);
+            self.shared
+                .quarantine_changes
+                .fetch_add(1, Ordering::Release);
             self.shared.listing_changes.fetch_add(1, Ordering::Release);
         }
     }
@@ -404,8 +490,13 @@ impl Driver {
             return;
         }
         let reach_changed = now.frontiers != self.announced.frontiers;
-        let status_changed = AnnouncedState { frontiers: BTreeMap::new(), ..now.clone() }
-            != AnnouncedState { frontiers: BTreeMap::new(), ..std::mem::take(&mut self.announced) };
+        let status_changed = AnnouncedState {
+            frontiers: BTreeMap::new(),
+            ..now.clone()
+        } != AnnouncedState {
+            frontiers: BTreeMap::new(),
+            ..std::mem::take(&mut self.announced)
+        };
         self.announced = now;
         self.shared.node_changes.send_modify(|node_changes| {
             node_changes.status += u64::from(status_changed);

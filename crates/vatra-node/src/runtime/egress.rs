@@ -35,7 +35,9 @@ impl Egress {
         let mut packer = Packer::new();
         while let Some((peer, request)) = serve_queue.next() {
             let lane = Lane::from(request.response_lane());
-            match serve(reader, &mut packer, request, |packer, frame| self.send(packer, peer, lane, frame)) {
+            match serve(reader, &mut packer, request, |packer, frame| {
+                self.send(packer, peer, lane, frame)
+            }) {
                 Ok(None) => serve_queue.done(peer),
                 Ok(Some(rest)) => serve_queue.requeue(peer, rest),
                 Err(error) => {
@@ -48,16 +50,40 @@ impl Egress {
     }
 
     /// Queues one frame of a response. Returns `false` if the peer's queue is full.
-    fn send(&self, packer: &mut Packer, peer: NodeKey, lane: Lane, frame: ResponseFrame) -> Result<bool, SendError> {
+    fn send(
+        &self,
+        packer: &mut Packer,
+        peer: NodeKey,
+        lane: Lane,
+        frame: ResponseFrame,
+    ) -> Result<bool, SendError> {
         let result = match frame {
-            ResponseFrame::Entries { request, entries, compressed } => {
-                let entries = Vec::from_iter(entries.iter().zip(compressed.iter().map(Option::as_ref)));
-                let mut sender = Sender { mesh: &self.mesh, packer, origins: &self.origins, compress_harder: true };
-                let result = self.links.send_entries(&mut sender, peer, lane, Some(request), &entries, &mut None);
+            ResponseFrame::Entries {
+                request,
+                entries,
+                compressed,
+            } => {
+                let entries =
+                    Vec::from_iter(entries.iter().zip(compressed.iter().map(Option::as_ref)));
+                let mut sender = Sender {
+                    mesh: &self.mesh,
+                    packer,
+                    origins: &self.origins,
+                    compress_harder: true,
+                };
+                let result = self.links.send_entries(
+                    &mut sender,
+                    peer,
+                    lane,
+                    Some(request),
+                    &entries,
+                    &mut None,
+                );
                 result.inspect(|()| _ = self.metrics.served.inc_by(entries.len() as u64))
             }
             ResponseFrame::Done { request, more } => {
-                self.mesh.send(peer, lane, encode(packer, &Message::Done { request, more }))
+                self.mesh
+                    .send(peer, lane, encode(packer, &Message::Done { request, more }))
             }
         };
         match result {

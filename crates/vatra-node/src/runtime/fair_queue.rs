@@ -26,7 +26,11 @@ struct Peer<T> {
 
 impl<T> Default for FairQueue<T> {
     fn default() -> FairQueue<T> {
-        FairQueue { peers: BTreeMap::new(), virtual_time: Duration::ZERO, len: 0 }
+        FairQueue {
+            peers: BTreeMap::new(),
+            virtual_time: Duration::ZERO,
+            len: 0,
+        }
     }
 }
 
@@ -42,7 +46,10 @@ impl<T> FairQueue<T> {
             self.peers.retain(|_, peer| !peer.items.is_empty());
         }
         let now = self.virtual_time;
-        let peer = self.peers.entry(peer).or_insert_with(|| Peer { used: now, items: VecDeque::new() });
+        let peer = self.peers.entry(peer).or_insert_with(|| Peer {
+            used: now,
+            items: VecDeque::new(),
+        });
         if peer.items.is_empty() {
             // Advance a peer that was idle to the virtual time, so that it cannot bank credit.
             peer.used = peer.used.max(now);
@@ -53,7 +60,10 @@ impl<T> FairQueue<T> {
 
     /// Removes and returns the next item of the peer with the lowest usage.
     pub(crate) fn next(&mut self) -> Option<(NodeKey, T)> {
-        let waiting = self.peers.iter_mut().filter(|(_, peer)| !peer.items.is_empty());
+        let waiting = self
+            .peers
+            .iter_mut()
+            .filter(|(_, peer)| !peer.items.is_empty());
         let (key, peer) = waiting.min_by_key(|(_, peer)| peer.used)?;
         self.virtual_time = peer.used;
         self.len -= 1;
@@ -78,7 +88,10 @@ mod tests {
     /// Dequeues and charges the next item. Items of the flooding peer are expensive.
     fn step(queue: &mut FairQueue<u32>) -> Option<u32> {
         let (peer, item) = queue.next()?;
-        queue.charge(&peer, Duration::from_millis(if peer == FLOOD { 50 } else { 1 }));
+        queue.charge(
+            &peer,
+            Duration::from_millis(if peer == FLOOD { 50 } else { 1 }),
+        );
         Some(item)
     }
 
@@ -92,7 +105,10 @@ mod tests {
         }
         let next: Vec<u32> = (0..40).filter_map(|_| step(&mut queue)).collect();
         let honest = next.iter().filter(|item| **item >= 10_000).count();
-        assert!(honest >= 39, "only {honest} of 40 items were from the honest peer");
+        assert!(
+            honest >= 39,
+            "only {honest} of 40 items were from the honest peer"
+        );
     }
 
     #[test]
@@ -107,7 +123,10 @@ mod tests {
         (0..200).for_each(|number| queue.push(HONEST, number));
         (0..10).for_each(|number| queue.push(FLOOD, 1_000 + number));
         let first: Vec<u32> = (0..120).filter_map(|_| step(&mut queue)).collect();
-        assert!(first.iter().any(|item| *item >= 1_000), "a busy peer must not be starved for its earlier usage");
+        assert!(
+            first.iter().any(|item| *item >= 1_000),
+            "a busy peer must not be starved for its earlier usage"
+        );
     }
 
     #[test]

@@ -79,7 +79,8 @@ impl Ingest {
         origin_rate: OriginRate,
     ) -> Ingest {
         let (rate_limiter, packer) = (PushRateLimiter::new(origin_rate), Packer::new());
-        let (descriptors, last_logged, response_origins) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (descriptors, last_logged, response_origins) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         Ingest {
             mailbox,
             trust,
@@ -100,14 +101,18 @@ impl Ingest {
         let mut queue = FairQueue::default();
         loop {
             if queue.is_empty() {
-                let Some(frame) = frames.blocking_recv() else { return };
+                let Some(frame) = frames.blocking_recv() else {
+                    return;
+                };
                 queue.push(frame.node, frame);
             }
             // Queued frames still count against the transport's receive budget, which bounds this queue.
             while let Some(frame) = frames.try_recv() {
                 queue.push(frame.node, frame);
             }
-            let Some((peer, frame)) = queue.next() else { continue };
+            let Some((peer, frame)) = queue.next() else {
+                continue;
+            };
             let urgency = urgency_of(frame.lane);
             let started = Instant::now();
             let items = self.check(frame);
@@ -126,8 +131,14 @@ impl Ingest {
         let (node, link, lane) = (frame.node, frame.link, frame.lane);
         let started = Instant::now();
         let opened = self.open_guarded(link, lane, node, &frame.bytes);
-        let entries: usize = opened.iter().flatten().map(|(_, input)| entries_in(input)).sum();
-        if started.elapsed() > ENTRY_TIME_MAX.saturating_mul(u32::try_from(entries.max(1)).unwrap_or(u32::MAX)) {
+        let entries: usize = opened
+            .iter()
+            .flatten()
+            .map(|(_, input)| entries_in(input))
+            .sum();
+        if started.elapsed()
+            > ENTRY_TIME_MAX.saturating_mul(u32::try_from(entries.max(1)).unwrap_or(u32::MAX))
+        {
             self.metrics.slow_frames.inc();
         }
         match opened {
@@ -154,16 +165,32 @@ impl Ingest {
         catch_unwind(AssertUnwindSafe(|| self.open(link, lane, node, bytes))).unwrap_or_else(|_| {
             self.metrics.projector.panics.inc();
             self.packer = Packer::new();
-            Err(Reject::Malformed { what: "frame", detail: "processing it caused a panic; this is a bug".into() })
+            Err(Reject::Malformed {
+                what: "frame",
+                detail: "processing it caused a panic; this is a bug".into(),
+            })
         })
     }
 
-    fn open(&mut self, link: LinkId, lane: Lane, node: NodeKey, bytes: &[u8]) -> Result<Vec<(Weight, Input)>, Reject> {
-        let malformed = |detail: String| Reject::Malformed { what: "frame", detail };
-        let plain = self.packer.unpack(bytes, FRAME_INFLATED_BYTES_MAX).map_err(|e| malformed(e.to_string()))?;
+    fn open(
+        &mut self,
+        link: LinkId,
+        lane: Lane,
+        node: NodeKey,
+        bytes: &[u8],
+    ) -> Result<Vec<(Weight, Input)>, Reject> {
+        let malformed = |detail: String| Reject::Malformed {
+            what: "frame",
+            detail,
+        };
+        let plain = self
+            .packer
+            .unpack(bytes, FRAME_INFLATED_BYTES_MAX)
+            .map_err(|e| malformed(e.to_string()))?;
         #[cfg(test)]
         assert_ne!(plain, b"panic, please", "deliberate test panic");
-        let message: Message = codec::decode(&plain, "message").map_err(|e| malformed(e.to_string()))?;
+        let message: Message =
+            codec::decode(&plain, "message").map_err(|e| malformed(e.to_string()))?;
         message.check().map_err(|e| malformed(e.to_string()))?;
         let trust = self.trust.read().clone();
         Ok(match message {
@@ -175,30 +202,55 @@ impl Ingest {
             Message::Entries(frame) => {
                 if self.descriptors.len() >= DESCRIPTOR_LANES_MAX {
                     let links = &self.links;
-                    self.descriptors.retain(|(kept, _), _| *kept == link || links.is_live(*kept));
-                    self.response_origins.retain(|(kept, _), _| *kept == link || links.is_live(*kept));
+                    self.descriptors
+                        .retain(|(kept, _), _| *kept == link || links.is_live(*kept));
+                    self.response_origins
+                        .retain(|(kept, _), _| *kept == link || links.is_live(*kept));
                 }
                 let descriptors = self.descriptors.entry((link, lane)).or_default();
                 let mut received = descriptors.verify(&trust, frame)?;
-                let is_relayed = |entry: &&mut Arc<CheckedEntry>| descriptors.origin(&entry.header().log) != Some(node);
+                let is_relayed = |entry: &&mut Arc<CheckedEntry>| {
+                    descriptors.origin(&entry.header().log) != Some(node)
+                };
                 for entry in received.entries.iter_mut().filter(is_relayed) {
                     Arc::make_mut(entry).discard_compressed_changes();
                 }
                 // Rate-limit only entries that this node did not request: pushes and unsolicited transfers.
-                if received.request.is_none_or(|request| request == UNSOLICITED) {
+                if received
+                    .request
+                    .is_none_or(|request| request == UNSOLICITED)
+                {
                     let (before, now) = (received.entries.len(), Instant::now());
-                    let (rate_limiter, mailbox, urgency) = (&mut self.rate_limiter, &self.mailbox, urgency_of(lane));
+                    let (rate_limiter, mailbox, urgency) =
+                        (&mut self.rate_limiter, &self.mailbox, urgency_of(lane));
                     received.entries.retain(|entry| {
-                        descriptors.origin(&entry.header().log).is_some_and(|origin| {
-                            !mailbox.is_crowded_by(urgency, Source::of(origin))
-                                && rate_limiter.admits(node, origin, entry.entry().changes.len(), now)
-                        })
+                        descriptors
+                            .origin(&entry.header().log)
+                            .is_some_and(|origin| {
+                                !mailbox.is_crowded_by(urgency, Source::of(origin))
+                                    && rate_limiter.admits(
+                                        node,
+                                        origin,
+                                        entry.entry().changes.len(),
+                                        now,
+                                    )
+                            })
                     });
-                    self.metrics.throttled.inc_by((before - received.entries.len()) as u64);
+                    self.metrics
+                        .throttled
+                        .inc_by((before - received.entries.len()) as u64);
                 }
-                let last = received.entries.last().and_then(|entry| descriptors.origin(&entry.header().log));
+                let last = received
+                    .entries
+                    .last()
+                    .and_then(|entry| descriptors.origin(&entry.header().log));
                 if let (Some(request), Some(origin)) = (received.request, last) {
-                    if self.response_origins.range((link, 0)..=(link, u32::MAX)).count() >= RESPONSES_MAX {
+                    if self
+                        .response_origins
+                        .range((link, 0)..=(link, u32::MAX))
+                        .count()
+                        >= RESPONSES_MAX
+                    {
                         self.response_origins.retain(|(of, _), _| *of != link);
                     }
                     self.response_origins.insert((link, request), origin);
@@ -211,14 +263,25 @@ impl Ingest {
             }
             Message::Beacon(signed) => {
                 let beacon = self.check_beacon(&trust, signed)?;
-                let input = |beacon| Input::Beacon { peer: node, beacon: Box::new(beacon) };
-                beacon.map(|beacon| (Weight::small(Source::of(node)), input(beacon))).into_iter().collect()
+                let input = |beacon| Input::Beacon {
+                    peer: node,
+                    beacon: Box::new(beacon),
+                };
+                beacon
+                    .map(|beacon| (Weight::small(Source::of(node)), input(beacon)))
+                    .into_iter()
+                    .collect()
             }
             Message::Site { bytes } => {
-                let site = self.site.as_ref().filter(|(_, me)| trust.node(&node).is_some_and(|by| is_sibling(me, by)));
-                let (site, _) =
-                    site.ok_or(Reject::Unexpected("site message from another site or on the wrong lane"))?;
-                site.receive(node, &bytes).map_err(|error| malformed(error.to_string()))?;
+                let site = self
+                    .site
+                    .as_ref()
+                    .filter(|(_, me)| trust.node(&node).is_some_and(|by| is_sibling(me, by)));
+                let (site, _) = site.ok_or(Reject::Unexpected(
+                    "site message from another site or on the wrong lane",
+                ))?;
+                site.receive(node, &bytes)
+                    .map_err(|error| malformed(error.to_string()))?;
                 Vec::new()
             }
             message => {
@@ -228,20 +291,34 @@ impl Ingest {
                     Message::Done { request, .. } => self.response_origins.remove(&(link, request)),
                     _ => None,
                 };
-                let input = Input::Message { peer: node, message: Box::new(message) };
+                let input = Input::Message {
+                    peer: node,
+                    message: Box::new(message),
+                };
                 vec![(Weight::small(Source::of(origin.unwrap_or(node))), input)]
             }
         })
     }
 
     /// Verifies a beacon, unless it is a copy of a recent one. Beacons are flooded, so most links deliver each of them.
-    fn check_beacon(&mut self, trust: &Trust, signed: SignedBeacon) -> Result<Option<CheckedBeacon>, Reject> {
+    fn check_beacon(
+        &mut self,
+        trust: &Trust,
+        signed: SignedBeacon,
+    ) -> Result<Option<CheckedBeacon>, Reject> {
         // The replica checks again that the current charter admits the beacon's node.
-        if let Some(known) = self.recent_beacons.iter().find(|known| known.signed == signed) {
+        if let Some(known) = self
+            .recent_beacons
+            .iter()
+            .find(|known| known.signed == signed)
+        {
             return Ok(Some(known.clone()));
         }
         let checked = trust.check_beacon(signed)?;
-        if let Some(checked) = checked.as_ref().filter(|checked| checked.signed.body.len() <= CACHED_BEACON_BYTES_MAX) {
+        if let Some(checked) = checked
+            .as_ref()
+            .filter(|checked| checked.signed.body.len() <= CACHED_BEACON_BYTES_MAX)
+        {
             self.recent_beacons.truncate(CACHED_BEACONS_MAX - 1);
             self.recent_beacons.push_front(checked.clone());
         }
@@ -283,7 +360,11 @@ type OriginBatch = (Weight, Vec<Arc<CheckedEntry>>);
 /// into one round. Sealed edits cannot be distinguished from creates here.
 fn change_weight(entry: &CheckedEntry) -> usize {
     let first = entry.entry().changes.first().and_then(|slot| slot.bytes());
-    if matches!(first.map(Change::decode), Some(Ok(Change::Edit(_)))) { EDIT_WEIGHT } else { 1 }
+    if matches!(first.map(Change::decode), Some(Ok(Change::Edit(_)))) {
+        EDIT_WEIGHT
+    } else {
+        1
+    }
 }
 
 /// Groups entries by origin into mailbox items, preserving their order and attaching their log descriptors.
@@ -294,15 +375,34 @@ fn items_of(
     entries: Vec<Arc<CheckedEntry>>,
 ) -> Vec<(Weight, Input)> {
     let mut by_origin: BTreeMap<NodeKey, Vec<OriginBatch>> = BTreeMap::new();
-    let fresh = |origin| (Weight { changes: 0, bytes: 0, source: Source::of(origin) }, Vec::new());
+    let fresh = |origin| {
+        (
+            Weight {
+                changes: 0,
+                bytes: 0,
+                source: Source::of(origin),
+            },
+            Vec::new(),
+        )
+    };
     for entry in entries {
-        let Some(origin) = descriptors.origin(&entry.header().log) else { continue };
+        let Some(origin) = descriptors.origin(&entry.header().log) else {
+            continue;
+        };
         let items = by_origin.entry(origin).or_default();
-        if items.last().is_none_or(|(weight, ..)| weight.changes >= ITEM_CHANGES) {
+        if items
+            .last()
+            .is_none_or(|(weight, ..)| weight.changes >= ITEM_CHANGES)
+        {
             items.push(fresh(origin));
         }
         let (weight, of_item) = items.last_mut().expect("pushed above");
-        weight.changes += entry.entry().changes.len() * if request.is_some() { change_weight(&entry) } else { 1 };
+        weight.changes += entry.entry().changes.len()
+            * if request.is_some() {
+                change_weight(&entry)
+            } else {
+                1
+            };
         weight.bytes += entry.header().changes_len as usize;
         of_item.push(entry);
     }
@@ -311,7 +411,15 @@ fn items_of(
         by_origin.insert(node, vec![fresh(node)]);
     }
     let input = |(weight, entries): OriginBatch| {
-        (weight, Input::Entries { peer: Some(node), request, logs: descriptors.logs_of(&entries), entries })
+        (
+            weight,
+            Input::Entries {
+                peer: Some(node),
+                request,
+                logs: descriptors.logs_of(&entries),
+                entries,
+            },
+        )
     };
     by_origin.into_values().flatten().map(input).collect()
 }

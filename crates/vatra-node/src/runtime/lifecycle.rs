@@ -46,28 +46,69 @@ pub(crate) async fn run(
     }
 }
 
-async fn handle_link_event(event: LinkEvent, mailbox: &Mailbox<DriverInput>, links: &Links, trust: &SharedTrust) {
+async fn handle_link_event(
+    event: LinkEvent,
+    mailbox: &Mailbox<DriverInput>,
+    links: &Links,
+    trust: &SharedTrust,
+) {
     let name = |node: NodeKey| current_name_of(trust, &node);
     match event {
-        LinkEvent::Up { node, link, remote, transport, dialed_by_us, rtt } => {
+        LinkEvent::Up {
+            node,
+            link,
+            remote,
+            transport,
+            dialed_by_us,
+            rtt,
+        } => {
             tracing::info!(peer = %name(node), %remote, %transport, dialed_by_us, "link up");
             links.up(node, link);
-            let cost = if rtt >= LOW_BANDWIDTH_RTT { Cost::Metered } else { Cost::Wan };
+            let cost = if rtt >= LOW_BANDWIDTH_RTT {
+                Cost::Metered
+            } else {
+                Cost::Wan
+            };
             post(mailbox, node, DriverInput::LinkUp { node, link, cost }).await;
         }
         LinkEvent::Down { node, link, reason } => {
             tracing::info!(peer = %name(node), %reason, "link down");
-            links.record_disconnect(node, Disconnect { at: wall(), reason: reason.to_string() });
+            links.record_disconnect(
+                node,
+                Disconnect {
+                    at: wall(),
+                    reason: reason.to_string(),
+                },
+            );
             post(mailbox, node, DriverInput::LinkDown { node, link }).await;
         }
-        LinkEvent::Rejected { node, remote, reason, count } => {
+        LinkEvent::Rejected {
+            node,
+            remote,
+            reason,
+            count,
+        } => {
             tracing::warn!(peer = %name(node), key = %node, %remote, %reason, count, "rejected connection");
-            links.record_rejection(node, Disconnect { at: wall(), reason: format!("rejected: {reason}") });
+            links.record_rejection(
+                node,
+                Disconnect {
+                    at: wall(),
+                    reason: format!("rejected: {reason}"),
+                },
+            );
         }
-        LinkEvent::KeyShared { node, holders: [one, other], reported_by: None } => {
+        LinkEvent::KeyShared {
+            node,
+            holders: [one, other],
+            reported_by: None,
+        } => {
             tracing::warn!(peer = %name(node), key = %node, %one, %other, "two processes are using a peer's key");
         }
-        LinkEvent::KeyShared { holders: [one, other], reported_by: Some(peer), .. } => {
+        LinkEvent::KeyShared {
+            holders: [one, other],
+            reported_by: Some(peer),
+            ..
+        } => {
             tracing::warn!(reported_by = %name(peer), %one, %other, "two processes are using this node's key");
         }
     }
@@ -84,7 +125,8 @@ async fn handle_control(frame: Frame, ingest: &mut Ingest, mailbox: &Mailbox<Dri
 /// order.
 async fn post(mailbox: &Mailbox<DriverInput>, node: NodeKey, item: DriverInput) {
     let mut item = item;
-    while let Err(back) = mailbox.try_post(Urgency::Control, Weight::small(Source::of(node)), item) {
+    while let Err(back) = mailbox.try_post(Urgency::Control, Weight::small(Source::of(node)), item)
+    {
         if mailbox.is_closed() {
             return;
         }
@@ -97,7 +139,10 @@ async fn post(mailbox: &Mailbox<DriverInput>, node: NodeKey, item: DriverInput) 
 ///
 /// LAN addresses are reported if `announces_lan` is set, and only while the site has other nodes.
 pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announces_lan: bool) {
-    let (mailbox, mut ticks) = (shared.mailbox.clone(), tokio::time::interval(RTT_REPORT_INTERVAL));
+    let (mailbox, mut ticks) = (
+        shared.mailbox.clone(),
+        tokio::time::interval(RTT_REPORT_INTERVAL),
+    );
     let mut reported = (Vec::new(), Vec::new());
     loop {
         ticks.tick().await;
@@ -105,17 +150,40 @@ pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announce
         let seen_at = by_frequency(links.iter().filter_map(|link| link.seen_at));
         // Keep the last addresses while there are no links. They remain the best guess, and no peer would receive an
         // update.
-        let observed = if seen_at.is_empty() { reported.0.clone() } else { seen_at };
+        let observed = if seen_at.is_empty() {
+            reported.0.clone()
+        } else {
+            seen_at
+        };
         let trust = shared.trust.read().clone();
-        let has_siblings = trust.nodes().any(|other| are_siblings(&trust, &mesh.node(), &other.key));
-        let lan = if announces_lan && has_siblings { mesh.interface_addresses() } else { Vec::new() };
+        let has_siblings = trust
+            .nodes()
+            .any(|other| are_siblings(&trust, &mesh.node(), &other.key));
+        let lan = if announces_lan && has_siblings {
+            mesh.interface_addresses()
+        } else {
+            Vec::new()
+        };
         if reported.0 != observed || reported.1 != lan {
             reported = (observed.clone(), lan.clone());
-            post(&mailbox, mesh.node(), DriverInput::Replica(Input::Addresses { observed, lan })).await;
+            post(
+                &mailbox,
+                mesh.node(),
+                DriverInput::Replica(Input::Addresses { observed, lan }),
+            )
+            .await;
         }
         for link in links {
             let rtt_ms = u32::try_from(link.rtt.as_millis()).unwrap_or(u32::MAX);
-            post(&mailbox, link.node, DriverInput::Replica(Input::RoundTrip { peer: link.node, rtt_ms })).await;
+            post(
+                &mailbox,
+                link.node,
+                DriverInput::Replica(Input::RoundTrip {
+                    peer: link.node,
+                    rtt_ms,
+                }),
+            )
+            .await;
         }
         if mailbox.is_closed() {
             return;

@@ -55,7 +55,11 @@ pub(crate) struct Sender<'a> {
 impl Sender<'_> {
     fn encode(&mut self, message: &Message) -> Bytes {
         let plain = codec::encode(message);
-        Bytes::from(if self.compress_harder { self.packer.pack_tight(&plain) } else { self.packer.pack(&plain) })
+        Bytes::from(if self.compress_harder {
+            self.packer.pack_tight(&plain)
+        } else {
+            self.packer.pack(&plain)
+        })
     }
 }
 
@@ -67,8 +71,10 @@ pub(crate) struct EncodedFrame {
 
 impl Links {
     pub(crate) fn up(&self, node: NodeKey, link: LinkId) {
-        let lanes =
-            LinkLanes { link, sent_descriptors: std::array::from_fn(|_| Mutex::new(SentDescriptors::default())) };
+        let lanes = LinkLanes {
+            link,
+            sent_descriptors: std::array::from_fn(|_| Mutex::new(SentDescriptors::default())),
+        };
         self.links.lock().insert(node, Arc::new(lanes));
         self.rejected_by.lock().remove(&node);
     }
@@ -140,14 +146,26 @@ impl Links {
         entries: &[(&Entry, Option<&CompressedChanges>)],
         last: &mut Option<EncodedFrame>,
     ) -> Result<(), SendError> {
-        let lanes = self.links.lock().get(&peer).cloned().ok_or(SendError::NoLink)?;
+        let lanes = self
+            .links
+            .lock()
+            .get(&peer)
+            .cloned()
+            .ok_or(SendError::NoLink)?;
         let mut descriptors = lanes.sent_descriptors[lane.index()].lock();
         let mut frame =
-            descriptors.frame(request, entries.iter().map(|(entry, _)| *entry), |log| sender.origins.descriptor(log));
-        for (entry, compressed) in entries.iter().filter_map(|(entry, compressed)| Some((entry, (*compressed)?))) {
+            descriptors.frame(request, entries.iter().map(|(entry, _)| *entry), |log| {
+                sender.origins.descriptor(log)
+            });
+        for (entry, compressed) in entries
+            .iter()
+            .filter_map(|(entry, compressed)| Some((entry, (*compressed)?)))
+        {
             frame.use_compressed(entry, compressed);
         }
-        let reusable = last.as_ref().filter(|last| last.frame.logs == frame.logs && last.frame.request == request);
+        let reusable = last
+            .as_ref()
+            .filter(|last| last.frame.logs == frame.logs && last.frame.request == request);
         let bytes = match reusable {
             Some(last) => last.bytes.clone(),
             None => sender.encode(&Message::Entries(frame.clone())),
@@ -172,11 +190,22 @@ mod tests {
     #[test]
     fn rejection_updates_reason_but_keeps_disconnect_time() {
         let (links, node) = (Links::default(), NodeKey([1; 32]));
-        let disconnect = |at: u64, reason: &str| Disconnect { at: WallMs(at), reason: reason.to_owned() };
-        let recorded = || links.last_disconnect(&node).map(|disconnect| (disconnect.at.0, disconnect.reason));
+        let disconnect = |at: u64, reason: &str| Disconnect {
+            at: WallMs(at),
+            reason: reason.to_owned(),
+        };
+        let recorded = || {
+            links
+                .last_disconnect(&node)
+                .map(|disconnect| (disconnect.at.0, disconnect.reason))
+        };
         links.up(node, LinkId(1));
         links.record_rejection(node, disconnect(1, "surplus"));
-        assert_eq!(recorded(), None, "a rejected duplicate connection is ignored while a link is up");
+        assert_eq!(
+            recorded(),
+            None,
+            "a rejected duplicate connection is ignored while a link is up"
+        );
         links.down(node, LinkId(1));
         links.record_disconnect(node, disconnect(2, "silent"));
         links.record_rejection(node, disconnect(3, "refused"));

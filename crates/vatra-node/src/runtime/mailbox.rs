@@ -63,7 +63,11 @@ impl Weight {
 
     /// Returns the weight of an item of negligible size from `source`.
     pub(crate) const fn small(source: Source) -> Weight {
-        Weight { changes: 1, bytes: 0, source }
+        Weight {
+            changes: 1,
+            bytes: 0,
+            source,
+        }
     }
 }
 
@@ -102,7 +106,13 @@ struct SourceQueue<T> {
 
 impl<T> Default for Queue<T> {
     fn default() -> Self {
-        Queue { sources: BTreeMap::new(), turns: VecDeque::new(), have_imports_yielded: false, items: 0, bytes: 0 }
+        Queue {
+            sources: BTreeMap::new(),
+            turns: VecDeque::new(),
+            have_imports_yielded: false,
+            items: 0,
+            bytes: 0,
+        }
     }
 }
 
@@ -110,7 +120,10 @@ impl<T> Queue<T> {
     fn push(&mut self, weight: Weight, item: T) {
         let queue = self.sources.entry(weight.source).or_insert_with(|| {
             self.turns.push_back(weight.source);
-            SourceQueue { items: VecDeque::new(), bytes: 0 }
+            SourceQueue {
+                items: VecDeque::new(),
+                bytes: 0,
+            }
         });
         queue.items.push_back((weight, item));
         queue.bytes += weight.bytes;
@@ -123,7 +136,8 @@ impl<T> Queue<T> {
         // dropped.
         if self.turns.front() == Some(&Source::IMPORTS) {
             self.have_imports_yielded = !self.have_imports_yielded;
-            self.turns.rotate_left(usize::from(self.have_imports_yielded));
+            self.turns
+                .rotate_left(usize::from(self.have_imports_yielded));
         }
         let source = self.turns.pop_front()?;
         let queue = self.sources.get_mut(&source)?;
@@ -142,7 +156,8 @@ impl<T> Queue<T> {
     fn is_crowded_by(&self, source: Source) -> bool {
         self.sources.get(&source).is_some_and(|queue| {
             let free_items = QUEUE_ITEMS_MAX.saturating_sub(self.items);
-            queue.items.len() >= free_items || queue.bytes >= QUEUE_BYTES_MAX.saturating_sub(self.bytes)
+            queue.items.len() >= free_items
+                || queue.bytes >= QUEUE_BYTES_MAX.saturating_sub(self.bytes)
         })
     }
 }
@@ -155,7 +170,11 @@ impl<T> Default for Mailbox<T> {
             senders: 0,
             is_reader_asleep: false,
         };
-        Mailbox { state: Mutex::new(state), not_empty: Condvar::new(), not_full: Condvar::new() }
+        Mailbox {
+            state: Mutex::new(state),
+            not_empty: Condvar::new(),
+            not_full: Condvar::new(),
+        }
     }
 }
 
@@ -182,7 +201,13 @@ impl<T> Mailbox<T> {
         Ok(())
     }
 
-    fn enqueue(&self, mut state: MutexGuard<'_, State<T>>, urgency: Urgency, weight: Weight, item: T) -> bool {
+    fn enqueue(
+        &self,
+        mut state: MutexGuard<'_, State<T>>,
+        urgency: Urgency,
+        weight: Weight,
+        item: T,
+    ) -> bool {
         if state.is_closed {
             return false;
         }
@@ -198,7 +223,12 @@ impl<T> Mailbox<T> {
     /// Appends queued items to `items`, most urgent first, until they total at least `changes_max` changes.
     ///
     /// Waits until `deadline` for the first item. Returns `false` once the mailbox is closed and empty.
-    pub(crate) fn receive(&self, deadline: Instant, changes_max: usize, items: &mut Vec<T>) -> bool {
+    pub(crate) fn receive(
+        &self,
+        deadline: Instant,
+        changes_max: usize,
+        items: &mut Vec<T>,
+    ) -> bool {
         let mut state = self.lock();
         while state.is_empty() && !state.is_closed {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -215,7 +245,9 @@ impl<T> Mailbox<T> {
         let mut changes = 0;
         for queue in &mut state.queues {
             while changes < changes_max {
-                let Some((weight, item)) = queue.pop() else { break };
+                let Some((weight, item)) = queue.pop() else {
+                    break;
+                };
                 changes += weight.changes.max(1);
                 items.push(item);
             }
@@ -264,9 +296,13 @@ impl<T> State<T> {
         let queue = &self.queues[urgency as usize];
         if weight.source == Source::IMPORTS {
             // Catch-up can fill the queue completely, which must not cause an import to be rejected.
-            return queue.sources.get(&weight.source).is_none_or(|imports| imports.items.len() < IMPORT_ITEMS_MAX);
+            return queue
+                .sources
+                .get(&weight.source)
+                .is_none_or(|imports| imports.items.len() < IMPORT_ITEMS_MAX);
         }
-        queue.items == 0 || (queue.items < QUEUE_ITEMS_MAX && queue.bytes + weight.bytes <= QUEUE_BYTES_MAX)
+        queue.items == 0
+            || (queue.items < QUEUE_ITEMS_MAX && queue.bytes + weight.bytes <= QUEUE_BYTES_MAX)
     }
 
     fn is_empty(&self) -> bool {
@@ -298,7 +334,10 @@ mod tests {
     fn full_queue_rejects_and_closed_mailbox_drains() {
         let mailbox = Mailbox::default();
         for number in 0..QUEUE_ITEMS_MAX {
-            assert_eq!(mailbox.try_post(Urgency::Local, Weight::SMALL, number), Ok(()));
+            assert_eq!(
+                mailbox.try_post(Urgency::Local, Weight::SMALL, number),
+                Ok(())
+            );
         }
         assert_eq!(mailbox.try_post(Urgency::Local, Weight::SMALL, 7), Err(7));
         assert_eq!(mailbox.try_post(Urgency::Control, Weight::SMALL, 8), Ok(()));
@@ -312,19 +351,52 @@ mod tests {
     #[test]
     fn byte_limit_applies_except_to_first_item() {
         let mailbox = Mailbox::default();
-        let huge = Weight { bytes: 2 * QUEUE_BYTES_MAX, ..Weight::SMALL };
+        let huge = Weight {
+            bytes: 2 * QUEUE_BYTES_MAX,
+            ..Weight::SMALL
+        };
         assert_eq!(mailbox.try_post(Urgency::Bulk, huge, 1), Ok(()));
-        assert_eq!(mailbox.try_post(Urgency::Bulk, Weight { bytes: 1, ..Weight::SMALL }, 2), Err(2));
+        assert_eq!(
+            mailbox.try_post(
+                Urgency::Bulk,
+                Weight {
+                    bytes: 1,
+                    ..Weight::SMALL
+                },
+                2
+            ),
+            Err(2)
+        );
         let mut items = Vec::new();
         assert!(mailbox.receive(soon(), 1, &mut items));
-        assert_eq!(mailbox.try_post(Urgency::Bulk, Weight { bytes: 1, ..Weight::SMALL }, 2), Ok(()));
+        assert_eq!(
+            mailbox.try_post(
+                Urgency::Bulk,
+                Weight {
+                    bytes: 1,
+                    ..Weight::SMALL
+                },
+                2
+            ),
+            Ok(())
+        );
     }
 
     #[test]
     fn sources_are_served_round_robin() {
         let mailbox = Mailbox::default();
         let [flood, honest, other] = [1, 2, 3].map(|number| Source::of(NodeKey([number; 32])));
-        let put = |source, item| assert!(mailbox.post(Urgency::Bulk, Weight { changes: 10, bytes: 1, source }, item));
+        let put = |source, item| {
+            assert!(mailbox.post(
+                Urgency::Bulk,
+                Weight {
+                    changes: 10,
+                    bytes: 1,
+                    source
+                },
+                item
+            ))
+        };
         for number in 0..100 {
             put(flood, number);
         }
@@ -342,42 +414,67 @@ mod tests {
         while mailbox.len() > 0 {
             assert!(mailbox.receive(soon(), 60, &mut items));
         }
-        assert_eq!(items, (3..100).collect::<Vec<_>>(), "items of one source must stay in order");
+        assert_eq!(
+            items,
+            (3..100).collect::<Vec<_>>(),
+            "items of one source must stay in order"
+        );
     }
 
     #[test]
     fn imports_get_capacity_and_turns_during_catch_up() {
         let mailbox = Mailbox::default();
-        let (peer, import) = (Weight::small(Source::of(NodeKey([1; 32]))), Weight::small(Source::IMPORTS));
+        let (peer, import) = (
+            Weight::small(Source::of(NodeKey([1; 32]))),
+            Weight::small(Source::IMPORTS),
+        );
         while mailbox.try_post(Urgency::Bulk, peer, "fetched").is_ok() {}
         let taken = std::iter::repeat_with(|| mailbox.try_post(Urgency::Bulk, import, "imported"));
         assert_eq!(taken.take_while(Result::is_ok).count(), IMPORT_ITEMS_MAX);
         assert!(mailbox.post(Urgency::Local, Weight::SMALL, "single"));
         let mut items = Vec::new();
         assert!(mailbox.receive(soon(), 7, &mut items));
-        assert_eq!(items, ["single", "fetched", "fetched", "imported", "fetched", "fetched", "imported"]);
+        assert_eq!(
+            items,
+            [
+                "single", "fetched", "fetched", "imported", "fetched", "fetched", "imported"
+            ]
+        );
     }
 
     #[test]
     fn crowding_affects_only_offending_source() {
         let mailbox = Mailbox::default();
         let [flood, honest] = [1, 2].map(|number| Source::of(NodeKey([number; 32])));
-        let share = Weight { changes: 1, bytes: QUEUE_BYTES_MAX / 2, source: flood };
+        let share = Weight {
+            changes: 1,
+            bytes: QUEUE_BYTES_MAX / 2,
+            source: flood,
+        };
         assert!(!mailbox.is_crowded_by(Urgency::Bulk, flood));
         assert_eq!(mailbox.try_post(Urgency::Bulk, share, 1), Ok(()));
         assert!(mailbox.is_crowded_by(Urgency::Bulk, flood));
-        assert!(!mailbox.is_crowded_by(Urgency::Bulk, honest) && !mailbox.is_crowded_by(Urgency::Urgent, flood));
+        assert!(
+            !mailbox.is_crowded_by(Urgency::Bulk, honest)
+                && !mailbox.is_crowded_by(Urgency::Urgent, flood)
+        );
         let mut count = 0;
         while !mailbox.is_crowded_by(Urgency::Bulk, honest) {
             count += 1;
-            assert_eq!(mailbox.try_post(Urgency::Bulk, Weight::small(honest), count), Ok(()));
+            assert_eq!(
+                mailbox.try_post(Urgency::Bulk, Weight::small(honest), count),
+                Ok(())
+            );
         }
         assert!(
             (1_000..QUEUE_ITEMS_MAX / 2 + 1).contains(&count),
             "a source may fill about half of the free capacity: {count}"
         );
         let third = Source::of(NodeKey([3; 32]));
-        assert!(!mailbox.is_crowded_by(Urgency::Bulk, third), "a new source always has capacity");
+        assert!(
+            !mailbox.is_crowded_by(Urgency::Bulk, third),
+            "a new source always has capacity"
+        );
     }
 
     #[test]

@@ -24,20 +24,43 @@ pub(crate) struct PeerPolicy {
 
 impl PeerPolicy {
     pub(crate) fn new(source: PeerSource, listed: &[PeerConfig]) -> PeerPolicy {
-        PeerPolicy { source, listed: listed.to_vec() }
+        PeerPolicy {
+            source,
+            listed: listed.to_vec(),
+        }
     }
 
     /// Returns the transport's admission rules.
     ///
     /// If peers come from the charter, any node with a certificate that the charter admits may connect. The certificate
     /// arrives in the first message, so unknown keys are admitted provisionally.
-    pub(crate) fn admission(&self, trust: &Trust, own: NodeKey, banned: BTreeSet<NodeKey>) -> Admission {
+    pub(crate) fn admission(
+        &self,
+        trust: &Trust,
+        own: NodeKey,
+        banned: BTreeSet<NodeKey>,
+    ) -> Admission {
         let admits_others = self.source == PeerSource::Charter;
-        let listed = self.listed.iter().map(|peer| peer.certificate.certificate()).map(|node| (node.member, node.key));
-        let listed = listed.filter(|(member, key)| !trust.charter().is_revoked(*member, key)).map(|(_, key)| key);
-        let known = trust.nodes().map(|certificate| certificate.key).filter(|_| admits_others);
-        let allowed = listed.chain(known).filter(|key| *key != own && !banned.contains(key));
-        Admission { allowed: allowed.collect(), denied: banned, admits_others }
+        let listed = self
+            .listed
+            .iter()
+            .map(|peer| peer.certificate.certificate())
+            .map(|node| (node.member, node.key));
+        let listed = listed
+            .filter(|(member, key)| !trust.charter().is_revoked(*member, key))
+            .map(|(_, key)| key);
+        let known = trust
+            .nodes()
+            .map(|certificate| certificate.key)
+            .filter(|_| admits_others);
+        let allowed = listed
+            .chain(known)
+            .filter(|key| *key != own && !banned.contains(key));
+        Admission {
+            allowed: allowed.collect(),
+            denied: banned,
+            admits_others,
+        }
     }
 
     /// Returns the peer addresses in order of preference: those that the site's other nodes have announced, listed peers,
@@ -53,32 +76,68 @@ impl PeerPolicy {
         reachable: &BTreeSet<NodeKey>,
         is_starting: bool,
     ) -> Vec<PeerAddress> {
-        let listed = self.listed.iter().filter_map(|PeerConfig { certificate, address, dial }| {
-            Some(PeerAddress { node: Some(certificate.certificate().key), address: address.clone()?, dial: *dial })
-        });
+        let listed = self.listed.iter().filter_map(
+            |PeerConfig {
+                 certificate,
+                 address,
+                 dial,
+             }| {
+                Some(PeerAddress {
+                    node: Some(certificate.certificate().key),
+                    address: address.clone()?,
+                    dial: *dial,
+                })
+            },
+        );
         if self.source == PeerSource::Listed {
             return listed.collect();
         }
         let wanted = desired_peers(trust, own);
-        let is_dialled = |node: &NodeKey| wanted.contains(node) || !(is_starting || reachable.contains(node));
+        let is_dialled =
+            |node: &NodeKey| wanted.contains(node) || !(is_starting || reachable.contains(node));
         let (mut siblings, mut others) = (Vec::new(), Vec::new());
         for (node, addresses) in announced.filter(|(node, _)| is_dialled(node)) {
-            let peers = if are_siblings(trust, &own, node) { &mut siblings } else { &mut others };
+            let peers = if are_siblings(trust, &own, node) {
+                &mut siblings
+            } else {
+                &mut others
+            };
             let addresses = addresses.iter().map(|address| (*address).into());
-            peers.extend(addresses.map(|address| PeerAddress { node: Some(*node), address, dial: true }));
+            peers.extend(addresses.map(|address| PeerAddress {
+                node: Some(*node),
+                address,
+                dial: true,
+            }));
         }
-        let reached: BTreeSet<MemberCode> = reachable.iter().filter_map(|node| trust.member(node)).collect();
+        let reached: BTreeSet<MemberCode> = reachable
+            .iter()
+            .filter_map(|node| trust.member(node))
+            .collect();
         let members = trust.charter().current().members.iter();
         let codes: BTreeSet<MemberCode> = members.clone().map(|member| member.code).collect();
-        let first = trust.member(&own).map(|own| neighbours(own, &codes)).unwrap_or_default();
+        let first = trust
+            .member(&own)
+            .map(|own| neighbours(own, &codes))
+            .unwrap_or_default();
         let is_small = codes.len() <= FULL_MESH_NODES_MAX;
         let members = members.filter(|member| {
-            is_small || first.contains(&member.code) || !(is_starting || reached.contains(&member.code))
+            is_small
+                || first.contains(&member.code)
+                || !(is_starting || reached.contains(&member.code))
         });
         let of_charter = members.flat_map(|member| &member.addresses);
         let of_charter = of_charter.filter_map(|address| address.parse().ok());
-        let of_charter = of_charter.map(|address| PeerAddress { node: None, address, dial: true });
-        siblings.into_iter().chain(listed).chain(of_charter).chain(others).collect()
+        let of_charter = of_charter.map(|address| PeerAddress {
+            node: None,
+            address,
+            dial: true,
+        });
+        siblings
+            .into_iter()
+            .chain(listed)
+            .chain(of_charter)
+            .chain(others)
+            .collect()
     }
 }
 
@@ -90,11 +149,21 @@ const FULL_MESH_NODES_MAX: usize = 16;
 pub(crate) fn desired_peers(trust: &Trust, own: NodeKey) -> BTreeSet<NodeKey> {
     // Sort by member first, so that node neighbours match the member neighbours whose charter addresses are dialled at
     // startup.
-    let nodes: BTreeSet<(MemberCode, NodeKey)> = trust.nodes().map(|node| (node.member, node.key)).collect();
+    let nodes: BTreeSet<(MemberCode, NodeKey)> =
+        trust.nodes().map(|node| (node.member, node.key)).collect();
     let others = |nodes: BTreeSet<(MemberCode, NodeKey)>| {
-        nodes.into_iter().map(|(_, key)| key).filter(|key| *key != own).collect()
+        nodes
+            .into_iter()
+            .map(|(_, key)| key)
+            .filter(|key| *key != own)
+            .collect()
     };
-    let Some(member) = trust.member(&own).filter(|_| nodes.len() > FULL_MESH_NODES_MAX) else { return others(nodes) };
+    let Some(member) = trust
+        .member(&own)
+        .filter(|_| nodes.len() > FULL_MESH_NODES_MAX)
+    else {
+        return others(nodes);
+    };
     let siblings = nodes.iter().copied().filter(|(code, _)| *code == member);
     others(siblings.chain(neighbours((member, own), &nodes)).collect())
 }
@@ -106,10 +175,14 @@ pub(crate) fn desired_peers(trust: &Trust, own: NodeKey) -> BTreeSet<NodeKey> {
 /// nodes are at most 3 hops apart.
 fn neighbours<T: Copy + Ord>(own: T, nodes: &BTreeSet<T>) -> BTreeSet<T> {
     let nodes: Vec<&T> = nodes.iter().collect();
-    let Some(index) = nodes.iter().position(|node| **node == own) else { return BTreeSet::new() };
-    let distances =
-        std::iter::successors(Some(1), |distance| Some(distance * 2)).take_while(|step| *step < nodes.len());
-    distances.map(|distance| *nodes[(index + distance) % nodes.len()]).collect()
+    let Some(index) = nodes.iter().position(|node| **node == own) else {
+        return BTreeSet::new();
+    };
+    let distances = std::iter::successors(Some(1), |distance| Some(distance * 2))
+        .take_while(|step| *step < nodes.len());
+    distances
+        .map(|distance| *nodes[(index + distance) % nodes.len()])
+        .collect()
 }
 
 /// Temporary bans of peers.
@@ -126,7 +199,14 @@ struct Ban {
 impl Bans {
     /// Bans a peer between `from` and `until`. Messages that are sent before `from` can still reach it.
     pub(crate) fn add(&mut self, node: NodeKey, from: Instant, until: Instant) {
-        self.0.insert(node, Ban { from, until, is_active: false });
+        self.0.insert(
+            node,
+            Ban {
+                from,
+                until,
+                is_active: false,
+            },
+        );
     }
 
     /// Activates and expires bans as of `now`. Returns whether anything changed.
@@ -134,7 +214,11 @@ impl Bans {
         let before = self.0.len();
         self.0.retain(|_, ban| ban.until > now);
         let mut has_changed = self.0.len() < before;
-        for ban in self.0.values_mut().filter(|ban| !ban.is_active && ban.from <= now) {
+        for ban in self
+            .0
+            .values_mut()
+            .filter(|ban| !ban.is_active && ban.from <= now)
+        {
             ban.is_active = true;
             has_changed = true;
         }
@@ -143,7 +227,11 @@ impl Bans {
 
     /// Returns the peers that are currently banned.
     pub(crate) fn active(&self) -> BTreeSet<NodeKey> {
-        self.0.iter().filter(|(_, ban)| ban.is_active).map(|(node, _)| *node).collect()
+        self.0
+            .iter()
+            .filter(|(_, ban)| ban.is_active)
+            .map(|(node, _)| *node)
+            .collect()
     }
 }
 
@@ -158,31 +246,59 @@ mod tests {
     #[test]
     fn unknown_keys_are_admitted_only_with_charter_peers() {
         let home = tempfile::tempdir().unwrap();
-        let lab = testing::lab(&home.path().join("lab"), &["UA", "LT", "PL"], 5000, PeerSource::Listed);
-        let nodes: Vec<NodeConfig> = lab.iter().map(|dir| NodeConfig::load(dir).unwrap()).collect();
+        let lab = testing::lab(
+            &home.path().join("lab"),
+            &["UA", "LT", "PL"],
+            5000,
+            PeerSource::Listed,
+        );
+        let nodes: Vec<NodeConfig> = lab
+            .iter()
+            .map(|dir| NodeConfig::load(dir).unwrap())
+            .collect();
         let key = |index: usize| nodes[index].certificate.certificate().key;
         let mut trust = Trust::new(nodes[0].charter.clone());
         trust.learn(&nodes[2].certificate).unwrap();
 
         let listed = PeerPolicy::new(PeerSource::Listed, &nodes[0].peers);
         let admission = listed.admission(&trust, key(0), BTreeSet::new());
-        assert_eq!((admission.allowed, admission.admits_others), (BTreeSet::from([key(1)]), false));
+        assert_eq!(
+            (admission.allowed, admission.admits_others),
+            (BTreeSet::from([key(1)]), false)
+        );
         let empty = BTreeSet::new();
-        assert_eq!(listed.peers(&trust, key(0), std::iter::empty(), &empty, false).len(), 1);
+        assert_eq!(
+            listed
+                .peers(&trust, key(0), std::iter::empty(), &empty, false)
+                .len(),
+            1
+        );
 
         let by_charter = PeerPolicy::new(PeerSource::Charter, &[]);
         let admission = by_charter.admission(&trust, key(0), BTreeSet::from([key(2)]));
-        assert_eq!((admission.allowed, admission.admits_others), (BTreeSet::new(), true));
-        assert_eq!(admission.denied, BTreeSet::from([key(2)]), "a banned key must not be admitted as an unknown one");
+        assert_eq!(
+            (admission.allowed, admission.admits_others),
+            (BTreeSet::new(), true)
+        );
+        assert_eq!(
+            admission.denied,
+            BTreeSet::from([key(2)]),
+            "a banned key must not be admitted as an unknown one"
+        );
         let unknown = by_charter.peers(&trust, key(0), std::iter::empty(), &empty, false);
-        assert_eq!(unknown.iter().filter(|peer| peer.node.is_none()).count(), 3, "expected one address per member");
+        assert_eq!(
+            unknown.iter().filter(|peer| peer.node.is_none()).count(),
+            3,
+            "expected one address per member"
+        );
     }
 
     #[test]
     fn large_mesh_has_redundant_links_and_small_diameter() {
         for count in [17, 60, 200] {
-            let nodes: BTreeSet<NodeKey> =
-                (0..count).map(|number: u8| NodeKey([number.wrapping_mul(37); 32])).collect();
+            let nodes: BTreeSet<NodeKey> = (0..count)
+                .map(|number: u8| NodeKey([number.wrapping_mul(37); 32]))
+                .collect();
             assert_eq!(nodes.len(), usize::from(count));
             let mut links: BTreeMap<NodeKey, BTreeSet<NodeKey>> = BTreeMap::new();
             for node in &nodes {
@@ -198,7 +314,11 @@ mod tests {
             let mut reached = BTreeSet::from([first]);
             let mut hops = 0;
             while reached.len() < nodes.len() {
-                reached = reached.iter().flat_map(|node| links[node].iter().chain([node])).copied().collect();
+                reached = reached
+                    .iter()
+                    .flat_map(|node| links[node].iter().chain([node]))
+                    .copied()
+                    .collect();
                 hops += 1;
             }
             assert!(hops <= 4, "{count} nodes are {hops} hops apart");

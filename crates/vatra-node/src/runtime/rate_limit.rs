@@ -37,15 +37,31 @@ pub(crate) struct PushRateLimiter {
 
 impl PushRateLimiter {
     pub(crate) fn new(per_second: OriginRate) -> PushRateLimiter {
-        PushRateLimiter { per_second, started: Instant::now(), buckets: BTreeMap::new() }
+        PushRateLimiter {
+            per_second,
+            started: Instant::now(),
+            buckets: BTreeMap::new(),
+        }
     }
 
     /// Returns whether to accept an entry with `changes` changes that `peer` pushed for `origin`, and charges the
     /// bucket if so.
-    pub(crate) fn admits(&mut self, peer: NodeKey, origin: NodeKey, changes: usize, now: Instant) -> bool {
-        let now = MonoMs(u64::try_from(now.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX));
+    pub(crate) fn admits(
+        &mut self,
+        peer: NodeKey,
+        origin: NodeKey,
+        changes: usize,
+        now: Instant,
+    ) -> bool {
+        let now = MonoMs(
+            u64::try_from(now.saturating_duration_since(self.started).as_millis())
+                .unwrap_or(u64::MAX),
+        );
         let per_second = u64::from(self.per_second.load(Ordering::Relaxed));
-        let rate = Rate { burst: per_second * BURST_WINDOW.as_secs(), per_second };
+        let rate = Rate {
+            burst: per_second * BURST_WINDOW.as_secs(),
+            per_second,
+        };
         let is_full = |buckets: &BTreeMap<(NodeKey, NodeKey), TokenBucket>| {
             let of_peer = buckets.range((peer, NodeKey([0; 32]))..=(peer, NodeKey([0xff; 32])));
             of_peer.count() >= ORIGINS_MAX || buckets.len() >= BUCKETS_MAX
@@ -58,7 +74,11 @@ impl PushRateLimiter {
         }
         let cost = changes.div_ceil(CHANGES_PER_TOKEN).max(1) as u64;
         // Allow an overdraft, or a large entry could never fit in a small bucket.
-        self.buckets.entry((peer, origin)).or_default().take_if_available(now, rate, cost, 1).is_ok()
+        self.buckets
+            .entry((peer, origin))
+            .or_default()
+            .take_if_available(now, rate, cost, 1)
+            .is_ok()
     }
 }
 
@@ -75,7 +95,9 @@ mod tests {
         let start = Instant::now();
         let mut take = |origin: u8, after: u64| {
             let now = start + Duration::from_secs(after);
-            (0..5_000).filter(|_| limiter.admits(PEER, NodeKey([origin; 32]), 1, now)).count()
+            (0..5_000)
+                .filter(|_| limiter.admits(PEER, NodeKey([origin; 32]), 1, now))
+                .count()
         };
         assert_eq!(take(1, 0), 600);
         assert_eq!(take(1, 1), 10);
@@ -92,7 +114,14 @@ mod tests {
         let start = Instant::now();
         let mut take = |after: u64| {
             (0..5_000)
-                .filter(|_| limiter.admits(PEER, NodeKey([1; 32]), 256, start + Duration::from_secs(after)))
+                .filter(|_| {
+                    limiter.admits(
+                        PEER,
+                        NodeKey([1; 32]),
+                        256,
+                        start + Duration::from_secs(after),
+                    )
+                })
                 .count()
         };
         assert_eq!(take(0), 38, "600 tokens at 16 per entry");
@@ -111,12 +140,20 @@ mod tests {
             NodeKey(key)
         };
         for number in 0..=ORIGINS_MAX {
-            assert_eq!(limiter.admits(PEER, key(number), 1, start), number < ORIGINS_MAX);
+            assert_eq!(
+                limiter.admits(PEER, key(number), 1, start),
+                number < ORIGINS_MAX
+            );
         }
-        let replays = (0..5_000).filter(|_| limiter.admits(PEER, key(1), 1, start)).count();
+        let replays = (0..5_000)
+            .filter(|_| limiter.admits(PEER, key(1), 1, start))
+            .count();
         assert_eq!(replays, 59);
         let other = NodeKey([8; 32]);
-        assert!(limiter.admits(other, key(1), 1, start), "another peer has its own bucket for this origin");
+        assert!(
+            limiter.admits(other, key(1), 1, start),
+            "another peer has its own bucket for this origin"
+        );
         assert!(limiter.admits(other, key(ORIGINS_MAX), 1, start));
         assert!(
             limiter.admits(PEER, NodeKey([9; 32]), 1, start + Duration::from_secs(62)),

@@ -16,7 +16,10 @@ use vatra_store::{PageLimits, Reader, Space};
 use crate::runtime::search_index::SearchIndex;
 
 /// Limits for one batch of the scrub.
-const BATCH: PageLimits = PageLimits { rows_max: 2048, bytes_max: 2 << 20 };
+const BATCH: PageLimits = PageLimits {
+    rows_max: 2048,
+    bytes_max: 2 << 20,
+};
 /// Pause after each batch, as a multiple of the batch's duration. This limits the scrub to one fifth of a CPU.
 const PAUSE_FACTOR: u32 = 4;
 /// Interval between the end of one pass and the start of the next.
@@ -43,7 +46,9 @@ impl Scrub {
         self.sleep(FIRST_PASS_DELAY);
         while !self.is_closed() {
             let started = Instant::now();
-            let Some((rows, corrupt)) = self.pass(reader) else { return };
+            let Some((rows, corrupt)) = self.pass(reader) else {
+                return;
+            };
             tracing::debug!(rows, corrupt, took = ?started.elapsed(), "finished scrub pass");
             self.sleep(PASS_INTERVAL);
         }
@@ -56,8 +61,11 @@ impl Scrub {
         while !self.sleep(pause) {
             let dropped = garbage(reader).unwrap_or(0);
             // Wait until the count is stable, so that compaction does not start in the middle of pruning.
-            let is_due =
-                dropped > 0 && dropped == before && reader.counts().is_ok_and(|counts| dropped > counts.changes / 4);
+            let is_due = dropped > 0
+                && dropped == before
+                && reader
+                    .counts()
+                    .is_ok_and(|counts| dropped > counts.changes / 4);
             (pause, before) = (COMPACT_CHECK_INTERVAL, dropped);
             if !is_due {
                 continue;
@@ -67,10 +75,15 @@ impl Scrub {
                 continue;
             }
             let (started, bytes) = (Instant::now(), reader.disk_bytes());
-            let compacted = crate::maintenance::check_space(dir, bytes).and_then(|()| Ok(reader.compact()?));
+            let compacted =
+                crate::maintenance::check_space(dir, bytes).and_then(|()| Ok(reader.compact()?));
             pause += started.elapsed() * COMPACT_PAUSE_FACTOR;
             match compacted {
-                Ok(()) => tracing::info!(before = bytes, after = reader.disk_bytes(), "compacted store"),
+                Ok(()) => tracing::info!(
+                    before = bytes,
+                    after = reader.disk_bytes(),
+                    "compacted store"
+                ),
                 Err(error) => {
                     tracing::warn!(
                         error = format!("{error:#}"),
@@ -117,7 +130,8 @@ impl Scrub {
     /// Sleeps for `time`, or until the scrub is closed. Returns `true` if it is closed.
     fn sleep(&self, time: Duration) -> bool {
         let mut closed = self.is_closed.lock();
-        self.closed.wait_while_for(&mut closed, |is_closed| !*is_closed, time);
+        self.closed
+            .wait_while_for(&mut closed, |is_closed| !*is_closed, time);
         *closed
     }
 

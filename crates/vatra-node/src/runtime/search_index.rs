@@ -59,18 +59,29 @@ impl SearchIndex {
         if state.indexed_to < Some(end) {
             state.wanted = state.wanted.max(Some(end));
             self.changed.notify_all();
-            if may_wait && state.indexed_to.is_none_or(|indexed| end.0 - indexed.0 <= WAIT_BACKLOG_MAX) {
-                let is_coming = |state: &mut State| state.indexed_to < Some(end) && state.problem.is_none();
+            if may_wait
+                && state
+                    .indexed_to
+                    .is_none_or(|indexed| end.0 - indexed.0 <= WAIT_BACKLOG_MAX)
+            {
+                let is_coming =
+                    |state: &mut State| state.indexed_to < Some(end) && state.problem.is_none();
                 self.changed.wait_while_for(&mut state, is_coming, WAIT_MAX);
             }
         }
         let is_behind = state.indexed_to < Some(end) || state.problem.is_some();
-        IndexSnapshot { searchers: state.searchers.iter().flatten().cloned().collect(), is_behind }
+        IndexSnapshot {
+            searchers: state.searchers.iter().flatten().cloned().collect(),
+            is_behind,
+        }
     }
 
     /// Schedules a rebuild after a search has failed.
     pub(crate) fn report_failure(&self, error: IndexError) {
-        tracing::warn!(error = format!("{:#}", anyhow::Error::new(error)), "search failed; rebuilding the index");
+        tracing::warn!(
+            error = format!("{:#}", anyhow::Error::new(error)),
+            "search failed; rebuilding the index"
+        );
         self.update(|state| (state.is_corrupt, state.indexed_to) = (true, None));
     }
 
@@ -90,7 +101,9 @@ impl SearchIndex {
         state.purges.0 += 1;
         let number = state.purges.0;
         self.changed.notify_all();
-        self.changed.wait_while(&mut state, |state| state.purges.1 < number && !state.is_closed);
+        self.changed.wait_while(&mut state, |state| {
+            state.purges.1 < number && !state.is_closed
+        });
         state.purges.1 >= number && !state.has_stale_files
     }
 
@@ -113,6 +126,9 @@ impl SearchIndex {
 impl State {
     /// Returns whether another thread is waiting for the indexing thread.
     fn is_urgent(&self) -> bool {
-        self.is_closed || self.is_corrupt || self.wanted > self.indexed_to || self.purges.0 > self.purges.1
+        self.is_closed
+            || self.is_corrupt
+            || self.wanted > self.indexed_to
+            || self.purges.0 > self.purges.1
     }
 }

@@ -42,7 +42,10 @@ impl ServeQueue {
         if queue.len() >= REQUESTS_PER_PEER_MAX {
             return false;
         }
-        let before = queue.iter().take_while(|other| other.class() <= request.class()).count();
+        let before = queue
+            .iter()
+            .take_while(|other| other.class() <= request.class())
+            .count();
         queue.insert(before, request);
         drop(state);
         self.arrived.notify_one();
@@ -96,9 +99,14 @@ impl ServeQueue {
         state.busy.remove(&peer);
         let is_stale = state.stale.remove(&peer);
         if let Some(queue) = state.queued.get_mut(&peer).filter(|_| !is_stale) {
-            let before = queue.iter().take_while(|other| other.class() < rest.class()).count();
+            let before = queue
+                .iter()
+                .take_while(|other| other.class() < rest.class())
+                .count();
             queue.insert(before, rest);
-            state.paused.insert(peer, Instant::now() + BACKPRESSURE_DELAY);
+            state
+                .paused
+                .insert(peer, Instant::now() + BACKPRESSURE_DELAY);
         }
         drop(state);
         self.arrived.notify_one();
@@ -116,7 +124,11 @@ impl State {
         let free = |(peer, queue): &(&NodeKey, &VecDeque<Request>)| {
             !queue.is_empty() && !self.busy.contains(*peer) && !self.paused.contains_key(*peer)
         };
-        let after_last = self.queued.iter().filter(free).find(|(peer, _)| Some(**peer) > self.last);
+        let after_last = self
+            .queued
+            .iter()
+            .filter(free)
+            .find(|(peer, _)| Some(**peer) > self.last);
         let peer = *after_last.or_else(|| self.queued.iter().find(free))?.0;
         let want = self.queued.get_mut(&peer).and_then(VecDeque::pop_front)?;
         self.busy.insert(peer);
@@ -126,7 +138,10 @@ impl State {
 
     fn next_resume_delay(&self) -> Option<Duration> {
         let now = Instant::now();
-        self.paused.values().map(|until| until.saturating_duration_since(now)).min()
+        self.paused
+            .values()
+            .map(|until| until.saturating_duration_since(now))
+            .min()
     }
 }
 
@@ -138,8 +153,19 @@ mod tests {
     use super::*;
 
     fn want(request: u32, is_urgent: bool) -> Request {
-        let classes = if is_urgent { WantClasses::Urgent } else { WantClasses::All };
-        Request::Range(Want { request, log: LogId([1; 16]), from: 0, to: 9, classes, budget: 1 })
+        let classes = if is_urgent {
+            WantClasses::Urgent
+        } else {
+            WantClasses::All
+        };
+        Request::Range(Want {
+            request,
+            log: LogId([1; 16]),
+            from: 0,
+            to: 9,
+            classes,
+            budget: 1,
+        })
     }
 
     fn number(request: &Request) -> u32 {
@@ -166,12 +192,26 @@ mod tests {
         for request in 1..=3 {
             assert!(serve_queue.push(a, want(request, false)));
         }
-        for (request, classes) in [(4, WantClasses::Priority), (5, WantClasses::Flash), (6, WantClasses::Priority)] {
-            let urgent = Want { request, log: LogId([1; 16]), from: 0, to: 9, classes, budget: 1 };
+        for (request, classes) in [
+            (4, WantClasses::Priority),
+            (5, WantClasses::Flash),
+            (6, WantClasses::Priority),
+        ] {
+            let urgent = Want {
+                request,
+                log: LogId([1; 16]),
+                from: 0,
+                to: 9,
+                classes,
+                budget: 1,
+            };
             assert!(serve_queue.push(a, Request::Range(urgent)));
         }
         assert!(serve_queue.push(b, want(1, false)));
-        assert_eq!(requests(&serve_queue, 7), [(1, 5), (2, 1), (1, 4), (1, 6), (1, 1), (1, 2), (1, 3)]);
+        assert_eq!(
+            requests(&serve_queue, 7),
+            [(1, 5), (2, 1), (1, 4), (1, 6), (1, 1), (1, 2), (1, 3)]
+        );
     }
 
     #[test]
@@ -202,7 +242,10 @@ mod tests {
         assert!(serve_queue.push(a, want(1, false)));
         let (peer, rest) = serve_queue.next().expect("queue is open");
         serve_queue.remove_peer(a);
-        assert!(serve_queue.push(a, want(7, false)), "the new link sends a new request");
+        assert!(
+            serve_queue.push(a, want(7, false)),
+            "the new link sends a new request"
+        );
         serve_queue.requeue(peer, rest);
         assert_eq!(requests(&serve_queue, 1), [(1, 7)]);
         assert!(serve_queue.push(a, want(8, false)));

@@ -17,8 +17,13 @@ impl ServedFile {
     /// Reads the file in `dir`. A missing or invalid file means that nothing has been served.
     pub(crate) fn load(dir: &Path) -> ServedFile {
         let path = dir.join("served");
-        let saved = std::fs::read_to_string(&path).ok().and_then(|text| WallMs::parse(text.trim()));
-        ServedFile { path, saved: Mutex::new(saved.unwrap_or_default()) }
+        let saved = std::fs::read_to_string(&path)
+            .ok()
+            .and_then(|text| WallMs::parse(text.trim()));
+        ServedFile {
+            path,
+            saved: Mutex::new(saved.unwrap_or_default()),
+        }
     }
 
     pub(crate) fn get(&self) -> WallMs {
@@ -30,7 +35,9 @@ impl ServedFile {
         let mut saved = self.saved.lock();
         if served > *saved {
             *saved = served;
-            if let Err(error) = vatra_store::replace_file(&self.path, format!("{served}\n").as_bytes()) {
+            if let Err(error) =
+                vatra_store::replace_file(&self.path, format!("{served}\n").as_bytes())
+            {
                 tracing::warn!(path = %self.path.display(), %error, "failed to record the latest served timestamp");
             }
         }

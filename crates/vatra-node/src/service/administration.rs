@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api::{Caller, ErasureService, ExerciseService, QuarantineService};
 use vatra_api_types::{
-    Deletion, Delivery, Erasure, ErasureReceipt, ExerciseStatus, IfMatch, NodeReach, OpenDeletions, QuarantinedOrigin,
-    Reachability, Role, ServiceError, ServiceErrorKind,
+    Deletion, Delivery, Erasure, ErasureReceipt, ExerciseStatus, IfMatch, NodeReach, OpenDeletions,
+    QuarantinedOrigin, Reachability, Role, ServiceError, ServiceErrorKind,
 };
 use vatra_model::draft::AlertDraft;
 use vatra_model::erasure::{ChangeRef, Statement};
@@ -13,7 +13,9 @@ use vatra_model::exercise::{ANNOUNCEMENT, Exercise};
 use vatra_model::keys::SignatureBytes;
 use vatra_model::part::PartName;
 use vatra_model::schema::enums::{AlertKind, Tlp};
-use vatra_model::{Change, ChangeId, LogId, MemberCode, NodeKey, RecordId, RecordKind, Seq, WallMs, record_id};
+use vatra_model::{
+    Change, ChangeId, LogId, MemberCode, NodeKey, RecordId, RecordKind, Seq, WallMs, record_id,
+};
 use vatra_projection::views::Views;
 use vatra_store::Snapshot;
 
@@ -41,35 +43,51 @@ impl EraseStatements {
     ) -> anyhow::Result<Option<EraseStatements>> {
         let (ledger, snapshot) = (views.origins.erasure_ledger(), views.reader.snapshot()?);
         // Any member can name a record in a statement. While the record is visible, only its owner's statements count.
-        let owner = views.view(&snapshot, record)?.map(|view| view.summary().owner);
-        let is_named = |(change, named): &(_, RecordId)| views.origins.masked_record(change, *named) == record;
+        let owner = views
+            .view(&snapshot, record)?
+            .map(|view| view.summary().owner);
+        let is_named =
+            |(change, named): &(_, RecordId)| views.origins.masked_record(change, *named) == record;
         let statements = Vec::from_iter(ledger.all_statements().filter(|(member, _, held)| {
             owner.is_none_or(|owner| owner == *member)
                 && matches!(&*held.statement, Statement::Erase { changes, .. } if changes.iter().any(is_named))
         }));
         let decoded = statements.iter().filter_map(|(_, by, _)| {
             let entry = views.valid_entry(&snapshot, by)?;
-            let Statement::Erase { reason, .. } = entry.statement(by.index)? else { return None };
+            let Statement::Erase { reason, .. } = entry.statement(by.index)? else {
+                return None;
+            };
             Some((entry.entry.header.hlc, entry.origin.member, reason))
         });
-        let first = decoded.min().map(|(hlc, member, reason)| ((member, hlc.wall()), reason));
+        let first = decoded
+            .min()
+            .map(|(hlc, member, reason)| ((member, hlc.wall()), reason));
         let progress = views.origins.deletion_progress();
         let pending = || statements.iter().filter(|(_, _, held)| !held.is_due);
-        let remaining_ms =
-            pending().map(|(_, by, _)| grace_ms.saturating_sub(*progress.ages_ms.get(&by.id).unwrap_or(&0)));
-        let mut stored_by =
-            BTreeSet::from_iter(views.changes_of(&snapshot, record)?.iter().map(|(entry, _)| entry.origin.member));
+        let remaining_ms = pending()
+            .map(|(_, by, _)| grace_ms.saturating_sub(*progress.ages_ms.get(&by.id).unwrap_or(&0)));
+        let mut stored_by = BTreeSet::from_iter(
+            views
+                .changes_of(&snapshot, record)?
+                .iter()
+                .map(|(entry, _)| entry.origin.member),
+        );
         for (member, _, held) in &statements {
-            let Statement::Erase { changes, .. } = &*held.statement else { continue };
+            let Statement::Erase { changes, .. } = &*held.statement else {
+                continue;
+            };
             let is_stored = |(change, _): &(ChangeRef, _)| {
-                let entry = views.valid_entry(&snapshot, change).filter(|entry| entry.origin.member == *member);
+                let entry = views
+                    .valid_entry(&snapshot, change)
+                    .filter(|entry| entry.origin.member == *member);
                 entry.is_some_and(|entry| !entry.is_dropped(change.index))
             };
             stored_by.extend(changes.iter().any(is_stored).then_some(*member));
         }
         // Another key's statement may be forged, and name more records than this one.
         let own = pending().filter(|(member, _, held)| {
-            *member == own_member && (held.signer == own_key || names_only(views, &snapshot, &held.statement, record))
+            *member == own_member
+                && (held.signer == own_key || names_only(views, &snapshot, &held.statement, record))
         });
         let deletion = Deletion {
             deleted: stored_by.is_empty(),
@@ -78,7 +96,10 @@ impl EraseStatements {
             statements: own.map(|(_, by, _)| by.id).collect(),
         };
         Ok((!statements.is_empty()).then(|| EraseStatements {
-            last_seqs: statements.iter().map(|(_, by, _)| (by.log, by.seq)).collect(),
+            last_seqs: statements
+                .iter()
+                .map(|(_, by, _)| (by.log, by.seq))
+                .collect(),
             first,
             deletion,
         }))
@@ -87,14 +108,19 @@ impl EraseStatements {
 
 /// Returns whether every change that `statement` erases is deleted, or is stored and belongs to `record` or its parts.
 fn names_only(views: &Views, snapshot: &Snapshot, statement: &Statement, record: RecordId) -> bool {
-    let Statement::Erase { changes, .. } = statement else { return false };
+    let Statement::Erase { changes, .. } = statement else {
+        return false;
+    };
     let (mut created, mut edited) = (BTreeSet::from([record]), BTreeSet::new());
     for (change, _) in changes {
-        let Some(entry) = views.valid_entry(snapshot, change) else { return false };
+        let Some(entry) = views.valid_entry(snapshot, change) else {
+            return false;
+        };
         match entry.change(change.index) {
             Ok(Change::Create(create)) => {
                 let id = record_id(entry.origin.member, &create);
-                let part = PartName::from_id_source(&create.id_source).filter(|_| create.kind == RecordKind::Part);
+                let part = PartName::from_id_source(&create.id_source)
+                    .filter(|_| create.kind == RecordKind::Part);
                 if id != record && part.is_none_or(|part| part.alert != record) {
                     return false;
                 }
@@ -109,17 +135,29 @@ fn names_only(views: &Views, snapshot: &Snapshot, statement: &Statement, record:
 }
 
 fn erasure_receipt(member: MemberCode, nodes: Vec<NodeReach>) -> ErasureReceipt {
-    let unconfirmed = nodes.iter().filter(|node| node.state != Delivery::Holds).min_by_key(|node| node.reachability);
-    let subject =
-        unconfirmed.filter(|_| nodes.len() > 1).map_or(member.to_string(), |node| format!("{member}/{}", node.name));
+    let unconfirmed = nodes
+        .iter()
+        .filter(|node| node.state != Delivery::Holds)
+        .min_by_key(|node| node.reachability);
+    let subject = unconfirmed
+        .filter(|_| nodes.len() > 1)
+        .map_or(member.to_string(), |node| format!("{member}/{}", node.name));
     let state = match unconfirmed {
-        Some(NodeReach { reachability: Reachability::Unreachable, since: Some(since), .. }) => {
+        Some(NodeReach {
+            reachability: Reachability::Unreachable,
+            since: Some(since),
+            ..
+        }) => {
             let time = format!("{:.16}", since.to_string()).replace('T', " ");
-            format!("unreachable since {}", time.trim_start_matches(&format!("{:.10} ", wall().to_string())))
+            format!(
+                "unreachable since {}",
+                time.trim_start_matches(&format!("{:.10} ", wall().to_string()))
+            )
         }
-        Some(NodeReach { reachability: Reachability::Unreachable, .. }) => {
-            "unreachable since this node started".to_owned()
-        }
+        Some(NodeReach {
+            reachability: Reachability::Unreachable,
+            ..
+        }) => "unreachable since this node started".to_owned(),
         Some(_) => "has not confirmed yet".to_owned(),
         None if nodes.is_empty() => "has never been seen".to_owned(),
         None => "confirmed".to_owned(),
@@ -133,8 +171,18 @@ fn erasure_receipt(member: MemberCode, nodes: Vec<NodeReach>) -> ErasureReceipt 
 }
 
 impl ErasureService for NodeService {
-    async fn erase(&self, caller: &Caller, record: RecordId, reason: String) -> Result<(), ServiceError> {
-        self.call_one(LocalOp::Erase { record, reason }, call_options(caller, IfMatch::default())).await.map(drop)
+    async fn erase(
+        &self,
+        caller: &Caller,
+        record: RecordId,
+        reason: String,
+    ) -> Result<(), ServiceError> {
+        self.call_one(
+            LocalOp::Erase { record, reason },
+            call_options(caller, IfMatch::default()),
+        )
+        .await
+        .map(drop)
     }
 
     async fn delete_now(
@@ -144,8 +192,14 @@ impl ErasureService for NodeService {
         statements: Vec<ChangeId>,
         signature: SignatureBytes,
     ) -> Result<(), ServiceError> {
-        let op = LocalOp::DeleteNow { record, statements, signature };
-        self.call_one(op, call_options(caller, IfMatch::default())).await.map(drop)
+        let op = LocalOp::DeleteNow {
+            record,
+            statements,
+            signature,
+        };
+        self.call_one(op, call_options(caller, IfMatch::default()))
+            .await
+            .map(drop)
     }
 
     fn open_deletions(&self) -> OpenDeletions {
@@ -154,8 +208,15 @@ impl ErasureService for NodeService {
 
     async fn confirm_deletions(&self, caller: &Caller) -> Result<OpenDeletions, ServiceError> {
         let (mut confirmed, own) = (self.open_deletions(), self.inner.config.borrow().member);
-        let receipt = self.call_one(LocalOp::ConfirmDeletions, call_options(caller, IfMatch::default())).await?;
-        confirmed.missing.retain(|missing| missing.member == own && receipt.changed);
+        let receipt = self
+            .call_one(
+                LocalOp::ConfirmDeletions,
+                call_options(caller, IfMatch::default()),
+            )
+            .await?;
+        confirmed
+            .missing
+            .retain(|missing| missing.member == own && receipt.changed);
         Ok(confirmed)
     }
 
@@ -165,13 +226,26 @@ impl ErasureService for NodeService {
             (config.member, config.certificate.certificate().key)
         };
         let grace_ms = self.trust().charter().current().grace_ms();
-        let statements = self.read(move |inner| EraseStatements::read(&inner.shared.views, id, own, grace_ms)).await?;
-        let EraseStatements { last_seqs, first, deletion } = statements.ok_or_else(|| {
-            ServiceError::new(ServiceErrorKind::NotFound, format!("no erasure of {id} was found on this node"))
+        let statements = self
+            .read(move |inner| EraseStatements::read(&inner.shared.views, id, own, grace_ms))
+            .await?;
+        let EraseStatements {
+            last_seqs,
+            first,
+            deletion,
+        } = statements.ok_or_else(|| {
+            ServiceError::new(
+                ServiceErrorKind::NotFound,
+                format!("no erasure of {id} was found on this node"),
+            )
         })?;
-        let reach =
-            self.reach_of_entries(id, last_seqs.into_iter().collect(), BTreeSet::new()).await?.members.into_iter();
-        let members = Vec::from_iter(reach.map(|reach| erasure_receipt(reach.member, reach.delivery)));
+        let reach = self
+            .reach_of_entries(id, last_seqs.into_iter().collect(), BTreeSet::new())
+            .await?
+            .members
+            .into_iter();
+        let members =
+            Vec::from_iter(reach.map(|reach| erasure_receipt(reach.member, reach.delivery)));
         let (first, reason) = first.unzip();
         let (by, at) = first.unzip();
         Ok(Erasure {
@@ -218,7 +292,12 @@ impl QuarantineService for NodeService {
         self.list_quarantine(caller).await
     }
 
-    async fn quarantine(&self, caller: &Caller, origin: &str, reason: String) -> Result<(), ServiceError> {
+    async fn quarantine(
+        &self,
+        caller: &Caller,
+        origin: &str,
+        reason: String,
+    ) -> Result<(), ServiceError> {
         self.add_quarantine(caller, origin, reason).await
     }
 
@@ -230,11 +309,25 @@ impl QuarantineService for NodeService {
 impl NodeService {
     /// Requires the operator role if `id` is an exercise announcement, because changing the announcement controls the
     /// exercise.
-    pub(super) async fn check_exercise_control(&self, caller: &Caller, id: RecordId) -> Result<(), ServiceError> {
-        let is_exercise = self.inner.shared.listing.read().get(id).is_some_and(|row| row.summary.is_exercise);
+    pub(super) async fn check_exercise_control(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+    ) -> Result<(), ServiceError> {
+        let is_exercise = self
+            .inner
+            .shared
+            .listing
+            .read()
+            .get(id)
+            .is_some_and(|row| row.summary.is_exercise);
         if is_exercise
             && caller.role() < Role::Operator
-            && self.exercises(caller.clearance()).await?.iter().any(|known| known.announcement == id)
+            && self
+                .exercises(caller.clearance())
+                .await?
+                .iter()
+                .any(|known| known.announcement == id)
         {
             return Err(ServiceError::new(
                 ServiceErrorKind::NotCleared,
@@ -254,22 +347,42 @@ impl NodeService {
         draft: &mut AlertDraft,
         cache: &mut Option<Vec<ExerciseStatus>>,
     ) -> Result<Option<Exercise>, ServiceError> {
-        let Some(exercise) = draft.exercise.as_deref().map(Exercise::from_name).transpose()? else { return Ok(None) };
+        let Some(exercise) = draft
+            .exercise
+            .as_deref()
+            .map(Exercise::from_name)
+            .transpose()?
+        else {
+            return Ok(None);
+        };
         let cache = match cache {
             Some(cache) => cache,
             None => cache.insert(self.exercises(Tlp::Red).await?),
         };
         let conflict = |field, detail: String, remedy| {
-            Err(ServiceError::new(ServiceErrorKind::Conflict, detail).with_field(field).with_remedy(remedy))
+            Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
+                .with_field(field)
+                .with_remedy(remedy))
         };
         let name = &exercise.name;
         if draft.external_id.as_deref() == Some(ANNOUNCEMENT) {
             return if caller.role() < Role::Operator {
-                Err(ServiceError::new(ServiceErrorKind::NotCleared, "starting an exercise requires the operator role"))
+                Err(ServiceError::new(
+                    ServiceErrorKind::NotCleared,
+                    "starting an exercise requires the operator role",
+                ))
             } else if cache.iter().any(|other| other.name == *name) {
-                conflict("name", format!("exercise {name} already exists"), "choose another name")
+                conflict(
+                    "name",
+                    format!("exercise {name} already exists"),
+                    "choose another name",
+                )
             } else if draft.expires <= Some(wall()) {
-                conflict("until", "until is in the past".to_owned(), "specify a time in the future")
+                conflict(
+                    "until",
+                    "until is in the past".to_owned(),
+                    "specify a time in the future",
+                )
             } else {
                 Ok(Some(exercise))
             };
@@ -279,7 +392,11 @@ impl NodeService {
             return Err(ExerciseStatus::not_found(name));
         }
         if !status.running {
-            return conflict("exercise", format!("exercise {name} has ended"), "start a new exercise");
+            return conflict(
+                "exercise",
+                format!("exercise {name} has ended"),
+                "start a new exercise",
+            );
         }
         if draft.audience.is_some() {
             return conflict(
@@ -289,10 +406,17 @@ impl NodeService {
             );
         }
         let trust = self.trust();
-        let members =
-            status.members.members().iter().filter(|member| trust.charter().current().member(**member).is_some());
+        let members = status
+            .members
+            .members()
+            .iter()
+            .filter(|member| trust.charter().current().member(**member).is_some());
         draft.audience = Some(members.map(ToString::to_string).collect());
-        draft.expires = Some(draft.expires.map_or(status.until, |own| own.min(status.until)));
+        draft.expires = Some(
+            draft
+                .expires
+                .map_or(status.until, |own| own.min(status.until)),
+        );
         Ok(Some(exercise))
     }
 }

@@ -33,10 +33,20 @@ pub(super) struct SourceEvents {
 impl Archive for Inner {
     fn publisher(&self) -> Publisher {
         let trust = self.shared.trust.read();
-        let members =
-            trust.charter().current().members.iter().map(|member| (member.code, member.name.clone())).collect();
-        let federation = vatra_formats::origin::federation_id(&hex::encode(trust.charter().founding_hash()));
-        Publisher { sender: format!("{}.{:.8}.vatra", self.name, self.store_id), members, federation }
+        let members = trust
+            .charter()
+            .current()
+            .members
+            .iter()
+            .map(|member| (member.code, member.name.clone()))
+            .collect();
+        let federation =
+            vatra_formats::origin::federation_id(&hex::encode(trust.charter().founding_hash()));
+        Publisher {
+            sender: format!("{}.{:.8}.vatra", self.name, self.store_id),
+            members,
+            federation,
+        }
     }
 
     fn now(&self) -> WallMs {
@@ -53,9 +63,27 @@ impl Archive for Inner {
     }
 
     fn select(&self, selection: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
-        let ArchiveQuery { kind, is_exercise: of_exercises, clearance, filter, dating, .. } = *selection;
-        let ArchiveQuery { predicate: fits, newest_first, limit, .. } = *selection;
-        let order = |listed: &ArchiveEntry| if newest_first { !listed.added.0 } else { listed.added.0 };
+        let ArchiveQuery {
+            kind,
+            is_exercise: of_exercises,
+            clearance,
+            filter,
+            dating,
+            ..
+        } = *selection;
+        let ArchiveQuery {
+            predicate: fits,
+            newest_first,
+            limit,
+            ..
+        } = *selection;
+        let order = |listed: &ArchiveEntry| {
+            if newest_first {
+                !listed.added.0
+            } else {
+                listed.added.0
+            }
+        };
         let (mut selected, mut bound) = (Vec::new(), u64::MAX);
         let listing = self.current_listing();
         for row in listing.all().filter(|row| {
@@ -70,11 +98,17 @@ impl Archive for Inner {
             let mut listed_from = WallMs(0);
             // After a restart, the earlier summaries of an erased alert are unknown, so only its owner is checked.
             if let Some(filter) = filter.filter(|_| !row.is_hidden) {
-                let is_match = |it: &Revision| it.summary.tlp <= clearance && filter.matches_summary(&it.summary);
-                let Some(first) = revisions.iter().position(is_match) else { continue };
+                let is_match = |it: &Revision| {
+                    it.summary.tlp <= clearance && filter.matches_summary(&it.summary)
+                };
+                let Some(first) = revisions.iter().position(is_match) else {
+                    continue;
+                };
                 (revisions, listed_from) = (&revisions[first..], revisions[first].added);
             }
-            let Some(last) = revisions.last() else { continue };
+            let Some(last) = revisions.last() else {
+                continue;
+            };
             let dated = match dating {
                 Dating::LastChange => &only[..],
                 Dating::LastRevision => std::slice::from_ref(last),
@@ -102,7 +136,13 @@ impl Archive for Inner {
         }
         selected.sort_unstable_by_key(order);
         selected.truncate(limit);
-        listing.mark_served(selected.iter().map(|listed| listed.modified).max().unwrap_or_default());
+        listing.mark_served(
+            selected
+                .iter()
+                .map(|listed| listed.modified)
+                .max()
+                .unwrap_or_default(),
+        );
         let served = listing.served();
         drop(listing);
         self.shared.served.raise(served);
@@ -115,14 +155,25 @@ impl Archive for Inner {
 
     fn is_current(&self, listed: &ArchiveEntry) -> bool {
         let listing = self.shared.listing.read();
-        let last = |row: &ListRow| listing.revisions(row).and_then(<[_]>::last).map_or(row.added, |last| last.added);
-        listing.get_any(listed.record).is_some_and(|row| last(row) == listed.added)
+        let last = |row: &ListRow| {
+            listing
+                .revisions(row)
+                .and_then(<[_]>::last)
+                .map_or(row.added, |last| last.added)
+        };
+        listing
+            .get_any(listed.record)
+            .is_some_and(|row| last(row) == listed.added)
     }
 
     fn event_uuids(&self, clearance: Tlp) -> Result<Arc<EventUuids>, ServiceError> {
         let (generation, views) = (self.generation(), &self.shared.views);
         let mut cache = self.source_events.lock();
-        if let Some((_, known)) = cache.assigned.get(&clearance).filter(|(known, _)| *known == generation) {
+        if let Some((_, known)) = cache
+            .assigned
+            .get(&clearance)
+            .filter(|(known, _)| *known == generation)
+        {
             return Ok(known.clone());
         }
         // Withheld alerts compete too, so that the end of a quarantine takes no UUID from an event that was served.
@@ -146,7 +197,9 @@ impl Archive for Inner {
                 Some(claim) => *claim,
                 None => match source_event(views, record) {
                     Ok(claim) => *cache.claims.entry(record).or_insert(claim),
-                    Err(error) if disk_error(&error).is_some() => return Err(store_read_error(&error)),
+                    Err(error) if disk_error(&error).is_some() => {
+                        return Err(store_read_error(&error));
+                    }
                     // A corrupt alert is not exported.
                     Err(_) => None,
                 },
@@ -156,9 +209,15 @@ impl Archive for Inner {
         claims.sort_unstable();
         let mut uuids = EventUuids::default();
         if !claims.is_empty() {
-            let prefix = |id: &[u8; 16]| -> [u8; RECORD_PREFIX_BYTES] { std::array::from_fn(|index| id[index]) };
+            let prefix = |id: &[u8; 16]| -> [u8; RECORD_PREFIX_BYTES] {
+                std::array::from_fn(|index| id[index])
+            };
             let listing = self.shared.listing.read();
-            let derived: HashSet<_> = listing.all().filter(is_in_feed).map(|row| prefix(&row.record.0)).collect();
+            let derived: HashSet<_> = listing
+                .all()
+                .filter(is_in_feed)
+                .map(|row| prefix(&row.record.0))
+                .collect();
             drop(listing);
             for (_, uuid, record, owner) in claims {
                 // No import can take over the event of another alert.
@@ -168,19 +227,40 @@ impl Archive for Inner {
             }
         }
         let uuids = Arc::new(uuids);
-        cache.assigned.insert(clearance, (generation, uuids.clone()));
+        cache
+            .assigned
+            .insert(clearance, (generation, uuids.clone()));
         Ok(uuids)
     }
 
-    fn read(&self, listed: &ArchiveEntry, clearance: Tlp) -> Result<Option<ExportedRecord>, ServiceError> {
+    fn read(
+        &self,
+        listed: &ArchiveEntry,
+        clearance: Tlp,
+    ) -> Result<Option<ExportedRecord>, ServiceError> {
         let listing = self.shared.listing.read();
-        let Some(row) = listing.get_any(listed.record) else { return Ok(None) };
-        let mut revisions = listing.revisions(row).map_or_else(|| vec![row.as_revision()], <[_]>::to_vec);
+        let Some(row) = listing.get_any(listed.record) else {
+            return Ok(None);
+        };
+        let mut revisions = listing
+            .revisions(row)
+            .map_or_else(|| vec![row.as_revision()], <[_]>::to_vec);
         let corrections = listing.corrections().clone();
         drop(listing);
         // A revision that is newer than the selection must not move a client's cursor past records that it has not seen.
-        revisions.truncate(revisions.partition_point(|revision| revision.position <= listed.revision).max(1));
-        match read(&self.shared.views, &self.shared.origin_filter, listed, &revisions, &corrections, clearance) {
+        revisions.truncate(
+            revisions
+                .partition_point(|revision| revision.position <= listed.revision)
+                .max(1),
+        );
+        match read(
+            &self.shared.views,
+            &self.shared.origin_filter,
+            listed,
+            &revisions,
+            &corrections,
+            clearance,
+        ) {
             Ok(published) => Ok(published),
             Err(error) if disk_error(&error).is_some() => Err(store_read_error(&error)),
             Err(error) => {
@@ -218,7 +298,10 @@ fn read(
     let snapshot = views.reader.snapshot()?;
     let view = views.whole_view(&snapshot, listed.record)?;
     let content = views.content_rows(&snapshot, listed.record, view.as_ref())?;
-    let summary = view.as_ref().map(View::summary).filter(|now| now.tlp <= clearance);
+    let summary = view
+        .as_ref()
+        .map(View::summary)
+        .filter(|now| now.tlp <= clearance);
     // After an edit by a quarantined origin, clients keep the version that they have. A withdrawal is never withheld.
     if let Some(edit) = content.as_ref().and_then(|content| content.rows.last())
         && summary.is_some_and(|now| !now.status.is_terminal())
@@ -227,9 +310,15 @@ fn read(
         return Ok(None);
     }
     let has_past = revisions.len() > 1 || summary.is_none();
-    let residue = if has_past { views.residue(&snapshot, listed.record)? } else { None };
+    let residue = if has_past {
+        views.residue(&snapshot, listed.record)?
+    } else {
+        None
+    };
     let mut history = History {
-        created: residue.as_ref().map_or(listed.added, |residue| residue.created),
+        created: residue
+            .as_ref()
+            .map_or(listed.added, |residue| residue.created),
         modified: listed.modified,
         versions: revisions.iter().map(|revision| revision.modified).collect(),
         is_expired: listed.summary.is_expired && content.is_some(),
@@ -237,21 +326,45 @@ fn read(
         ..History::default()
     };
     let mut rows = Vec::with_capacity(revisions.len());
-    for &Revision { position, added, summary, .. } in revisions {
-        let create = content.as_ref().map(|content| content.create).filter(|create| create.position == position);
-        let row = if create.is_some() { create } else { snapshot.stream_row(position)? };
+    for &Revision {
+        position,
+        added,
+        summary,
+        ..
+    } in revisions
+    {
+        let create = content
+            .as_ref()
+            .map(|content| content.create)
+            .filter(|create| create.position == position);
+        let row = if create.is_some() {
+            create
+        } else {
+            snapshot.stream_row(position)?
+        };
         let received = row.map_or(added, |row| row.received);
-        rows.push(RevisionRow { position, received, summary });
+        rows.push(RevisionRow {
+            position,
+            received,
+            summary,
+        });
         // Revision times have a resolution of one second and must be strictly increasing, also across an erasure.
         let earliest = history.revisions.last().map(|last| last.plus(1_000));
-        let erased = residue.as_ref().filter(|residue| position > residue.last).map(|residue| residue.next_revision);
+        let erased = residue
+            .as_ref()
+            .filter(|residue| position > residue.last)
+            .map(|residue| residue.next_revision);
         let time = WallMs(corrections.revision_time(position, received).0 / 1_000 * 1_000);
-        history.revisions.push(earliest.max(erased).unwrap_or_default().max(time));
+        history
+            .revisions
+            .push(earliest.max(erased).unwrap_or_default().max(time));
     }
     if let Some(content) = &content {
         let arrival = corrections.revision_time(content.create.position, content.create.received);
-        (history.created, history.salt) =
-            (content.created(view.as_ref()).min(arrival), views.salt(&snapshot, content)?);
+        (history.created, history.salt) = (
+            content.created(view.as_ref()).min(arrival),
+            views.salt(&snapshot, content)?,
+        );
         // This fails if the record's sealing key is unavailable, so that such a record is not mistaken for a retracted one.
         if has_past {
             history.inventory = views.inventory(&snapshot, content, &rows, clearance)?;
@@ -264,15 +377,37 @@ fn read(
     }
     if summary.is_none() {
         history.inventory.reset = revisions.len() - 1;
-        history.inventory.tags.retain(|tag| tag.starts_with("tlp:") || tag.starts_with("vatra:status="));
+        history
+            .inventory
+            .tags
+            .retain(|tag| tag.starts_with("tlp:") || tag.starts_with("vatra:status="));
     }
     let view = match view {
         Some(view) if summary.is_some() => view,
-        Some(_) => tombstone(listed, clearance, AlertStatus::Superseded, "No longer shared with this recipient")?,
-        None if content.is_none() => tombstone(listed, clearance, AlertStatus::Cancelled, "Erased by its owner")?,
-        None => tombstone(listed, clearance, AlertStatus::Cancelled, "Retracted because the signing key was revoked")?,
+        Some(_) => tombstone(
+            listed,
+            clearance,
+            AlertStatus::Superseded,
+            "No longer shared with this recipient",
+        )?,
+        None if content.is_none() => tombstone(
+            listed,
+            clearance,
+            AlertStatus::Cancelled,
+            "Erased by its owner",
+        )?,
+        None => tombstone(
+            listed,
+            clearance,
+            AlertStatus::Cancelled,
+            "Retracted because the signing key was revoked",
+        )?,
     };
-    Ok(Some(ExportedRecord { view, history, dates: revisions.iter().map(|revision| revision.added).collect() }))
+    Ok(Some(ExportedRecord {
+        view,
+        history,
+        dates: revisions.iter().map(|revision| revision.added).collect(),
+    }))
 }
 
 /// Builds the placeholder for a record that a consumer may have fetched earlier but can no longer see.
@@ -283,8 +418,11 @@ fn tombstone(
     reason: &str,
 ) -> serde_json::Result<View> {
     let summary = &listed.summary;
-    let (record, status) =
-        if summary.record_kind == RecordKind::Contact { ("contact", "left") } else { ("alert", final_status.as_str()) };
+    let (record, status) = if summary.record_kind == RecordKind::Contact {
+        ("contact", "left")
+    } else {
+        ("alert", final_status.as_str())
+    };
     serde_json::from_value(json!({
         "record": record, "id": listed.record, "code": listed.record.short(), "owner": summary.owner, "writers": [],
         "kind": summary.alert_kind, "status": status, "title": reason, "name": reason, "tlp": summary.tlp.min(clearance),

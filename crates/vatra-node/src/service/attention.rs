@@ -68,9 +68,20 @@ impl NodeService {
             QuarantinedOrigin::Member(member) => Some(member),
             QuarantinedOrigin::Node(node) => self.trust().member(&node),
         };
-        let quarantined = self.quarantined_origins().into_iter().filter_map(member_of).collect();
-        let (frontiers, unreachable) = (self.member_frontiers().await?, self.unreachable_members().await?);
-        Ok(Situation { frontiers, unreachable, quarantined })
+        let quarantined = self
+            .quarantined_origins()
+            .into_iter()
+            .filter_map(member_of)
+            .collect();
+        let (frontiers, unreachable) = (
+            self.member_frontiers().await?,
+            self.unreachable_members().await?,
+        );
+        Ok(Situation {
+            frontiers,
+            unreachable,
+            quarantined,
+        })
     }
 
     /// Returns the open items within `clearance`, or only those that a sink with `filter` may send.
@@ -94,13 +105,21 @@ impl NodeService {
 }
 
 fn needs_phone(item: &AttentionItem) -> bool {
-    matches!(item.kind, AttentionKind::Overdue | AttentionKind::Undelivered)
+    matches!(
+        item.kind,
+        AttentionKind::Overdue | AttentionKind::Undelivered
+    )
 }
 
 /// Adds the number to call to the items that ask for a call.
 pub(super) fn add_phones(attention: &mut Attention, contacts: &[OnCall]) {
     for item in attention.items.iter_mut().filter(|item| needs_phone(item)) {
-        let Some(contact) = contacts.iter().find(|contact| Some(contact.member) == item.member) else { continue };
+        let Some(contact) = contacts
+            .iter()
+            .find(|contact| Some(contact.member) == item.member)
+        else {
+            continue;
+        };
         item.phone = contact.phones.first().map(|phone| phone.number.clone());
         item.tlp = item.tlp.max(contact.tlp.unwrap_or(item.tlp));
     }
@@ -117,11 +136,15 @@ pub(super) fn open_items(
     let mut cache = inner.attention.0.lock();
     let inputs = Some((situation.frontiers.trust.charter().current().epoch, config));
     if cache.inputs != inputs {
-        *cache = CacheState { inputs, entries: HashMap::new() };
+        *cache = CacheState {
+            inputs,
+            entries: HashMap::new(),
+        };
     }
     let mut list = List::default();
     let rows = candidates(inner, &mut cache, &mut list.attention.truncated, |row| {
-        row.summary.tlp <= clearance && filter.is_none_or(|filter| filter.matches_summary(&row.summary))
+        row.summary.tlp <= clearance
+            && filter.is_none_or(|filter| filter.matches_summary(&row.summary))
     });
     let (views, mut reads_left) = (&inner.shared.views, VIEWS_READ_MAX);
     let snapshot = views.reader.snapshot()?;
@@ -130,7 +153,11 @@ pub(super) fn open_items(
         if !row.summary.contents.has_responses && !kinds.any(|kind| list.has_room(kind)) {
             continue;
         }
-        if cache.entries.get(&row.record).is_none_or(|entry| entry.latest != row.latest) {
+        if cache
+            .entries
+            .get(&row.record)
+            .is_none_or(|entry| entry.latest != row.latest)
+        {
             let Some(left) = reads_left.checked_sub(1) else {
                 list.attention.truncated = true;
                 continue;
@@ -148,22 +175,33 @@ pub(super) fn open_items(
             };
             cache.entries.insert(row.record, entry);
         }
-        let Some(entry) = cache.entries.get_mut(&row.record) else { continue };
+        let Some(entry) = cache.entries.get_mut(&row.record) else {
+            continue;
+        };
         let items = current_items(inner, &snapshot, situation, row, entry, now)?;
         if let Some(filter) = filter.filter(|filter| filter.needs_view() && !items.is_empty())
-            && !views.list_item(&snapshot, row.record, row.latest)?.is_some_and(|it| filter.matches_view(&it.at(now).1))
+            && !views
+                .list_item(&snapshot, row.record, row.latest)?
+                .is_some_and(|it| filter.matches_view(&it.at(now).1))
         {
             continue;
         }
         // A sink must not send what an origin in quarantine has written.
         if filter.is_some()
             && !items.is_empty()
-            && inner.shared.origin_filter.rule_for(views, &snapshot, row.record, row.latest)?.is_some()
+            && inner
+                .shared
+                .origin_filter
+                .rule_for(views, &snapshot, row.record, row.latest)?
+                .is_some()
         {
             continue;
         }
         // The label may have been raised since the row was read.
-        items.into_iter().filter(|item| item.tlp <= clearance).for_each(|item| list.push(item));
+        items
+            .into_iter()
+            .filter(|item| item.tlp <= clearance)
+            .for_each(|item| list.push(item));
     }
     Ok(list.attention)
 }
@@ -177,7 +215,10 @@ struct List {
 
 impl List {
     fn has_room(&mut self, kind: AttentionKind) -> bool {
-        let has_room = self.counts.get(&kind).is_none_or(|count| *count < ATTENTION_KIND_ITEMS_MAX);
+        let has_room = self
+            .counts
+            .get(&kind)
+            .is_none_or(|count| *count < ATTENTION_KIND_ITEMS_MAX);
         self.attention.truncated |= !has_room;
         has_room
     }
@@ -198,13 +239,18 @@ fn candidates(
     is_selected: impl Fn(&ListRow) -> bool,
 ) -> Vec<ListRow> {
     let listing = inner.shared.listing.read();
-    cache.entries.retain(|record, _| listing.get(*record).is_some());
+    cache
+        .entries
+        .retain(|record, _| listing.get(*record).is_some());
     let mut by_urgency: [(Vec<ListRow>, usize); lists::URGENCY_RANKS] = Default::default();
     for row in listing.newest_first(None) {
         let summary = &row.summary;
-        let (Some(class), Some(kind)) = (summary.class, summary.alert_kind) else { continue };
+        let (Some(class), Some(kind)) = (summary.class, summary.alert_kind) else {
+            continue;
+        };
         let has_responses = summary.contents.has_responses;
-        if !(has_responses || is_announced(class, kind)) || summary.is_exercise || !is_selected(row) {
+        if !(has_responses || is_announced(class, kind)) || summary.is_exercise || !is_selected(row)
+        {
             continue;
         }
         let (rows, unanswered) = &mut by_urgency[lists::urgency(summary)];
@@ -215,7 +261,11 @@ fn candidates(
             *is_truncated |= !summary.status.is_terminal() && !summary.is_expired;
         }
     }
-    by_urgency.into_iter().rev().flat_map(|(rows, _)| rows).collect()
+    by_urgency
+        .into_iter()
+        .rev()
+        .flat_map(|(rows, _)| rows)
+        .collect()
 }
 
 /// Returns the kinds of item that the alert of `row` can have if it has no responses. They decide whether it is read.
@@ -226,16 +276,26 @@ fn possible_kinds(
     config: AttentionConfig,
     now: WallMs,
 ) -> impl Iterator<Item = AttentionKind> {
-    let (is_own, deadline_ms) =
-        (row.summary.owner == own, row.summary.class.and_then(|class| config.deadline_ms(class)));
-    let may_be_overdue = deadline_ms.is_some_and(|ms| row.latest != row.created || row.latest_at.plus(ms) <= now);
+    let (is_own, deadline_ms) = (
+        row.summary.owner == own,
+        row.summary
+            .class
+            .and_then(|class| config.deadline_ms(class)),
+    );
+    let may_be_overdue =
+        deadline_ms.is_some_and(|ms| row.latest != row.created || row.latest_at.plus(ms) <= now);
     let kinds = [
         (AttentionKind::New, !is_own),
         (AttentionKind::Ended, is_own && row.latest != row.created),
         (AttentionKind::Overdue, is_own && may_be_overdue),
-        (AttentionKind::Undelivered, is_own && !situation.unreachable.is_empty()),
+        (
+            AttentionKind::Undelivered,
+            is_own && !situation.unreachable.is_empty(),
+        ),
     ];
-    kinds.into_iter().filter_map(|(kind, is_possible)| is_possible.then_some(kind))
+    kinds
+        .into_iter()
+        .filter_map(|(kind, is_possible)| is_possible.then_some(kind))
 }
 
 /// Applies the rules to the alert of `row`. Returns `None` if it is no longer visible.
@@ -246,20 +306,47 @@ fn derive(
     config: AttentionConfig,
     row: &ListRow,
 ) -> vatra_projection::Result<Option<Entry>> {
-    let Some(View::Alert(alert)) = inner.shared.views.view(snapshot, row.record)? else { return Ok(None) };
-    let stored_at = snapshot.stream_row(row.created)?.map(|first| first.received);
-    let received_at =
-        stored_at.map_or(row.latest_at, |at| inner.current_listing().corrections().local_time(row.created, at));
+    let Some(View::Alert(alert)) = inner.shared.views.view(snapshot, row.record)? else {
+        return Ok(None);
+    };
+    let stored_at = snapshot
+        .stream_row(row.created)?
+        .map(|first| first.received);
+    let received_at = stored_at.map_or(row.latest_at, |at| {
+        inner
+            .current_listing()
+            .corrections()
+            .local_time(row.created, at)
+    });
     let read: &dyn Fn() -> History = &|| History::read(&inner.shared.views, snapshot, row.record);
-    let rules = Rules { alert: &alert, own: inner.member, received_at, history: LazyCell::new(read) };
+    let rules = Rules {
+        alert: &alert,
+        own: inner.member,
+        received_at,
+        history: LazyCell::new(read),
+    };
     let readers = || frontiers.other_readers(alert.audience.as_ref());
-    let responders =
-        Vec::from_iter(readers().filter(|member| frontiers.trust.charter().current().is_full_member(*member)));
+    let responders = Vec::from_iter(
+        readers().filter(|member| frontiers.trust.charter().current().is_full_member(*member)),
+    );
     Ok(Some(Entry {
         latest: row.latest,
-        items: [rules.changes(), rules.requests(), rules.deadlines(&responders, config)].concat().into(),
-        ends_at: if alert.status.is_terminal() { Some(alert.modified_at.to_ms()) } else { alert.expires },
-        calls: rules.calls(readers()).filter(|_| frontiers.may_be_missing(row)).map(Box::new),
+        items: [
+            rules.changes(),
+            rules.requests(),
+            rules.deadlines(&responders, config),
+        ]
+        .concat()
+        .into(),
+        ends_at: if alert.status.is_terminal() {
+            Some(alert.modified_at.to_ms())
+        } else {
+            alert.expires
+        },
+        calls: rules
+            .calls(readers())
+            .filter(|_| frontiers.may_be_missing(row))
+            .map(Box::new),
     }))
 }
 
@@ -267,7 +354,11 @@ fn derive(
 fn current_items(
     inner: &Inner,
     snapshot: &Snapshot,
-    Situation { frontiers, unreachable, quarantined }: &Situation,
+    Situation {
+        frontiers,
+        unreachable,
+        quarantined,
+    }: &Situation,
     row: &ListRow,
     entry: &mut Entry,
     now: WallMs,
@@ -275,12 +366,17 @@ fn current_items(
     let is_expired = row.summary.is_expired;
     let mut cut_off = Vec::new();
     let is_overdue = |item: &AttentionItem| item.kind == AttentionKind::Overdue;
-    let may_need_call =
-        entry.calls.as_ref().is_some_and(|calls| calls.members.iter().any(|it| unreachable.contains(it)))
-            || (!unreachable.is_empty() && entry.items.iter().any(is_overdue));
+    let may_need_call = entry
+        .calls
+        .as_ref()
+        .is_some_and(|calls| calls.members.iter().any(|it| unreachable.contains(it)))
+        || (!unreachable.is_empty() && entry.items.iter().any(is_overdue));
     if may_need_call
         && !is_expired
-        && let Some(item) = inner.shared.views.list_item(snapshot, row.record, row.latest)?
+        && let Some(item) = inner
+            .shared
+            .views
+            .list_item(snapshot, row.record, row.latest)?
     {
         cut_off = frontiers.lacking(&item);
         if cut_off.is_empty() {
@@ -289,15 +385,25 @@ fn current_items(
         cut_off.retain(|member| unreachable.contains(member));
     }
     let applies = |item: &&AttentionItem| match (item.kind, item.member) {
-        (AttentionKind::New, _) => entry.ends_at.is_none_or(|end| now < end.plus(ENDED_UNSEEN_MS)),
+        (AttentionKind::New, _) => entry
+            .ends_at
+            .is_none_or(|end| now < end.plus(ENDED_UNSEEN_MS)),
         // A member cannot acknowledge an alert that has not reached it.
-        (AttentionKind::Overdue, Some(member)) => item.at <= now && !is_expired && !cut_off.contains(&member),
+        (AttentionKind::Overdue, Some(member)) => {
+            item.at <= now && !is_expired && !cut_off.contains(&member)
+        }
         (_, Some(member)) => !quarantined.contains(&member),
         _ => true,
     };
     let mut items = Vec::from_iter(entry.items.iter().filter(applies).cloned());
     if let Some(calls) = &entry.calls {
-        items.extend(calls.members.iter().filter(|member| cut_off.contains(member)).map(|member| calls.item(*member)));
+        items.extend(
+            calls
+                .members
+                .iter()
+                .filter(|member| cut_off.contains(member))
+                .map(|member| calls.item(*member)),
+        );
     }
     Ok(items)
 }

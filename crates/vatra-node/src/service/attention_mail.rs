@@ -24,27 +24,46 @@ const INTERVAL_MAX: Duration = Duration::from_secs(5);
 ///
 /// The sink already sends the events for new alerts, severities and statuses.
 fn is_mailed(item: &AttentionItem, earlier: &[AttentionItem]) -> bool {
-    let mut of_alert = earlier.iter().filter(|it| it.alert == item.alert && it.kind == item.kind);
+    let mut of_alert = earlier
+        .iter()
+        .filter(|it| it.alert == item.alert && it.kind == item.kind);
     match item.kind {
         // The instruction was changed before anyone here acknowledged the alert. Its tag ends the key.
         AttentionKind::New => {
-            !item.status.is_terminal() && of_alert.any(|it| it.key.rsplit('.').next() != item.key.rsplit('.').next())
+            !item.status.is_terminal()
+                && of_alert.any(|it| it.key.rsplit('.').next() != item.key.rsplit('.').next())
         }
         AttentionKind::SeverityRaised | AttentionKind::Ended | AttentionKind::Reopened => false,
-        AttentionKind::Question | AttentionKind::Assistance => of_alert.all(|it| it.key != item.key),
+        AttentionKind::Question | AttentionKind::Assistance => {
+            of_alert.all(|it| it.key != item.key)
+        }
         _ => item.class != Class::Bulk && of_alert.all(|it| it.key != item.key),
     }
 }
 
 impl NodeService {
-    pub(super) async fn mail_attention(&self, mut sink: Sink, filter: Filter, clearance: Tlp) -> Infallible {
+    pub(super) async fn mail_attention(
+        &self,
+        mut sink: Sink,
+        filter: Filter,
+        clearance: Tlp,
+    ) -> Infallible {
         let (mut stored, mut sent) = (self.inner.shared.durable.subscribe(), Vec::new());
         loop {
             sleep(INTERVAL_MIN).await;
             // A failed read is logged where it occurs.
             if let Ok(attention) = self.attention_list(clearance, Some(filter.clone())).await {
-                let mut new = Vec::from_iter(attention.items.iter().filter(|item| is_mailed(item, &sent)).cloned());
-                for item in new.iter_mut().filter(|item| item.kind == AttentionKind::New) {
+                let mut new = Vec::from_iter(
+                    attention
+                        .items
+                        .iter()
+                        .filter(|item| is_mailed(item, &sent))
+                        .cloned(),
+                );
+                for item in new
+                    .iter_mut()
+                    .filter(|item| item.kind == AttentionKind::New)
+                {
                     item.kind = AttentionKind::InstructionChanged;
                 }
                 match sink.send_attention(&new).await {

@@ -23,7 +23,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of lines between two saves of the cursor. They are sent again after a crash.
 const BATCH_LINES: usize = 256;
 /// Delay between attempts, by the number of consecutive failures.
-const BACKOFF: Backoff = Backoff { min_ms: POLL_INTERVAL.as_millis() as u64, max_ms: 30_000 };
+const BACKOFF: Backoff = Backoff {
+    min_ms: POLL_INTERVAL.as_millis() as u64,
+    max_ms: 30_000,
+};
 
 /// One audit sink on this node.
 struct Forwarder {
@@ -48,23 +51,38 @@ impl NodeService {
     }
 
     /// Forwards this node's audit log to one sink. Never returns; dropping the future stops the sink.
-    pub(super) async fn run_audit_sink(&self, name: String, subscription: &Subscription, config: &SinkConfig) {
+    pub(super) async fn run_audit_sink(
+        &self,
+        name: String,
+        subscription: &Subscription,
+        config: &SinkConfig,
+    ) {
         let node = self.inner.config.borrow().clone();
         // Store only a hash, because the path of a webhook URL is often secret.
         let reader = serde_json::json!([config.url, config.subject, subscription.place.at]);
         let forwarder = Forwarder {
             name,
             config: config.clone(),
-            origin: Origin { member: node.member, node: node.certificate.certificate().key },
+            origin: Origin {
+                member: node.member,
+                node: node.certificate.certificate().key,
+            },
             dir: node.dir.clone(),
             reader: hex::encode(Sha256::digest(reader.to_string())),
         };
-        let (path, reader) = (cursor_path(&forwarder.dir, &forwarder.name), forwarder.reader.clone());
-        let mut cursor = spawn_blocking(move || Cursor::load(&path, &reader)).await.unwrap_or_default();
+        let (path, reader) = (
+            cursor_path(&forwarder.dir, &forwarder.name),
+            forwarder.reader.clone(),
+        );
+        let mut cursor = spawn_blocking(move || Cursor::load(&path, &reader))
+            .await
+            .unwrap_or_default();
         let (mut sink, mut report, mut failures) = (None, Report::default(), 0);
         loop {
             let before = cursor.clone();
-            let result = forwarder.forward_batch(&mut sink, &self.inner.name, &mut cursor).await;
+            let result = forwarder
+                .forward_batch(&mut sink, &self.inner.name, &mut cursor)
+                .await;
             if result.is_ok() || cursor != before {
                 (report.failing, failures) = (None, 0);
             }
@@ -76,8 +94,18 @@ impl NodeService {
                 failures += 1;
             }
             match report.failing.clone() {
-                Some(failure) => self.inner.shared.audit.sink_failures().insert(forwarder.name.clone(), failure),
-                None => self.inner.shared.audit.sink_failures().remove(&forwarder.name),
+                Some(failure) => self
+                    .inner
+                    .shared
+                    .audit
+                    .sink_failures()
+                    .insert(forwarder.name.clone(), failure),
+                None => self
+                    .inner
+                    .shared
+                    .audit
+                    .sink_failures()
+                    .remove(&forwarder.name),
             };
             if !matches!(result, Ok(BATCH_LINES)) {
                 sleep(BACKOFF.delay(failures)).await;
@@ -89,7 +117,12 @@ impl NodeService {
 impl Forwarder {
     /// Sends the next lines after `cursor`, advances it past those that were accepted, and saves it. Returns the
     /// number of lines sent. `sink` caches the connection between calls.
-    async fn forward_batch(&self, sink: &mut Option<Sink>, node: &str, cursor: &mut Cursor) -> anyhow::Result<usize> {
+    async fn forward_batch(
+        &self,
+        sink: &mut Option<Sink>,
+        node: &str,
+        cursor: &mut Cursor,
+    ) -> anyhow::Result<usize> {
         let sink = match sink {
             Some(sink) => sink,
             None => sink.insert(Sink::new(&self.config, node)?),
@@ -107,8 +140,14 @@ impl Forwarder {
         }
         if let Some((_, last)) = batch[..sent].last() {
             cursor.clone_from(last);
-            let (last, path, reader) = (last.clone(), cursor_path(&self.dir, &self.name), self.reader.clone());
-            spawn_blocking(move || last.save(&path, &reader)).await?.context("failed to save the cursor")?;
+            let (last, path, reader) = (
+                last.clone(),
+                cursor_path(&self.dir, &self.name),
+                self.reader.clone(),
+            );
+            spawn_blocking(move || last.save(&path, &reader))
+                .await?
+                .context("failed to save the cursor")?;
         }
         failure.map_or(Ok(sent), Err)
     }
@@ -116,5 +155,6 @@ impl Forwarder {
 
 /// Returns the cursor file of a sink. The name comes from another node, so it is encoded instead of used as a path.
 fn cursor_path(dir: &Path, name: &str) -> PathBuf {
-    dir.join("audit-cursors").join(format!("{}.json", hex::encode(name)))
+    dir.join("audit-cursors")
+        .join(format!("{}.json", hex::encode(name)))
 }

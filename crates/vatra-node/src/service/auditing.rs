@@ -27,7 +27,12 @@ impl AuditService for NodeService {
     }
 
     fn audit_reads(&self, caller: &Caller, action: &'static str, records: &[RecordId]) {
-        self.inner.shared.audit.record_reads(Reads { caller, disclosure: Disclosure::Read, action, records });
+        self.inner.shared.audit.record_reads(Reads {
+            caller,
+            disclosure: Disclosure::Read,
+            action,
+            records,
+        });
     }
 
     fn audit_snapshot(&self, caller: &Caller) {
@@ -35,7 +40,12 @@ impl AuditService for NodeService {
     }
 
     fn summary_of(&self, record: RecordId) -> Option<Summary> {
-        self.inner.shared.listing.read().get(record).map(|row| row.summary)
+        self.inner
+            .shared
+            .listing
+            .read()
+            .get(record)
+            .map(|row| row.summary)
     }
 }
 
@@ -49,13 +59,20 @@ impl NodeService {
         let service = self.clone();
         let records = self.read(move |inner| {
             let mut remaining = BTreeSet::from_iter(service.restricted_records());
-            let (snapshot, mut after, mut records) = (inner.shared.views.reader.snapshot()?, Position(0), Vec::new());
+            let (snapshot, mut after, mut records) = (
+                inner.shared.views.reader.snapshot()?,
+                Position(0),
+                Vec::new(),
+            );
             while !remaining.is_empty() {
                 let rows = snapshot.stream_after(after, PAGE_ROWS_MAX)?.rows;
                 let Some(last) = rows.last() else { break };
                 after = last.position;
-                let exported =
-                    rows.iter().filter(|row| ranges.get(&row.log).is_some_and(|range| range.contains(&row.seq.0)));
+                let exported = rows.iter().filter(|row| {
+                    ranges
+                        .get(&row.log)
+                        .is_some_and(|range| range.contains(&row.seq.0))
+                });
                 records.extend(exported.filter_map(|row| remaining.take(&row.record)));
             }
             Ok(records)
@@ -66,19 +83,42 @@ impl NodeService {
 
     /// Audits the failed publications among `records` that would have changed an alert above the client's clearance.
     /// The request does not name such an alert, because its id is derived from an external id.
-    pub(super) fn audit_hidden_alerts(&self, caller: &Caller, records: impl Iterator<Item = RecordId>) {
-        for id in records.filter(|id| self.summary_of(*id).is_some_and(|summary| summary.tlp > caller.clearance())) {
+    pub(super) fn audit_hidden_alerts(
+        &self,
+        caller: &Caller,
+        records: impl Iterator<Item = RecordId>,
+    ) {
+        for id in records.filter(|id| {
+            self.summary_of(*id)
+                .is_some_and(|summary| summary.tlp > caller.clearance())
+        }) {
             let event = AuditEvent::done(caller.actor(), "publishAlert", vec![id.to_string()]);
-            self.audit_request(AuditEvent { outcome: "forbidden", ..event }, AuditClass::Restricted, caller.source());
+            self.audit_request(
+                AuditEvent {
+                    outcome: "forbidden",
+                    ..event
+                },
+                AuditClass::Restricted,
+                caller.source(),
+            );
         }
     }
 
     fn audit_export(&self, caller: &Caller, action: &'static str, records: &[RecordId]) {
-        self.inner.shared.audit.record_reads(Reads { caller, disclosure: Disclosure::Export, action, records });
+        self.inner.shared.audit.record_reads(Reads {
+            caller,
+            disclosure: Disclosure::Export,
+            action,
+            records,
+        });
     }
 
     fn restricted_records(&self) -> Vec<RecordId> {
         let listing = self.inner.shared.listing.read();
-        listing.all().filter(|row| is_restricted(row.summary.tlp)).map(|row| row.record).collect()
+        listing
+            .all()
+            .filter(|row| is_restricted(row.summary.tlp))
+            .map(|row| row.record)
+            .collect()
     }
 }

@@ -17,7 +17,9 @@ impl NodeService {
         work: impl FnOnce(&Bundles) -> Result<T, ServiceError> + Send + 'static,
     ) -> Result<T, ServiceError> {
         let bundles = self.inner.bundles.clone();
-        tokio::task::spawn_blocking(move || work(&bundles)).await.unwrap_or_else(|_| Err(shutdown_error()))
+        tokio::task::spawn_blocking(move || work(&bundles))
+            .await
+            .unwrap_or_else(|_| Err(shutdown_error()))
     }
 
     pub(super) async fn start_export(
@@ -25,14 +27,19 @@ impl NodeService {
         caller: &Caller,
         request: BundleRequest,
     ) -> Result<BundleDownload, ServiceError> {
-        let plan = self.with_bundles(move |bundles| bundles.plan_export(&request)).await?;
+        let plan = self
+            .with_bundles(move |bundles| bundles.plan_export(&request))
+            .await?;
         self.audit_bundle(caller, plan.ranges()).await?;
         let entries_max = plan.entries_max;
         let (sender, pieces) = mpsc::channel(BUFFERED_CHUNKS);
         let bundles = self.inner.bundles.clone();
         // The task exits when the client stops receiving.
         tokio::task::spawn_blocking(move || bundles.export(&plan, sender));
-        Ok(BundleDownload { entries_max, chunks: pieces })
+        Ok(BundleDownload {
+            entries_max,
+            chunks: pieces,
+        })
     }
 
     pub(super) async fn import_bundle(
@@ -40,6 +47,7 @@ impl NodeService {
         upload: BundleUpload,
         progress: BundleProgressSender,
     ) -> Result<BundleImportResult, ServiceError> {
-        self.with_bundles(move |bundles| bundles.import(upload, &progress)).await
+        self.with_bundles(move |bundles| bundles.import(upload, &progress))
+            .await
     }
 }

@@ -40,7 +40,10 @@ impl NodeService {
         if ids.len() > 1 && !self.is_stored(draft)? {
             if !chains.has_stored {
                 let clearance = caller.clearance();
-                chains.alerts.extend(self.read(move |inner| stored_messages(inner, clearance)).await?);
+                chains.alerts.extend(
+                    self.read(move |inner| stored_messages(inner, clearance))
+                        .await?,
+                );
                 chains.has_stored = true;
             }
             if let Some(external_id) = ids.iter().find_map(|id| chains.alerts.get(id)) {
@@ -48,27 +51,43 @@ impl NodeService {
             }
         }
         if let Some(external_id) = &draft.external_id {
-            chains.alerts.extend(ids.into_iter().map(|id| (id, external_id.clone())));
+            chains
+                .alerts
+                .extend(ids.into_iter().map(|id| (id, external_id.clone())));
         }
         Ok(())
     }
 
     fn is_stored(&self, draft: &AlertDraft) -> Result<bool, ServiceError> {
-        let create = draft.clone().into_creates(self.inner.member, [0; 16])?.alert;
-        Ok(self.inner.shared.listing.read().get(record_id(self.inner.member, &create)).is_some())
+        let create = draft
+            .clone()
+            .into_creates(self.inner.member, [0; 16])?
+            .alert;
+        Ok(self
+            .inner
+            .shared
+            .listing
+            .read()
+            .get(record_id(self.inner.member, &create))
+            .is_some())
     }
 }
 
 /// Returns the external ID of the alert for each CAP message that the member has imported.
 fn stored_messages(inner: &Inner, clearance: Tlp) -> anyhow::Result<BTreeMap<String, String>> {
     let is_candidate = |summary: &Summary| {
-        let may_be_cap =
-            summary.item.is_some() && matches!(summary.alert_kind, Some(AlertKind::Incident | AlertKind::Outage));
+        let may_be_cap = summary.item.is_some()
+            && matches!(
+                summary.alert_kind,
+                Some(AlertKind::Incident | AlertKind::Outage)
+            );
         may_be_cap && summary.owner == inner.member && summary.tlp <= clearance
     };
     let records: Vec<RecordId> = {
         let listing = inner.shared.listing.read();
-        let rows = listing.newest_first(None).filter(|row| is_candidate(&row.summary));
+        let rows = listing
+            .newest_first(None)
+            .filter(|row| is_candidate(&row.summary));
         rows.take(ALERTS_READ_MAX).map(|row| row.record).collect()
     };
     let (views, mut messages) = (&inner.shared.views, BTreeMap::new());
@@ -80,9 +99,14 @@ fn stored_messages(inner: &Inner, clearance: Tlp) -> anyhow::Result<BTreeMap<Str
             // One corrupt record must not stop the import of warnings.
             _ => continue,
         };
-        let Some(external_id) = &alert.external_id else { continue };
-        messages
-            .extend(message_ids(Some(external_id), &alert.timeline).into_iter().map(|id| (id, external_id.clone())));
+        let Some(external_id) = &alert.external_id else {
+            continue;
+        };
+        messages.extend(
+            message_ids(Some(external_id), &alert.timeline)
+                .into_iter()
+                .map(|id| (id, external_id.clone())),
+        );
     }
     Ok(messages)
 }

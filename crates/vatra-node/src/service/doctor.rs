@@ -15,7 +15,8 @@ use super::{NodeService, roster, status};
 use crate::config::keys::Purpose;
 use crate::config::{NodeConfig, NotAdmitted};
 use crate::health::{
-    self, ApiCertificate, Facts, RevokedEntries, SealingFacts, SharedKey, StoreFacts, TrafficCounters,
+    self, ApiCertificate, Facts, RevokedEntries, SealingFacts, SharedKey, StoreFacts,
+    TrafficCounters,
 };
 use crate::maintenance::revoked;
 use crate::runtime::clock::wall;
@@ -23,7 +24,10 @@ use crate::runtime::names::name_of;
 
 /// Returns the logs written with this node's key, and their heights.
 pub(super) fn own_logs(replica: &ReplicaStatus) -> Vec<(LogId, u64)> {
-    let own = replica.logs.iter().filter(|log| (log.origin, log.member) == (replica.node, replica.member));
+    let own = replica
+        .logs
+        .iter()
+        .filter(|log| (log.origin, log.member) == (replica.node, replica.member));
     own.map(|log| (log.log, log.head.height)).collect()
 }
 
@@ -46,14 +50,18 @@ impl Incarnations {
                 return None;
             }
             // Skip unreadable entries. The store rules report corruption.
-            let bytes = views.reader.entry(*log, Seq(height.checked_sub(1)?)).ok()??;
+            let bytes = views
+                .reader
+                .entry(*log, Seq(height.checked_sub(1)?))
+                .ok()??;
             Some((incarnation, unpack_header(&bytes).ok()?.0.hlc.wall()))
         };
         let foreign = own_logs.iter().filter_map(written).collect();
         Ok(Incarnations {
             local,
             foreign,
-            is_unconfirmed: crate::maintenance::are_own_logs_complete(&views.reader).is_ok_and(|is_whole| !is_whole),
+            is_unconfirmed: crate::maintenance::are_own_logs_complete(&views.reader)
+                .is_ok_and(|is_whole| !is_whole),
         })
     }
 }
@@ -70,7 +78,8 @@ impl NodeService {
             facts.records_near_limit = super::lists::near_limit(inner, clearance)?;
             let config = inner.config.borrow().clone();
             facts.store.has_erased_pages =
-                vatra_projection::rows::garbage(&inner.shared.views.reader).is_ok_and(|count| count == u64::MAX);
+                vatra_projection::rows::garbage(&inner.shared.views.reader)
+                    .is_ok_and(|count| count == u64::MAX);
             facts.store.old_copies = health::old_copies(&config.store.path);
             facts.unapplied = NodeConfig::load(&config.dir)
                 .map(|mut file| {
@@ -88,12 +97,20 @@ impl NodeService {
     ///
     /// The omitted facts can only produce notes, so the node status and `vatra doctor` agree on whether the node is
     /// healthy.
-    pub(super) fn facts(&self, replica: &ReplicaStatus, health: Health, incarnations: Incarnations) -> Facts {
+    pub(super) fn facts(
+        &self,
+        replica: &ReplicaStatus,
+        health: Health,
+        incarnations: Incarnations,
+    ) -> Facts {
         let inner = &self.inner;
         let (shared, config) = (&inner.shared, inner.config.borrow().clone());
         let own = config.certificate.certificate().clone();
         let trust = self.trust();
-        let peers = config.peers.iter().filter(|peer| !peer.is_obsolete(&own, config.mesh.peers, trust.charter()));
+        let peers = config
+            .peers
+            .iter()
+            .filter(|peer| !peer.is_obsolete(&own, config.mesh.peers, trust.charter()));
         let (read_only_reason, read_only_since) = match health {
             Health::Writable => (None, None),
             Health::ReadOnly { reason, since } => (Some(reason), Some(since)),
@@ -121,11 +138,21 @@ impl NodeService {
                 has_erased_pages: false,
                 deletions: health::deletions::DeletionFacts {
                     open: health::deletions::open_deletions(&shared.views.origins, &trust),
-                    full_members: trust.charter().current().full_members().map(|member| member.code).collect(),
+                    full_members: trust
+                        .charter()
+                        .current()
+                        .full_members()
+                        .map(|member| member.code)
+                        .collect(),
                     invalid: shared.metrics.invalid_statement_counts(),
                 },
                 is_unconfirmed: incarnations.is_unconfirmed,
-                waived: trust.charter().current().retention.as_ref().map(|retention| retention.waived.clone()),
+                waived: trust
+                    .charter()
+                    .current()
+                    .retention
+                    .as_ref()
+                    .map(|retention| retention.waived.clone()),
                 old_copies: Vec::new(),
             },
             forks: self.forks(replica),
@@ -133,7 +160,12 @@ impl NodeService {
             members: self.members(replica),
             peers: self.wanted_peers(),
             has_no_peers: config.has_no_peers(),
-            network: health::NetworkFacts::new(self.links(replica), inner.mesh.tcp_listen_error(), &config, wall()),
+            network: health::NetworkFacts::new(
+                self.links(replica),
+                inner.mesh.tcp_listen_error(),
+                &config,
+                wall(),
+            ),
             shared_keys: self.shared_keys(),
             api_certificate: ApiCertificate::of(&config),
             certificates: [own.clone()]
@@ -149,15 +181,30 @@ impl NodeService {
             },
             quarantine: self.quarantine(),
             traffic: self.traffic(),
-            quarantined_origins: self.quarantined_origins().into_iter().map(|(_, status)| status).collect(),
+            quarantined_origins: self
+                .quarantined_origins()
+                .into_iter()
+                .map(|(_, status)| status)
+                .collect(),
             lacks_site_quorum: !shared.site.status().has_quorum,
             site_state_lost_at: shared.site.group().and(shared.site.read(|state| {
-                let is_repaired =
-                    |at: &WallMs| state.subscriptions.values().any(|known| known.version.generation >= at.0);
-                state.complete_since.filter(|at| at.0 > 0 && !is_repaired(at))
+                let is_repaired = |at: &WallMs| {
+                    state
+                        .subscriptions
+                        .values()
+                        .any(|known| known.version.generation >= at.0)
+                };
+                state
+                    .complete_since
+                    .filter(|at| at.0 > 0 && !is_repaired(at))
             })),
             defers_serials: !shared.site.read(|state| state.knows_serials),
-            cuts: inner.drills.active().into_iter().map(status::cut_status).collect(),
+            cuts: inner
+                .drills
+                .active()
+                .into_iter()
+                .map(status::cut_status)
+                .collect(),
             warnings: config.warnings.clone(),
             unapplied: Ok(Vec::new()),
             hlc_time: shared.state.borrow().hlc.wall(),
@@ -167,7 +214,11 @@ impl NodeService {
                 quota: trust.charter().current().quota,
                 origins: {
                     let name = |key| trust.node(key).map(|_| name_of(&trust, key));
-                    replica.usage.iter().map(|origin| (*origin, name(&origin.node))).collect()
+                    replica
+                        .usage
+                        .iter()
+                        .map(|origin| (*origin, name(&origin.node)))
+                        .collect()
                 },
             },
             records_near_limit: Vec::new(),
@@ -181,18 +232,26 @@ impl NodeService {
 
     fn revoked(&self, replica: &ReplicaStatus) -> anyhow::Result<Vec<RevokedEntries>> {
         let views = &self.inner.shared.views;
-        let logs = replica.logs.iter().filter_map(|log| Some((log.log, views.origins.descriptor(&log.log)?)));
+        let logs = replica
+            .logs
+            .iter()
+            .filter_map(|log| Some((log.log, views.origins.descriptor(&log.log)?)));
         revoked::scan(&views.reader, self.trust().charter(), logs)
     }
 
     fn shared_keys(&self) -> Vec<SharedKey> {
         let trust = self.trust();
         let name = |node: &NodeKey| name_of(&trust, node);
-        let keys = self.inner.mesh.shared_keys().into_iter().map(|key| SharedKey {
-            node: (key.reported_by.is_none()).then(|| name(&key.node)),
-            addresses: key.holders,
-            since: status::wall_ms(key.since),
-        });
+        let keys = self
+            .inner
+            .mesh
+            .shared_keys()
+            .into_iter()
+            .map(|key| SharedKey {
+                node: (key.reported_by.is_none()).then(|| name(&key.node)),
+                addresses: key.holders,
+                since: status::wall_ms(key.since),
+            });
         keys.collect()
     }
 
@@ -223,7 +282,9 @@ mod tests {
     #[test]
     fn foreign_incarnations_are_found_with_last_write_time() {
         let mut fixture = ProjectorFixture::new();
-        let entries: Vec<_> = (1..=2).map(|number| fixture.entry(UA, &[Change::Create(create(number))])).collect();
+        let entries: Vec<_> = (1..=2)
+            .map(|number| fixture.entry(UA, &[Change::Create(create(number))]))
+            .collect();
         let (log, written_at) = (entries[1].header().log, entries[1].header().hlc.wall());
         fixture.ingest(entries);
         let read = |fixture: &ProjectorFixture| {
@@ -231,10 +292,17 @@ mod tests {
                 .expect("in-memory store is readable")
         };
         assert_eq!(read(&fixture).foreign, [(Incarnation(1), written_at)]);
-        let incarnation = incarnations::IncarnationInfo { number: Incarnation(1), opened: WallMs(1), reason: None };
+        let incarnation = incarnations::IncarnationInfo {
+            number: Incarnation(1),
+            opened: WallMs(1),
+            reason: None,
+        };
         let mut commit = Commit::default();
         incarnations::append(&mut commit, Vec::new(), incarnation);
-        fixture.store.commit(&commit).expect("in-memory commit succeeds");
+        fixture
+            .store
+            .commit(&commit)
+            .expect("in-memory commit succeeds");
         let read = read(&fixture);
         assert_eq!((read.foreign, read.local.len()), (Vec::new(), 1));
     }

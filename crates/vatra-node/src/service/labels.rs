@@ -13,7 +13,12 @@ use crate::core::local::LocalOp;
 impl NodeService {
     /// Returns the current label of a record, or `None` if the record is not visible on this node.
     pub(super) fn label_of(&self, record: RecordId) -> Option<Tlp> {
-        self.inner.shared.listing.read().get(record).map(|row| row.summary.tlp)
+        self.inner
+            .shared
+            .listing
+            .read()
+            .get(record)
+            .map(|row| row.summary.tlp)
     }
 
     /// Submits a patch of an alert or contact, which sets the label to `tlp` if that is given.
@@ -25,7 +30,8 @@ impl NodeService {
         if_match: IfMatch,
     ) -> Result<Receipt, ServiceError> {
         let record = op.record(self.inner.member);
-        let audit = tlp.and_then(|to| LabelAudit::edit(self, caller, record, [self.label_of(record)?, to]));
+        let audit =
+            tlp.and_then(|to| LabelAudit::edit(self, caller, record, [self.label_of(record)?, to]));
         let result = match check_clearance(caller, tlp.as_ref()) {
             Ok(()) => self.call_one(op, call_options(caller, if_match)).await,
             Err(error) => Err(error),
@@ -54,22 +60,45 @@ impl<'s> LabelAudit<'s> {
         record: RecordId,
         [from, to]: [Tlp; 2],
     ) -> Option<Self> {
-        let event = || Some(AuditEvent::label_change(caller, record, from, to, "unknown"));
-        (from != to).then(|| LabelAudit { service, event: event(), is_lowering_edit: to < from })
+        let event = || {
+            Some(AuditEvent::label_change(
+                caller, record, from, to, "unknown",
+            ))
+        };
+        (from != to).then(|| LabelAudit {
+            service,
+            event: event(),
+            is_lowering_edit: to < from,
+        })
     }
 
     /// Begins to audit a readdress with the current and the requested label.
-    pub(super) fn readdress(service: &'s NodeService, caller: &Caller, record: RecordId, [from, to]: [Tlp; 2]) -> Self {
-        let event = Some(AuditEvent::label_change(caller, record, from, to, "unknown"));
-        LabelAudit { service, event, is_lowering_edit: false }
+    pub(super) fn readdress(
+        service: &'s NodeService,
+        caller: &Caller,
+        record: RecordId,
+        [from, to]: [Tlp; 2],
+    ) -> Self {
+        let event = Some(AuditEvent::label_change(
+            caller, record, from, to, "unknown",
+        ));
+        LabelAudit {
+            service,
+            event,
+            is_lowering_edit: false,
+        }
     }
 
     /// Adds the current and the requested audience to the event.
     pub(super) fn with_audiences(mut self, from: Option<&Audience>, to: Option<&Audience>) -> Self {
-        let codes =
-            |audience: Option<&Audience>| audience.map_or(FEDERATION.to_owned(), |members| members.codes().join(","));
+        let codes = |audience: Option<&Audience>| {
+            audience.map_or(FEDERATION.to_owned(), |members| members.codes().join(","))
+        };
         if let Some(event) = &mut self.event {
-            event.subjects.extend([format!("from_audience={}", codes(from)), format!("to_audience={}", codes(to))]);
+            event.subjects.extend([
+                format!("from_audience={}", codes(from)),
+                format!("to_audience={}", codes(to)),
+            ]);
         }
         self
     }
@@ -78,12 +107,18 @@ impl<'s> LabelAudit<'s> {
     pub(super) fn end(mut self, result: Result<&Receipt, &ServiceError>) {
         use ServiceErrorKind as Kind;
         let outcome = match result {
-            Ok(receipt) if self.is_lowering_edit => {
-                receipt.kept.iter().any(|field| field == TLP).then_some("forbidden")
-            }
+            Ok(receipt) if self.is_lowering_edit => receipt
+                .kept
+                .iter()
+                .any(|field| field == TLP)
+                .then_some("forbidden"),
             Ok(receipt) => receipt.changed.then_some("done"),
             Err(error) => match error.kind {
-                Kind::NotCleared | Kind::NotOwner | Kind::NotFound | Kind::Conflict | Kind::Gone => Some("forbidden"),
+                Kind::NotCleared
+                | Kind::NotOwner
+                | Kind::NotFound
+                | Kind::Conflict
+                | Kind::Gone => Some("forbidden"),
                 Kind::Fault => Some("unknown"),
                 Kind::Invalid
                 | Kind::Stale
@@ -95,7 +130,9 @@ impl<'s> LabelAudit<'s> {
         };
         self.event = self.event.take().zip(outcome).map(|(mut event, outcome)| {
             let copy = result.ok().filter(|receipt| receipt.created);
-            event.subjects.extend(copy.map(|receipt| format!("copy={}", receipt.id)));
+            event
+                .subjects
+                .extend(copy.map(|receipt| format!("copy={}", receipt.id)));
             AuditEvent { outcome, ..event }
         });
     }

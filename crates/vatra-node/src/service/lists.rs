@@ -39,21 +39,39 @@ pub(super) struct PageItem {
 }
 
 /// Returns a page of records, most recently received first, with the total number of matches.
-pub(super) fn records(inner: &Inner, kind: RecordKind, query: &ListQuery) -> anyhow::Result<Page<ViewJson>> {
+pub(super) fn records(
+    inner: &Inner,
+    kind: RecordKind,
+    query: &ListQuery,
+) -> anyhow::Result<Page<ViewJson>> {
     Ok(items(inner, kind, query)?.map(|item| item.view))
 }
 
 /// Like [`records`], but also returns each record's list item.
-pub(super) fn items(inner: &Inner, kind: RecordKind, query: &ListQuery) -> anyhow::Result<Page<PageItem>> {
+pub(super) fn items(
+    inner: &Inner,
+    kind: RecordKind,
+    query: &ListQuery,
+) -> anyhow::Result<Page<PageItem>> {
     let (shared, mut query) = (&inner.shared, query.clone());
-    let found = if kind == RecordKind::Alert || query.indicator.is_some() { find(inner, &mut query)? } else { None };
-    let rows = &Rows { listing: &shared.listing, only: found.as_ref().map(|found| &found.created[..]) };
+    let found = if kind == RecordKind::Alert || query.indicator.is_some() {
+        find(inner, &mut query)?
+    } else {
+        None
+    };
+    let rows = &Rows {
+        listing: &shared.listing,
+        only: found.as_ref().map(|found| &found.created[..]),
+    };
     let page = if query.filter.needs_view() {
         search(rows, &shared.views, kind, &query, VIEWS_READ_MAX)
     } else {
         page(rows, &shared.views, kind, &query)
     };
-    Ok(Page { is_index_behind: found.is_some_and(|found| found.is_index_behind), ..page? })
+    Ok(Page {
+        is_index_behind: found.is_some_and(|found| found.is_index_behind),
+        ..page?
+    })
 }
 
 /// The rows from which a list is drawn.
@@ -65,11 +83,19 @@ struct Rows<'a> {
 
 impl Rows<'_> {
     fn includes(&self, row: &ListRow) -> bool {
-        self.only.is_none_or(|only| only.binary_search_by(|created| row.created.cmp(created)).is_ok())
+        self.only.is_none_or(|only| {
+            only.binary_search_by(|created| row.created.cmp(created))
+                .is_ok()
+        })
     }
 }
 
-fn page(listing: &Rows<'_>, views: &Views, kind: RecordKind, query: &ListQuery) -> anyhow::Result<Page<PageItem>> {
+fn page(
+    listing: &Rows<'_>,
+    views: &Views,
+    kind: RecordKind,
+    query: &ListQuery,
+) -> anyhow::Result<Page<PageItem>> {
     let before = query.before.unwrap_or(Position(u64::MAX));
     let mut page = Page::new(Vec::new(), None, 0);
     let mut wanted: Vec<ListRow> = Vec::with_capacity(query.limit + 1);
@@ -93,7 +119,9 @@ fn page(listing: &Rows<'_>, views: &Views, kind: RecordKind, query: &ListQuery) 
             break;
         }
         last = Some(row.created);
-        let Some(item) = load_item(views, &snapshot, &row, query)? else { continue };
+        let Some(item) = load_item(views, &snapshot, &row, query)? else {
+            continue;
+        };
         bytes += item.view.json.len();
         page_items.push(item);
     }
@@ -127,7 +155,11 @@ fn search(
         }
         true
     });
-    let rows = if all.len() <= views_max && query.wants_total { all } else { older };
+    let rows = if all.len() <= views_max && query.wants_total {
+        all
+    } else {
+        older
+    };
     let end = rows.last().map(|row| row.created);
     let snapshot = views.reader.snapshot()?;
     let mut page = Page::new(Vec::new(), None, 0);
@@ -135,7 +167,9 @@ fn search(
     let mut seen = SeenItems::of(query);
     let mut matches = Vec::new();
     for row in rows {
-        let Some(item) = load_item(views, &snapshot, &row, query)? else { continue };
+        let Some(item) = load_item(views, &snapshot, &row, query)? else {
+            continue;
+        };
         if !query.filter.matches_view(&item.view.json) || !seen.is_new(item.view.summary.item) {
             continue;
         }
@@ -169,20 +203,34 @@ const POSITION_BITS: u32 = 52;
 /// Calls `visit` for each row whose summary matches the query, in the order of the list, until `visit` returns `false`.
 ///
 /// If the list is ordered by urgency, `created` is replaced by the row's sort key, which then serves as the cursor.
-fn for_each_match(rows: &Rows<'_>, kind: RecordKind, query: &ListQuery, mut visit: impl FnMut(&ListRow) -> bool) {
+fn for_each_match(
+    rows: &Rows<'_>,
+    kind: RecordKind,
+    query: &ListQuery,
+    mut visit: impl FnMut(&ListRow) -> bool,
+) {
     if !query.is_by_urgency {
         return for_each_by_recency(rows, kind, query, visit);
     }
     // Rows are found newest first, so appending them by rank sorts them.
     let mut by_rank: [Vec<Position>; URGENCY_RANKS] = Default::default();
-    for_each_by_recency(rows, kind, &ListQuery { before: None, ..query.clone() }, |row| {
-        by_rank[urgency(&row.summary)].push(row.created);
-        true
-    });
+    for_each_by_recency(
+        rows,
+        kind,
+        &ListQuery {
+            before: None,
+            ..query.clone()
+        },
+        |row| {
+            by_rank[urgency(&row.summary)].push(row.created);
+            true
+        },
+    );
     for (rank, all) in by_rank.iter().enumerate().rev() {
         let key = |created: Position| Position((rank as u64) << POSITION_BITS | created.0);
-        let is_skipped =
-            |created: &Position| !query.wants_total && query.before.is_some_and(|before| key(*created) >= before);
+        let is_skipped = |created: &Position| {
+            !query.wants_total && query.before.is_some_and(|before| key(*created) >= before)
+        };
         for chunk in all[all.partition_point(is_skipped)..].chunks(ROWS_PER_LOCK) {
             let listing = rows.listing.read();
             let proceed = |mut row: ListRow| {
@@ -198,16 +246,24 @@ fn for_each_match(rows: &Rows<'_>, kind: RecordKind, query: &ListQuery, mut visi
 
 /// Returns a rank that is higher for a more urgent class, and within a class for a higher severity.
 pub(super) fn urgency(summary: &Summary) -> usize {
-    (Class::Bulk as usize - summary.class.unwrap_or(Class::Bulk) as usize) * 8 + summary.severity as usize
+    (Class::Bulk as usize - summary.class.unwrap_or(Class::Bulk) as usize) * 8
+        + summary.severity as usize
 }
 
 /// Visits the matching rows newest first. If the query does not need a total, the scan starts at the cursor.
-fn for_each_by_recency(rows: &Rows<'_>, kind: RecordKind, query: &ListQuery, mut visit: impl FnMut(&ListRow) -> bool) {
+fn for_each_by_recency(
+    rows: &Rows<'_>,
+    kind: RecordKind,
+    query: &ListQuery,
+    mut visit: impl FnMut(&ListRow) -> bool,
+) {
     let mut before = query.before.filter(|_| !query.wants_total);
     let mut proceed = |row: &ListRow| {
         let is_match = row.summary.record_kind == kind
             && row.summary.tlp <= query.clearance
-            && query.since.is_none_or(|since| since.includes(row.latest, row.latest_at))
+            && query
+                .since
+                .is_none_or(|since| since.includes(row.latest, row.latest_at))
             && query.matches_summary(row.record, &row.summary);
         !is_match || visit(row)
     };
@@ -216,7 +272,8 @@ fn for_each_by_recency(rows: &Rows<'_>, kind: RecordKind, query: &ListQuery, mut
         only[start..].chunks(ROWS_PER_LOCK).all(|chunk| {
             let listing = rows.listing.read();
             let rows = listing.created_at_each(chunk);
-            rows.filter(|row| row.withheld_by.is_none()).all(&mut proceed)
+            rows.filter(|row| row.withheld_by.is_none())
+                .all(&mut proceed)
         });
         return;
     }
@@ -240,13 +297,26 @@ fn for_each_by_recency(rows: &Rows<'_>, kind: RecordKind, query: &ListQuery, mut
 ///
 /// Returns `None` if the record no longer matches because it was relabelled or has expired, or if its data is corrupt.
 /// Corruption is reported in the node status and does not fail the rest of the list.
-fn load_item(views: &Views, snapshot: &Snapshot, row: &ListRow, query: &ListQuery) -> anyhow::Result<Option<PageItem>> {
+fn load_item(
+    views: &Views,
+    snapshot: &Snapshot,
+    row: &ListRow,
+    query: &ListQuery,
+) -> anyhow::Result<Option<PageItem>> {
     match views.list_item(snapshot, row.record, row.latest) {
         Ok(item) => {
-            let item = item.map(|list_item| PageItem { view: view_json(&list_item), list_item });
-            Ok(item.filter(|PageItem { view: ViewJson { summary, .. }, .. }| {
-                summary.tlp <= query.clearance && query.filter.matches_summary(summary)
-            }))
+            let item = item.map(|list_item| PageItem {
+                view: view_json(&list_item),
+                list_item,
+            });
+            Ok(item.filter(
+                |PageItem {
+                     view: ViewJson { summary, .. },
+                     ..
+                 }| {
+                    summary.tlp <= query.clearance && query.filter.matches_summary(summary)
+                },
+            ))
         }
         Err(error) if error.is_io() => Err(error.into()),
         Err(error) => {
@@ -259,47 +329,87 @@ fn load_item(views: &Views, snapshot: &Snapshot, row: &ListRow, query: &ListQuer
 /// Renders a list item for the API as of the current time.
 pub(super) fn view_json(item: &ListItem) -> ViewJson {
     let (summary, json) = item.at(wall());
-    ViewJson { id: item.record, same_item: Vec::new(), summary, json, version: item.version.clone() }
+    ViewJson {
+        id: item.record,
+        same_item: Vec::new(),
+        summary,
+        json,
+        version: item.version.clone(),
+    }
 }
 
 /// Returns the numbers of alerts and of contacts within `clearance`.
 pub(super) fn counts(inner: &Inner, clearance: Tlp) -> (u64, u64) {
     let listing = inner.shared.listing.read();
-    let readable = listing.newest_first(None).filter(|row| row.summary.tlp <= clearance);
-    readable.fold((0, 0), |(alerts, contacts), row| match row.summary.record_kind {
-        RecordKind::Alert => (alerts + 1, contacts),
-        RecordKind::Contact => (alerts, contacts + 1),
-        RecordKind::Part => (alerts, contacts),
+    let readable = listing
+        .newest_first(None)
+        .filter(|row| row.summary.tlp <= clearance);
+    readable.fold((0, 0), |(alerts, contacts), row| {
+        match row.summary.record_kind {
+            RecordKind::Alert => (alerts + 1, contacts),
+            RecordKind::Contact => (alerts, contacts + 1),
+            RecordKind::Part => (alerts, contacts),
+        }
     })
 }
 
 /// Returns the active alerts and contacts within `clearance` in which this member is close to a section limit.
 pub(super) fn near_limit(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<RecordId>> {
-    let mut records = vatra_projection::near_limit::records(&inner.shared.views.reader.snapshot()?, inner.member)?;
+    let mut records = vatra_projection::near_limit::records(
+        &inner.shared.views.reader.snapshot()?,
+        inner.member,
+    )?;
     let listing = inner.shared.listing.read();
     records.retain(|record| {
-        listing.get(*record).map(|row| row.summary).is_some_and(|summary| {
-            summary.record_kind != RecordKind::Part && summary.tlp <= clearance && !summary.status.is_terminal()
-        })
+        listing
+            .get(*record)
+            .map(|row| row.summary)
+            .is_some_and(|summary| {
+                summary.record_kind != RecordKind::Part
+                    && summary.tlp <= clearance
+                    && !summary.status.is_terminal()
+            })
     });
     Ok(records)
 }
 
 /// Returns the author and time of each conflicting value of an alert, as far as the first page of its history shows.
-pub(super) fn conflict_writers(inner: &Inner, record: RecordId, clearance: Tlp) -> anyhow::Result<ConflictWriters> {
+pub(super) fn conflict_writers(
+    inner: &Inner,
+    record: RecordId,
+    clearance: Tlp,
+) -> anyhow::Result<ConflictWriters> {
     let snapshot = inner.shared.views.reader.snapshot()?;
-    let Some(View::Alert(alert)) = inner.shared.views.user_view(&snapshot, record)? else { return Ok(BTreeMap::new()) };
-    let query = HistoryQuery { after: None, limit: PAGE_ITEMS_MAX, bytes_max: usize::MAX, clearance };
-    let changes = history_page(&inner.shared.views, record, query)?.map(|page| page.items).unwrap_or_default();
+    let Some(View::Alert(alert)) = inner.shared.views.user_view(&snapshot, record)? else {
+        return Ok(BTreeMap::new());
+    };
+    let query = HistoryQuery {
+        after: None,
+        limit: PAGE_ITEMS_MAX,
+        bytes_max: usize::MAX,
+        clearance,
+    };
+    let changes = history_page(&inner.shared.views, record, query)?
+        .map(|page| page.items)
+        .unwrap_or_default();
     let writer = |field: &str, value: &Scalar| {
         let value = serde_json::to_value(value).unwrap_or_default();
         let wrote = |item: &&HistoryItem| item.ops.iter().any(|op| op.writes(field, &value));
         let change = changes.iter().rev().find(wrote);
-        ConflictingValue { value, member: change.map(|change| change.member), at: change.map(|change| change.at) }
+        ConflictingValue {
+            value,
+            member: change.map(|change| change.member),
+            at: change.map(|change| change.at),
+        }
     };
     let fields = alert.conflicts.iter();
     Ok(fields
-        .map(|(field, values)| (field.clone(), values.iter().map(|value| writer(field, value)).collect()))
+        .map(|(field, values)| {
+            (
+                field.clone(),
+                values.iter().map(|value| writer(field, value)).collect(),
+            )
+        })
         .collect())
 }
 
@@ -320,9 +430,15 @@ pub(crate) fn history_page(
     query: HistoryQuery,
 ) -> anyhow::Result<Option<Page<HistoryItem>>> {
     let snapshot = views.reader.snapshot()?;
-    let has_position = snapshot.id(record)?.is_some_and(|id| id.created > Position(0));
+    let has_position = snapshot
+        .id(record)?
+        .is_some_and(|id| id.created > Position(0));
     // A label never falls, so a client that may read the record may read all its changes.
-    if !has_position || views.view(&snapshot, record)?.is_none_or(|view| view.summary().tlp > query.clearance) {
+    if !has_position
+        || views
+            .view(&snapshot, record)?
+            .is_none_or(|view| view.summary().tlp > query.clearance)
+    {
         return Ok(None);
     }
     let whole = views.with_parts(&snapshot, record)?;
@@ -344,12 +460,14 @@ pub(crate) fn history_page(
             break;
         }
         last = Some(*position);
-        let row = snapshot.stream_row(*position)?.with_context(|| format!("stream position {position} is missing"))?;
+        let row = snapshot
+            .stream_row(*position)?
+            .with_context(|| format!("stream position {position} is missing"))?;
         let is_retraction = event_type(row.kind).is_some_and(EventType::is_retraction);
         if is_retraction
-            || effective
-                .as_ref()
-                .is_some_and(|positions_by_change| positions_by_change.get(&ChangeLocation::of(&row)) != Some(position))
+            || effective.as_ref().is_some_and(|positions_by_change| {
+                positions_by_change.get(&ChangeLocation::of(&row)) != Some(position)
+            })
         {
             continue;
         }
@@ -402,11 +520,15 @@ fn effective_changes(
     }
     let mut effective = BTreeMap::new();
     for position in positions {
-        let row = snapshot.stream_row(position)?.with_context(|| format!("stream position {position} is missing"))?;
+        let row = snapshot
+            .stream_row(position)?
+            .with_context(|| format!("stream position {position} is missing"))?;
         if event_type(row.kind).is_some_and(EventType::is_retraction) {
             effective.remove(&ChangeLocation::of(&row));
         } else if !views.is_revoked(snapshot, &row)? {
-            effective.entry(ChangeLocation::of(&row)).or_insert(position);
+            effective
+                .entry(ChangeLocation::of(&row))
+                .or_insert(position);
         }
     }
     let count = effective.len() as u64;

@@ -23,18 +23,28 @@ use crate::maintenance::heads::{last_stray, statements_by_log};
 /// Maximum number of entries whose changes one request counts, excluding strays.
 const COUNTED_ENTRIES_MAX: usize = 65_536;
 /// Row and byte limits of each read.
-const PAGE: PageLimits = PageLimits { rows_max: 512, bytes_max: 16 << 20 };
+const PAGE: PageLimits = PageLimits {
+    rows_max: 512,
+    bytes_max: 16 << 20,
+};
 
 impl NodeService {
     pub(super) async fn log_heads(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
         let (replica, _) = self.replica_status().await?;
         let is_requested = |status: &LogStatus| {
             query.node.is_none_or(|node| node == status.origin)
-                && query.entry.or(query.count_from).is_none_or(|(log, _)| log == status.log)
+                && query
+                    .entry
+                    .or(query.count_from)
+                    .is_none_or(|(log, _)| log == status.log)
         };
         // A cut must list a hidden log too, or voiding the checkpoint would not restore it.
-        let requested: Vec<LogStatus> =
-            replica.logs.into_iter().chain(replica.dormant_logs).filter(is_requested).collect();
+        let requested: Vec<LogStatus> = replica
+            .logs
+            .into_iter()
+            .chain(replica.dormant_logs)
+            .filter(is_requested)
+            .collect();
         if let Some((log, seq)) = query.entry {
             let height = requested.first().map_or(0, |status| status.head.height);
             if seq.0 >= height {
@@ -47,8 +57,13 @@ impl NodeService {
         self.read(move |inner| {
             let ledger = inner.shared.views.origins.erasure_ledger();
             let members = BTreeSet::from_iter(requested.iter().map(|status| status.member));
-            let mut valid = statements_by_log(members.iter().flat_map(|member| ledger.statements(*member)));
-            let mut void = statements_by_log(members.iter().flat_map(|member| ledger.inactive_statements(*member)));
+            let mut valid =
+                statements_by_log(members.iter().flat_map(|member| ledger.statements(*member)));
+            let mut void = statements_by_log(
+                members
+                    .iter()
+                    .flat_map(|member| ledger.inactive_statements(*member)),
+            );
             let heads = requested.iter().filter_map(|status| {
                 let statements = valid.remove(&status.log).unwrap_or_default();
                 let void_statements = void.remove(&status.log).unwrap_or_default();
@@ -70,21 +85,28 @@ impl NodeService {
 fn head(inner: &Inner, status: &LogStatus, query: LogsQuery) -> anyhow::Result<Option<LogHead>> {
     let entry = query.entry;
     let views = &inner.shared.views;
-    let Some(descriptor) = views.origins.descriptor(&status.log) else { return Ok(None) };
+    let Some(descriptor) = views.origins.descriptor(&status.log) else {
+        return Ok(None);
+    };
     let signed = SignedCertificate::decode(&descriptor.certificate)?;
     // Read the hash from the store, because the core may still be resolving the log's last entry.
-    let seq = entry.map(|(_, seq)| seq).or(status.head.height.checked_sub(1).map(Seq));
+    let seq = entry
+        .map(|(_, seq)| seq)
+        .or(status.head.height.checked_sub(1).map(Seq));
     let last = seq.map(|seq| -> anyhow::Result<LogEntry> {
         let read = views.reader.entry(status.log, seq);
         let is_disk_error = matches!(read, Err(ReadError::Engine(_)));
         let hash = read.map_err(anyhow::Error::from).and_then(|bytes| {
-            let bytes = bytes.with_context(|| format!("entry {seq} of log {} is missing", status.log))?;
+            let bytes =
+                bytes.with_context(|| format!("entry {seq} of log {} is missing", status.log))?;
             Ok(unpack_header(&bytes)?.1)
         });
         let hash = match hash {
             // One corrupt row must not prevent an operator from revoking a key. Fall back to the core's head hash, if
             // it is known.
-            Err(_) if entry.is_none() && status.head.head != EntryHash::ZERO && !is_disk_error => status.head.head,
+            Err(_) if entry.is_none() && status.head.head != EntryHash::ZERO && !is_disk_error => {
+                status.head.head
+            }
             hash => hash?,
         };
         Ok(LogEntry { seq, hash })
@@ -92,9 +114,14 @@ fn head(inner: &Inner, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
     let last = last.transpose()?;
     // A member cut needs the entries past the end too, in case it makes a unilateral revocation lapse.
     let ended = views.origins.end_of(&status.log).map(|end| end.height());
-    let reached_fork = status.forked.or(ended).filter(|seq| *seq == status.head.height);
-    let last_stray =
-        reached_fork.map(|fork_seq| last_stray(&views.reader, status.log, fork_seq)).transpose()?.flatten();
+    let reached_fork = status
+        .forked
+        .or(ended)
+        .filter(|seq| *seq == status.head.height);
+    let last_stray = reached_fork
+        .map(|fork_seq| last_stray(&views.reader, status.log, fork_seq))
+        .transpose()?
+        .flatten();
     Ok(Some(LogHead {
         log: status.log,
         node: status.origin,
@@ -108,7 +135,10 @@ fn head(inner: &Inner, status: &LogStatus, query: LogsQuery) -> anyhow::Result<O
         last_stray: last_stray.map(|(seq, hash)| LogEntry { seq, hash }),
         statements: Vec::new(),
         void_statements: Vec::new(),
-        contents: query.count_from.map(|(log, from)| count_contents(views, log, from)).transpose()?,
+        contents: query
+            .count_from
+            .map(|(log, from)| count_contents(views, log, from))
+            .transpose()?,
     }))
 }
 
@@ -122,7 +152,9 @@ fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogCon
         next = page.last.and_then(Seq::next).filter(|_| page.has_more);
     }
     contents.truncated = next.is_some();
-    let strays = strays::listed(&views.reader, log)?.into_iter().filter(|stray| stray.seq >= from.0);
+    let strays = strays::listed(&views.reader, log)?
+        .into_iter()
+        .filter(|stray| stray.seq >= from.0);
     entries.extend(strays.map(|stray| (stray_log(log, stray.hash), Seq(stray.seq))));
     for (stored, seq) in entries {
         let entry = views.entry(&snapshot, stored, seq)?;
@@ -130,9 +162,14 @@ fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogCon
             continue;
         }
         let indexes = (0..entry.entry.header.change_count).filter(|_| !views.is_past_end(&entry));
-        for change in indexes.filter(|index| !entry.is_dropped(*index)).map(|index| entry.change(index)) {
+        for change in indexes
+            .filter(|index| !entry.is_dropped(*index))
+            .map(|index| entry.change(index))
+        {
             match change {
-                Ok(Change::Create(create)) => contents.records += u64::from(create.kind != RecordKind::Part),
+                Ok(Change::Create(create)) => {
+                    contents.records += u64::from(create.kind != RecordKind::Part)
+                }
                 Ok(Change::Edit(edit)) if edit.section == SectionId::Core => contents.edits += 1,
                 Ok(Change::Edit(_)) => contents.responses += 1,
                 Ok(_) => {}

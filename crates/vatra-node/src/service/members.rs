@@ -6,7 +6,8 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use vatra_api_types::{
-    ForkStatus, LinkState, LinkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability, ReplicationLag,
+    ForkStatus, LinkState, LinkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability,
+    ReplicationLag,
 };
 use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_projection::quarantine::WHOLE_ENTRY;
@@ -34,32 +35,58 @@ impl NodeService {
         let members = trust.charter().current().members.iter().map(|member| {
             let nodes = nodes.remove(&member.code).unwrap_or_default();
             let forks = forks.iter().filter(|fork| fork.member == member.code);
-            let behind = replica.behind.get(&member.code).map_or(ReplicationLag::default(), status::behind);
+            let behind = replica
+                .behind
+                .get(&member.code)
+                .map_or(ReplicationLag::default(), status::behind);
             let mut status = member_status(member.code, nodes, behind, forks);
             if status.reachability == Reachability::Unreachable {
                 // The addresses in the charter are dialled without a key until a node has responded there.
-                let addresses = member.addresses.iter().filter_map(|address| address.parse().ok());
-                let failures = addresses.filter_map(|address| self.inner.mesh.failed_dial_to(&address));
+                let addresses = member
+                    .addresses
+                    .iter()
+                    .filter_map(|address| address.parse().ok());
+                let failures =
+                    addresses.filter_map(|address| self.inner.mesh.failed_dial_to(&address));
                 let mut reasons = Vec::from_iter(status.reason.take());
-                reasons.extend(Vec::from_iter(failures.filter(|failure| !reasons.concat().contains(failure))));
+                reasons.extend(Vec::from_iter(
+                    failures.filter(|failure| !reasons.concat().contains(failure)),
+                ));
                 status.reason = (!reasons.is_empty()).then(|| reasons.join("; "));
             }
-            MemberStatus { quarantined: quarantined.get(&member.code).copied().unwrap_or(0), ..status }
+            MemberStatus {
+                quarantined: quarantined.get(&member.code).copied().unwrap_or(0),
+                ..status
+            }
         });
         members.collect()
     }
 
     /// Returns the status of every admitted node, together with its member.
-    pub(super) fn node_statuses(&self, replica: &ReplicaStatus, trust: &Trust) -> Vec<(MemberCode, NodeStatus)> {
-        let links: BTreeMap<NodeKey, LinkStatus> =
-            self.links(replica).into_iter().map(|link| (link.node, link)).collect();
+    pub(super) fn node_statuses(
+        &self,
+        replica: &ReplicaStatus,
+        trust: &Trust,
+    ) -> Vec<(MemberCode, NodeStatus)> {
+        let links: BTreeMap<NodeKey, LinkStatus> = self
+            .links(replica)
+            .into_iter()
+            .map(|link| (link.node, link))
+            .collect();
         let nodes = trust.nodes().map(|certificate| {
             let node = certificate.key;
             let gossip = replica.nodes.iter().find(|status| status.node == node);
-            let last_seen = gossip.and_then(|gossip| gossip.last_seen).map(|at| self.inner.clock.wall_of(at));
+            let last_seen = gossip
+                .and_then(|gossip| gossip.last_seen)
+                .map(|at| self.inner.clock.wall_of(at));
             let link = links.get(&node);
             let is_linked = link.is_some_and(|link| link.state == LinkState::Up);
-            let disconnect = self.inner.shared.links.last_disconnect(&node).filter(|_| !is_linked);
+            let disconnect = self
+                .inner
+                .shared
+                .links
+                .last_disconnect(&node)
+                .filter(|_| !is_linked);
             let reachability = match gossip {
                 _ if node == replica.node => Reachability::Own,
                 _ if is_linked => Reachability::Linked,
@@ -70,7 +97,9 @@ impl NodeService {
             let status = NodeStatus {
                 node,
                 name: certificate.node.clone(),
-                certificate: trust.signed_certificate(&node).map(|signed| BASE64_STANDARD.encode(signed.encode())),
+                certificate: trust
+                    .signed_certificate(&node)
+                    .map(|signed| BASE64_STANDARD.encode(signed.encode())),
                 reachability,
                 since: match reachability {
                     Reachability::Own => Some(self.inner.started.wall),
@@ -78,10 +107,22 @@ impl NodeService {
                     Reachability::Relayed => disconnected_at,
                     Reachability::Unreachable => disconnected_at.max(last_seen),
                 },
-                reason: self.link_down_reason(node, disconnect).filter(|_| !is_linked && node != replica.node),
-                heard_at: if node == replica.node { Some(crate::runtime::clock::wall()) } else { last_seen },
-                writable: gossip.filter(|gossip| gossip.last_seen.is_some()).map(|gossip| gossip.writable),
-                clock_ahead_ms: replica.links.iter().find(|link| link.node == node).map(|link| link.clock_ahead_ms),
+                reason: self
+                    .link_down_reason(node, disconnect)
+                    .filter(|_| !is_linked && node != replica.node),
+                heard_at: if node == replica.node {
+                    Some(crate::runtime::clock::wall())
+                } else {
+                    last_seen
+                },
+                writable: gossip
+                    .filter(|gossip| gossip.last_seen.is_some())
+                    .map(|gossip| gossip.writable),
+                clock_ahead_ms: replica
+                    .links
+                    .iter()
+                    .find(|link| link.node == node)
+                    .map(|link| link.clock_ahead_ms),
             };
             (certificate.member, status)
         });
@@ -90,7 +131,13 @@ impl NodeService {
 
     /// Returns the most recently quarantined changes.
     pub(super) fn quarantine(&self) -> Vec<QuarantineStatus> {
-        let newest = self.inner.shared.quarantine.newest().into_iter().take(QUARANTINE_SHOWN_MAX);
+        let newest = self
+            .inner
+            .shared
+            .quarantine
+            .newest()
+            .into_iter()
+            .take(QUARANTINE_SHOWN_MAX);
         let status = newest.map(|change| QuarantineStatus {
             log: change.log,
             seq: change.seq,
@@ -109,13 +156,27 @@ impl NodeService {
         let trust = self.trust();
         let current = |node: NodeKey| match node == replica.node {
             true => Some(replica.incarnation),
-            false => replica.nodes.iter().find(|status| status.node == node).and_then(|status| status.incarnation),
+            false => replica
+                .nodes
+                .iter()
+                .find(|status| status.node == node)
+                .and_then(|status| status.incarnation),
         };
         let forks = replica.logs.iter().filter_map(|log| {
             let seq = log.forked?;
-            let name = trust.node(&log.origin).map_or_else(|| log.origin.short(), |node| node.node.clone());
-            let forked = self.inner.shared.views.origins.descriptor(&log.log).map(|descriptor| descriptor.incarnation);
-            let settled = current(log.origin).zip(forked).is_some_and(|(current, forked)| current != forked);
+            let name = trust
+                .node(&log.origin)
+                .map_or_else(|| log.origin.short(), |node| node.node.clone());
+            let forked = self
+                .inner
+                .shared
+                .views
+                .origins
+                .descriptor(&log.log)
+                .map(|descriptor| descriptor.incarnation);
+            let settled = current(log.origin)
+                .zip(forked)
+                .is_some_and(|(current, forked)| current != forked);
             Some(ForkStatus {
                 log: log.log,
                 node: log.origin,
@@ -137,19 +198,33 @@ fn member_status<'a>(
     behind: ReplicationLag,
     forks: impl Iterator<Item = &'a ForkStatus>,
 ) -> MemberStatus {
-    let reachability = nodes.iter().map(|node| node.reachability).max().unwrap_or(Reachability::Unreachable);
-    let best = || nodes.iter().filter(|node| node.reachability == reachability);
+    let reachability = nodes
+        .iter()
+        .map(|node| node.reachability)
+        .max()
+        .unwrap_or(Reachability::Unreachable);
+    let best = || {
+        nodes
+            .iter()
+            .filter(|node| node.reachability == reachability)
+    };
     let since = match reachability {
         // A member has been linked since its oldest link came up, and unreachable since its last node was lost.
         Reachability::Own | Reachability::Linked => best().filter_map(|node| node.since).min(),
-        Reachability::Relayed | Reachability::Unreachable => best().filter_map(|node| node.since).max(),
+        Reachability::Relayed | Reachability::Unreachable => {
+            best().filter_map(|node| node.since).max()
+        }
     };
     let reason = match reachability {
         Reachability::Own | Reachability::Linked => None,
-        _ => best().max_by_key(|node| node.since).and_then(|node| node.reason.clone()),
+        _ => best()
+            .max_by_key(|node| node.since)
+            .and_then(|node| node.reason.clone()),
     };
     let last_seen: Option<WallMs> = nodes.iter().filter_map(|node| node.heard_at).max();
-    let (forks, strays) = forks.fold((0, 0), |(forks, strays), fork| (forks + 1, strays + fork.strays));
+    let (forks, strays) = forks.fold((0, 0), |(forks, strays), fork| {
+        (forks + 1, strays + fork.strays)
+    });
     MemberStatus {
         member,
         reachability,
@@ -183,20 +258,40 @@ mod tests {
     }
 
     fn member(nodes: Vec<NodeStatus>) -> (Reachability, Option<u64>, Option<String>) {
-        let status = member_status("LT".parse().unwrap(), nodes, ReplicationLag::default(), [].iter());
-        (status.reachability, status.since.map(|since| since.0), status.reason)
+        let status = member_status(
+            "LT".parse().unwrap(),
+            nodes,
+            ReplicationLag::default(),
+            [].iter(),
+        );
+        (
+            status.reachability,
+            status.since.map(|since| since.0),
+            status.reason,
+        )
     }
 
     #[test]
     fn member_reachability_is_that_of_best_node() {
         use Reachability::{Linked, Relayed, Unreachable};
-        assert_eq!(member(vec![]), (Unreachable, None, None), "the member has no known node");
+        assert_eq!(
+            member(vec![]),
+            (Unreachable, None, None),
+            "the member has no known node"
+        );
         let down = || node(Unreachable, Some(9), Some("silent"));
         assert_eq!(
-            member(vec![node(Linked, Some(7), None), node(Linked, Some(5), None), down()]),
+            member(vec![
+                node(Linked, Some(7), None),
+                node(Linked, Some(5), None),
+                down()
+            ]),
             (Linked, Some(5), None)
         );
-        assert_eq!(member(vec![down(), node(Relayed, Some(3), Some("left"))]), (Relayed, Some(3), Some("left".into())));
+        assert_eq!(
+            member(vec![down(), node(Relayed, Some(3), Some("left"))]),
+            (Relayed, Some(3), Some("left".into()))
+        );
         assert_eq!(
             member(vec![node(Unreachable, Some(2), Some("left")), down()]),
             (Unreachable, Some(9), Some("silent".into())),

@@ -11,7 +11,9 @@ use super::{NodeService, shutdown_error, wall};
 use crate::runtime::names::name_of;
 
 fn origin_error(kind: ServiceErrorKind, detail: String, remedy: &str) -> ServiceError {
-    ServiceError::new(kind, detail).with_field("origin").with_remedy(remedy)
+    ServiceError::new(kind, detail)
+        .with_field("origin")
+        .with_remedy(remedy)
 }
 
 fn display_name(trust: &Trust, origin: QuarantinedOrigin) -> String {
@@ -33,8 +35,15 @@ fn is_named(trust: &Trust, origin: QuarantinedOrigin, text: &str) -> bool {
 
 /// Returns the member or the node with an unrevoked key that `text` names.
 fn resolve(trust: &Trust, text: &str) -> Result<QuarantinedOrigin, ServiceError> {
-    let members = trust.charter().current().members.iter().map(|member| QuarantinedOrigin::Member(member.code));
-    let nodes = trust.nodes().filter(|node| !trust.charter().is_revoked(node.member, &node.key));
+    let members = trust
+        .charter()
+        .current()
+        .members
+        .iter()
+        .map(|member| QuarantinedOrigin::Member(member.code));
+    let nodes = trust
+        .nodes()
+        .filter(|node| !trust.charter().is_revoked(node.member, &node.key));
     let origins = members.chain(nodes.map(|node| QuarantinedOrigin::Node(node.key)));
     match Vec::from_iter(origins.filter(|origin| is_named(trust, *origin, text)))[..] {
         [origin] => Ok(origin),
@@ -55,23 +64,54 @@ impl NodeService {
     /// Lists the origins in quarantine, without counting their records.
     pub(super) fn quarantined_origins(&self) -> Vec<(QuarantinedOrigin, OriginStatus)> {
         let trust = self.trust();
-        let status = |(origin, QuarantineRule { since, by, reason, .. })| {
-            (origin, OriginStatus { origin: display_name(&trust, origin), since, by, reason, withheld: 0 })
+        let status = |(
+            origin,
+            QuarantineRule {
+                since, by, reason, ..
+            },
+        )| {
+            (
+                origin,
+                OriginStatus {
+                    origin: display_name(&trust, origin),
+                    since,
+                    by,
+                    reason,
+                    withheld: 0,
+                },
+            )
         };
-        self.inner.shared.site.read(|state| state.quarantined()).into_iter().map(status).collect()
+        self.inner
+            .shared
+            .site
+            .read(|state| state.quarantined())
+            .into_iter()
+            .map(status)
+            .collect()
     }
 
-    pub(super) async fn list_quarantine(&self, caller: &Caller) -> Result<Vec<OriginStatus>, ServiceError> {
+    pub(super) async fn list_quarantine(
+        &self,
+        caller: &Caller,
+    ) -> Result<Vec<OriginStatus>, ServiceError> {
         // The driver applies changed rules before it runs a query, so the response reflects them.
-        let applied = self.inner.shared.query(|core, _| core.origin_filter().rules()).ok_or_else(shutdown_error)?;
+        let applied = self
+            .inner
+            .shared
+            .query(|core, _| core.origin_filter().rules())
+            .ok_or_else(shutdown_error)?;
         let applied = applied.await.map_err(|_| shutdown_error())?;
         let (origins, clearance) = (self.quarantined_origins(), caller.clearance());
         self.read(move |inner| {
             let mut origins = origins.clone();
             let listing = inner.shared.listing.read();
-            let readable = listing.all().filter(|row| !row.is_hidden && row.summary.tlp <= clearance);
+            let readable = listing
+                .all()
+                .filter(|row| !row.is_hidden && row.summary.tlp <= clearance);
             for rule in readable.filter_map(|row| applied.get(usize::from(row.withheld_by?))) {
-                let of_rule = origins.iter_mut().filter(|(origin, _)| *origin == rule.origin);
+                let of_rule = origins
+                    .iter_mut()
+                    .filter(|(origin, _)| *origin == rule.origin);
                 of_rule.for_each(|(_, status)| status.withheld += 1);
             }
             Ok(origins.into_iter().map(|(_, status)| status).collect())
@@ -79,48 +119,98 @@ impl NodeService {
         .await
     }
 
-    pub(super) async fn add_quarantine(&self, caller: &Caller, text: &str, reason: String) -> Result<(), ServiceError> {
+    pub(super) async fn add_quarantine(
+        &self,
+        caller: &Caller,
+        text: &str,
+        reason: String,
+    ) -> Result<(), ServiceError> {
         let origin = resolve(&self.trust(), text)?;
-        let (member, key) = (self.inner.member, self.inner.config.borrow().certificate.certificate().key);
+        let (member, key) = (
+            self.inner.member,
+            self.inner.config.borrow().certificate.certificate().key,
+        );
         if origin.includes(member, key) {
             let detail = format!("origin {text} includes this node");
-            return Err(origin_error(ServiceErrorKind::Conflict, detail, "name another member or another node"));
+            return Err(origin_error(
+                ServiceErrorKind::Conflict,
+                detail,
+                "name another member or another node",
+            ));
         }
         let active = self.inner.shared.site.read(|state| state.quarantined());
         if active.contains_key(&origin) {
             return Ok(());
         }
         if active.len() >= QUARANTINES_MAX {
-            let detail = format!("the site has reached its limit of {QUARANTINES_MAX} quarantined origins");
-            let remedy = "quarantine a member instead of its nodes, and release origins that are revoked";
-            return Err(origin_error(ServiceErrorKind::Conflict, detail, remedy).with_limit(QUARANTINES_MAX as u64));
+            let detail =
+                format!("the site has reached its limit of {QUARANTINES_MAX} quarantined origins");
+            let remedy =
+                "quarantine a member instead of its nodes, and release origins that are revoked";
+            return Err(origin_error(ServiceErrorKind::Conflict, detail, remedy)
+                .with_limit(QUARANTINES_MAX as u64));
         }
         let logs = self.replica_status().await?.0.logs.into_iter();
         let mut heights = Vec::from_iter(
-            logs.filter(|log| origin.includes(log.member, log.origin)).map(|log| (log.log, log.head.height)),
+            logs.filter(|log| origin.includes(log.member, log.origin))
+                .map(|log| (log.log, log.head.height)),
         );
         heights.sort_unstable_by_key(|(_, height)| Reverse(*height));
         let heights = heights.into_iter().take(QUARANTINE_LOGS_MAX).collect();
         let by = caller.name().to_owned();
-        self.set_rule(origin, QuarantineRule { generation: 0, is_active: true, since: wall(), by, reason, heights })
-            .await
+        self.set_rule(
+            origin,
+            QuarantineRule {
+                generation: 0,
+                is_active: true,
+                since: wall(),
+                by,
+                reason,
+                heights,
+            },
+        )
+        .await
     }
 
     pub(super) async fn release_quarantine(&self, text: &str) -> Result<(), ServiceError> {
-        let (trust, active) = (self.trust(), self.inner.shared.site.read(|state| state.quarantined()));
-        let Some(origin) = active.into_keys().find(|origin| is_named(&trust, *origin, text)) else {
+        let (trust, active) = (
+            self.trust(),
+            self.inner.shared.site.read(|state| state.quarantined()),
+        );
+        let Some(origin) = active
+            .into_keys()
+            .find(|origin| is_named(&trust, *origin, text))
+        else {
             let detail = "origin is not in quarantine".to_owned();
-            return Err(origin_error(ServiceErrorKind::NotFound, detail, "use a name from `vatra quarantine list`"));
+            return Err(origin_error(
+                ServiceErrorKind::NotFound,
+                detail,
+                "use a name from `vatra quarantine list`",
+            ));
         };
         self.set_rule(origin, QuarantineRule::default()).await
     }
 
-    async fn set_rule(&self, origin: QuarantinedOrigin, rule: QuarantineRule) -> Result<(), ServiceError> {
-        if self.inner.shared.site.set_quarantine_rule(origin, rule).await {
+    async fn set_rule(
+        &self,
+        origin: QuarantinedOrigin,
+        rule: QuarantineRule,
+    ) -> Result<(), ServiceError> {
+        if self
+            .inner
+            .shared
+            .site
+            .set_quarantine_rule(origin, rule)
+            .await
+        {
             return Ok(());
         }
-        let detail = "the change is in effect, but could not be saved and may be lost if the node restarts";
-        Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
-            .with_remedy("make the node directory writable; the node keeps trying to save the change"))
+        let detail =
+            "the change is in effect, but could not be saved and may be lost if the node restarts";
+        Err(
+            ServiceError::new(ServiceErrorKind::Unavailable, detail).with_remedy(
+                "make the node directory writable; the node keeps trying to save the change",
+            ),
+        )
     }
 }

@@ -34,7 +34,9 @@ impl NodeService {
         alert: NewAlert,
         options: CallOptions,
     ) -> Result<Receipt, ServiceError> {
-        let (op, label_audit) = self.checked_op(caller, alert, &mut CallCache::default()).await?;
+        let (op, label_audit) = self
+            .checked_op(caller, alert, &mut CallCache::default())
+            .await?;
         let audit = AuditGuard::begin(self, caller, std::slice::from_ref(&op));
         let result = self.call_one(op, options).await;
         audit.end(std::slice::from_ref(&result));
@@ -49,13 +51,20 @@ impl NodeService {
         caller: &Caller,
         alerts: Vec<NewAlert>,
     ) -> Vec<Result<Receipt, ServiceError>> {
-        let (mut ops, mut rejections) = (Vec::with_capacity(alerts.len()), Vec::with_capacity(alerts.len()));
+        let (mut ops, mut rejections) = (
+            Vec::with_capacity(alerts.len()),
+            Vec::with_capacity(alerts.len()),
+        );
         let (mut cache, mut label_audits) = (CallCache::default(), Vec::new());
         for alert in alerts {
-            let checked = self.checked_op(caller, alert, &mut cache).await.map(|(op, label_audit)| {
-                label_audits.extend(label_audit.map(|label_audit| (ops.len(), label_audit)));
-                ops.push(op);
-            });
+            let checked =
+                self.checked_op(caller, alert, &mut cache)
+                    .await
+                    .map(|(op, label_audit)| {
+                        label_audits
+                            .extend(label_audit.map(|label_audit| (ops.len(), label_audit)));
+                        ops.push(op);
+                    });
             rejections.push(checked.err());
         }
         let audit = AuditGuard::begin(self, caller, &ops);
@@ -66,12 +75,19 @@ impl NodeService {
             [only] if only.is_urgent() => (Urgency::Urgent, Source::LOCAL),
             _ => (Urgency::Bulk, Source::IMPORTS),
         };
-        let results = self.call(ops, call_options(caller, IfMatch::default()), queue).await;
+        let results = self
+            .call(ops, call_options(caller, IfMatch::default()), queue)
+            .await;
         audit.end(&results);
-        label_audits.into_iter().for_each(|(index, label_audit)| label_audit.end(results[index].as_ref()));
+        label_audits
+            .into_iter()
+            .for_each(|(index, label_audit)| label_audit.end(results[index].as_ref()));
         let mut results = results.into_iter();
         let next_result = |rejection: Option<ServiceError>| {
-            rejection.map(Err).or_else(|| results.next()).unwrap_or_else(|| Err(shutdown_error()))
+            rejection
+                .map(Err)
+                .or_else(|| results.next())
+                .unwrap_or_else(|| Err(shutdown_error()))
         };
         rejections.into_iter().map(next_result).collect()
     }
@@ -85,12 +101,22 @@ impl NodeService {
         mut alert: NewAlert,
         cache: &mut CallCache,
     ) -> Result<(LocalOp, Option<LabelAudit<'_>>), ServiceError> {
-        self.join_exercise(caller, &mut alert.draft, &mut cache.exercises).await?;
+        self.join_exercise(caller, &mut alert.draft, &mut cache.exercises)
+            .await?;
         self.resolve_audience(caller, &mut alert.draft.audience)?;
-        self.continue_cap_chain(caller, &mut alert.draft, &mut cache.chains).await?;
+        self.continue_cap_chain(caller, &mut alert.draft, &mut cache.chains)
+            .await?;
         let (to, is_update_only) = (alert.draft.tlp, alert.draft.update_only);
         let op = create_op(self.inner.member, alert)?;
-        if is_update_only && self.inner.shared.listing.read().get(op.record(self.inner.member)).is_none() {
+        if is_update_only
+            && self
+                .inner
+                .shared
+                .listing
+                .read()
+                .get(op.record(self.inner.member))
+                .is_none()
+        {
             let detail = "this member has no alert with this external id, and the request may only update one";
             return Err(ServiceError::new(ServiceErrorKind::Gone, detail).with_field("update_only"));
         }
@@ -98,9 +124,16 @@ impl NodeService {
         let mut label_audit = None;
         if let LocalOp::Upsert { .. } = op {
             let record = op.record(self.inner.member);
-            let from = cache.labels.get(&record).copied().or_else(|| self.label_of(record)).unwrap_or(to);
+            let from = cache
+                .labels
+                .get(&record)
+                .copied()
+                .or_else(|| self.label_of(record))
+                .unwrap_or(to);
             label_audit = LabelAudit::edit(self, caller, record, [from, to]);
-            cache.labels.extend(cleared.is_ok().then_some((record, from.max(to))));
+            cache
+                .labels
+                .extend(cleared.is_ok().then_some((record, from.max(to))));
         }
         if let Err(error) = cleared {
             if let Some(label_audit) = label_audit {
@@ -125,36 +158,68 @@ impl NodeService {
         cache: &mut CallCache,
     ) -> Result<(), ServiceError> {
         let (member, shared) = (self.inner.member, &self.inner.shared);
-        let is_exercise = create.audience.as_ref().is_some_and(|audience| audience.exercise().is_some());
+        let is_exercise = create
+            .audience
+            .as_ref()
+            .is_some_and(|audience| audience.exercise().is_some());
         if matches!(create.id_source, IdSource::Nonce(_)) || is_exercise {
             return Ok(());
         }
         let audiences = cache.audiences.get_or_insert_with(|| {
             let audiences = shared.views.origins.keys.own_audiences().into_iter();
-            audiences.filter(|audience| audience.exercise().is_none()).collect()
+            audiences
+                .filter(|audience| audience.exercise().is_none())
+                .collect()
         });
         let listing = shared.listing.read();
         if audiences.is_empty() || listing.get(record_id(member, create)).is_some() {
             return Ok(());
         }
-        let (kind, writers, id_source) = (create.kind, create.writers.clone(), create.id_source.clone());
-        let mut earlier = Create { kind, writers, id_source, ops: Vec::new(), source: create.source, audience: None };
+        let (kind, writers, id_source) = (
+            create.kind,
+            create.writers.clone(),
+            create.id_source.clone(),
+        );
+        let mut earlier = Create {
+            kind,
+            writers,
+            id_source,
+            ops: Vec::new(),
+            source: create.source,
+            audience: None,
+        };
         for audience in audiences.iter() {
             earlier.audience = Some(audience.clone());
-            let Some(row) = listing.get(record_id(member, &earlier)) else { continue };
-            let is_wider =
-                create.audience.as_ref().is_none_or(|new| new.members().iter().any(|code| !audience.contains(*code)));
+            let Some(row) = listing.get(record_id(member, &earlier)) else {
+                continue;
+            };
+            let is_wider = create
+                .audience
+                .as_ref()
+                .is_none_or(|new| new.members().iter().any(|code| !audience.contains(*code)));
             // A client that cannot read the earlier alert discloses nothing of it, and must not learn that it exists.
             let (record, label) = (row.record, row.summary.tlp);
-            if (is_wider || tlp < label) && !row.summary.status.is_terminal() && label <= caller.clearance() {
-                self.audit(AuditEvent::label_change(caller, record, label, tlp, "forbidden"));
+            if (is_wider || tlp < label)
+                && !row.summary.status.is_terminal()
+                && label <= caller.clearance()
+            {
+                self.audit(AuditEvent::label_change(
+                    caller,
+                    record,
+                    label,
+                    tlp,
+                    "forbidden",
+                ));
                 if kind == RecordKind::Contact {
                     let detail = format!(
                         "contact {record} has this external id with tlp {label} and the audience {}",
                         audience.codes().join(", ")
                     );
-                    let error = ServiceError::new(ServiceErrorKind::NotCleared, detail).with_field("audience");
-                    return Err(error.with_remedy("use the same label and audience, or remove that contact first"));
+                    let error = ServiceError::new(ServiceErrorKind::NotCleared, detail)
+                        .with_field("audience");
+                    return Err(error.with_remedy(
+                        "use the same label and audience, or remove that contact first",
+                    ));
                 }
                 let detail = format!(
                     "alert {record} has this external id with tlp {label} and the audience {}; only readdressing can add \
@@ -163,7 +228,9 @@ impl NodeService {
                 );
                 return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
                     .with_field("audience")
-                    .with_remedy(format!("use the same audience, or run `vatra alert readdress {record}`")));
+                    .with_remedy(format!(
+                        "use the same audience, or run `vatra alert readdress {record}`"
+                    )));
             }
         }
         Ok(())
@@ -173,14 +240,31 @@ impl NodeService {
 fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, ServiceError> {
     alert.draft.bind_translations();
     let (class, is_partial) = (alert.draft.class(), alert.draft.source_partial);
-    let AlertCreates { alert: create, parts } = alert.draft.into_creates(member, nonce(alert.nonce)?)?;
+    let AlertCreates {
+        alert: create,
+        parts,
+    } = alert.draft.into_creates(member, nonce(alert.nonce)?)?;
     let create = Box::new(create);
     Ok(match alert.on_existing {
-        OnExisting::Keep => LocalOp::Create { create, parts, class },
-        OnExisting::Republish => {
-            LocalOp::Create { create: Box::new(Create { source: ChangeSource::Person, ..*create }), parts, class }
-        }
-        OnExisting::Update => LocalOp::Upsert { create, parts, class, is_partial },
+        OnExisting::Keep => LocalOp::Create {
+            create,
+            parts,
+            class,
+        },
+        OnExisting::Republish => LocalOp::Create {
+            create: Box::new(Create {
+                source: ChangeSource::Person,
+                ..*create
+            }),
+            parts,
+            class,
+        },
+        OnExisting::Update => LocalOp::Upsert {
+            create,
+            parts,
+            class,
+            is_partial,
+        },
     })
 }
 
@@ -195,16 +279,33 @@ struct AuditGuard<'s> {
 
 impl<'s> AuditGuard<'s> {
     fn begin(service: &'s NodeService, caller: &'s Caller, ops: &[LocalOp]) -> AuditGuard<'s> {
-        let ids = ops.iter().map(|op| op.record(service.inner.member)).collect();
-        AuditGuard { service, caller, ids, outcome: "unknown" }
+        let ids = ops
+            .iter()
+            .map(|op| op.record(service.inner.member))
+            .collect();
+        AuditGuard {
+            service,
+            caller,
+            ids,
+            outcome: "unknown",
+        }
     }
 
     fn end(mut self, results: &[Result<Receipt, ServiceError>]) {
         self.service.audit_hidden_alerts(
             self.caller,
-            self.ids.iter().zip(results).filter(|(_, result)| result.is_err()).map(|(id, _)| *id),
+            self.ids
+                .iter()
+                .zip(results)
+                .filter(|(_, result)| result.is_err())
+                .map(|(id, _)| *id),
         );
-        self.ids = results.iter().flatten().filter(|receipt| receipt.changed).map(|receipt| receipt.id).collect();
+        self.ids = results
+            .iter()
+            .flatten()
+            .filter(|receipt| receipt.changed)
+            .map(|receipt| receipt.id)
+            .collect();
         self.outcome = "done";
     }
 }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api_types::{
-    Delivery, MemberReach, NodeReach, NodeStatus, Reach, Reachability, ServiceError, ServiceErrorKind,
+    Delivery, MemberReach, NodeReach, NodeStatus, Reach, Reachability, ServiceError,
+    ServiceErrorKind,
 };
 use vatra_model::{KeyId, LogId, NodeKey, RecordId, Seq};
 use vatra_projection::views::SourceEntry;
@@ -38,26 +39,38 @@ impl NodeService {
             // Start with the last entry of each log. A node that has it beyond a gap may lack an earlier one.
             let mut logs: BTreeMap<LogId, (Seq, LogReach)> = BTreeMap::new();
             for (log, seq) in entries.into_iter().rev() {
-                let (_, all) = logs.entry(log).or_insert_with(|| (seq, core.replica().reach(&log, seq)));
-                if all.holders.iter().any(|node| all.heights.get(node).is_none_or(|height| *height <= seq.0)) {
+                let (_, all) = logs
+                    .entry(log)
+                    .or_insert_with(|| (seq, core.replica().reach(&log, seq)));
+                if all
+                    .holders
+                    .iter()
+                    .any(|node| all.heights.get(node).is_none_or(|height| *height <= seq.0))
+                {
                     all.holders = &all.holders & &core.replica().reach(&log, seq).holders;
                 }
             }
             Vec::from_iter(logs.into_values())
         });
-        let logs = response.ok_or_else(shutdown_error)?.await.map_err(|_| shutdown_error())?;
+        let logs = response
+            .ok_or_else(shutdown_error)?
+            .await
+            .map_err(|_| shutdown_error())?;
         let (replica, _) = self.replica_status().await?;
         let trust = self.trust();
         let mut nodes = self.node_statuses(&replica, &trust);
         nodes.sort_by_key(|(_, node)| node.node);
         let members = trust.charter().current().members.iter().map(|member| {
             let of_member = nodes.iter().filter(|(code, _)| *code == member.code);
-            let delivery: Vec<NodeReach> = of_member.map(|(_, node)| delivery(node, &logs)).collect();
+            let delivery: Vec<NodeReach> =
+                of_member.map(|(_, node)| delivery(node, &logs)).collect();
             let holders = delivery.iter().filter(|node| node.state == Delivery::Holds);
             let nodes: Vec<NodeKey> = holders.map(|node| node.node).collect();
             MemberReach {
                 member: member.code,
-                reads: key.as_ref().is_none_or(|key| key.readers().audience().contains(member.code))
+                reads: key
+                    .as_ref()
+                    .is_none_or(|key| key.readers().audience().contains(member.code))
                     && !without_key.contains(&member.code),
                 holds: !nodes.is_empty(),
                 nodes,
@@ -67,11 +80,17 @@ impl NodeService {
         });
         let mut members: Vec<MemberReach> = members.collect();
         members.sort_by_key(|member| !member.reads);
-        Ok(Reach { id: record, members })
+        Ok(Reach {
+            id: record,
+            members,
+        })
     }
 
     /// Returns the entries that a node needs to show a record and its parts, and the keys that they are sealed with.
-    async fn entries_of(&self, record: RecordId) -> Result<(BTreeSet<(LogId, Seq)>, BTreeSet<KeyId>), ServiceError> {
+    async fn entries_of(
+        &self,
+        record: RecordId,
+    ) -> Result<(BTreeSet<(LogId, Seq)>, BTreeSet<KeyId>), ServiceError> {
         self.read(move |inner| {
             let snapshot = inner.shared.views.reader.snapshot()?;
             if !inner.shared.views.is_visible(&snapshot, record)? {
@@ -80,12 +99,16 @@ impl NodeService {
             let whole = inner.shared.views.with_parts(&snapshot, record)?;
             let (mut entries, mut keys) = (BTreeSet::new(), BTreeSet::new());
             for record in whole.records() {
-                for SourceEntry { log, seq, key, .. } in inner.shared.views.source_entries(&snapshot, record)? {
+                for SourceEntry { log, seq, key, .. } in
+                    inner.shared.views.source_entries(&snapshot, record)?
+                {
                     entries.insert((log, seq));
                     keys.extend(key);
                 }
             }
-            let announced = keys.iter().filter_map(|id| inner.shared.views.origins.keys.get(*id));
+            let announced = keys
+                .iter()
+                .filter_map(|id| inner.shared.views.origins.keys.get(*id));
             entries.extend(announced.map(|key| (key.log(), key.reference().announced)));
             Ok((entries, keys))
         })
@@ -99,9 +122,16 @@ fn delivery(node: &NodeStatus, logs: &[(Seq, LogReach)]) -> NodeReach {
     let has_entries = |reach: &LogReach| reach.holders.contains(&node.node);
     let missing_count = |(seq, reach): &(Seq, LogReach)| {
         let height = reach.heights.get(&node.node).copied().unwrap_or(0);
-        if has_entries(reach) { 0 } else { (seq.0 + 1).saturating_sub(height).max(1) }
+        if has_entries(reach) {
+            0
+        } else {
+            (seq.0 + 1).saturating_sub(height).max(1)
+        }
     };
-    let was_seen = node.heard_at.is_some() || logs.iter().any(|(_, reach)| reach.heights.contains_key(&node.node));
+    let was_seen = node.heard_at.is_some()
+        || logs
+            .iter()
+            .any(|(_, reach)| reach.heights.contains_key(&node.node));
     let state = match node.reachability {
         _ if logs.iter().all(|(_, reach)| has_entries(reach)) => Delivery::Holds,
         Reachability::Unreachable => Delivery::Unknown,
@@ -142,9 +172,20 @@ mod tests {
 
     /// Returns a log in which the record's last entry is `seq` and the node's reported height is `height`.
     fn log(seq: u64, height: Option<u64>) -> (Seq, LogReach) {
-        let holders: BTreeSet<NodeKey> = height.filter(|height| *height > seq).map(|_| NODE).into_iter().collect();
+        let holders: BTreeSet<NodeKey> = height
+            .filter(|height| *height > seq)
+            .map(|_| NODE)
+            .into_iter()
+            .collect();
         let heights = height.map(|height| (NODE, height)).into_iter().collect();
-        (Seq(seq), LogReach { holders, others: BTreeSet::new(), heights })
+        (
+            Seq(seq),
+            LogReach {
+                holders,
+                others: BTreeSet::new(),
+                heights,
+            },
+        )
     }
 
     #[test]
@@ -154,9 +195,19 @@ mod tests {
             (reach.state, reach.missing)
         };
         let linked = || node(Reachability::Linked, Some(5));
-        assert_eq!(state(linked(), &[log(3, Some(4)), log(0, Some(9))]), (Delivery::Holds, Some(0)));
-        assert_eq!(state(linked(), &[log(3, Some(4)), log(7, Some(5))]), (Delivery::Behind, Some(3)));
-        assert_eq!(state(linked(), &[log(3, None)]), (Delivery::Behind, Some(4)), "the node has not reported this log");
+        assert_eq!(
+            state(linked(), &[log(3, Some(4)), log(0, Some(9))]),
+            (Delivery::Holds, Some(0))
+        );
+        assert_eq!(
+            state(linked(), &[log(3, Some(4)), log(7, Some(5))]),
+            (Delivery::Behind, Some(3))
+        );
+        assert_eq!(
+            state(linked(), &[log(3, None)]),
+            (Delivery::Behind, Some(4)),
+            "the node has not reported this log"
+        );
         let gone = || node(Reachability::Unreachable, Some(5));
         assert_eq!(
             state(gone(), &[log(3, Some(4))]),
@@ -168,6 +219,9 @@ mod tests {
             (Delivery::Unknown, Some(2)),
             "the count reflects the node's last report"
         );
-        assert_eq!(state(node(Reachability::Unreachable, None), &[log(3, None)]), (Delivery::Unknown, None));
+        assert_eq!(
+            state(node(Reachability::Unreachable, None), &[log(3, None)]),
+            (Delivery::Unknown, None)
+        );
     }
 }

@@ -33,7 +33,13 @@ struct Window {
 impl RecentEvents {
     /// Creates an empty window at stream position `end`.
     pub(crate) fn starting_at(end: Position) -> RecentEvents {
-        RecentEvents { window: RwLock::new(Window { after: end, ..Window::default() }), ..RecentEvents::default() }
+        RecentEvents {
+            window: RwLock::new(Window {
+                after: end,
+                ..Window::default()
+            }),
+            ..RecentEvents::default()
+        }
     }
 
     /// Appends durable events in stream order, evicting the oldest ones if a limit is exceeded.
@@ -44,7 +50,9 @@ impl RecentEvents {
             window.events.push_back(event);
         }
         while window.events.len() > EVENTS_MAX || window.bytes > BYTES_MAX {
-            let Some(oldest) = window.events.pop_front() else { break };
+            let Some(oldest) = window.events.pop_front() else {
+                break;
+            };
             window.bytes -= oldest.view.len();
             window.after = oldest.position;
         }
@@ -54,7 +62,11 @@ impl RecentEvents {
     pub(crate) fn invalidate_to(&self, at: Position) {
         let mut window = self.window.write();
         let count = window.events.partition_point(|event| event.position <= at);
-        let bytes = window.events.drain(..count).map(|event| event.view.len()).sum::<usize>();
+        let bytes = window
+            .events
+            .drain(..count)
+            .map(|event| event.view.len())
+            .sum::<usize>();
         window.bytes -= bytes;
         window.after = window.after.max(at);
         self.stale_to.store(at.0, Ordering::Release);
@@ -85,8 +97,11 @@ impl RecentEvents {
         if after < window.after {
             return None;
         }
-        let from = window.events.partition_point(|event| event.position <= after);
-        let mut events: Vec<StoredEvent> = window.events.range(from..).take(limit).cloned().collect();
+        let from = window
+            .events
+            .partition_point(|event| event.position <= after);
+        let mut events: Vec<StoredEvent> =
+            window.events.range(from..).take(limit).cloned().collect();
         let store_read_at = self.store_read_at();
         if !events.is_empty() && window.events.back()?.position < store_read_at {
             // A commit is visible in the store shortly before its events reach the window.
@@ -100,7 +115,10 @@ impl RecentEvents {
             .map(|event| (event.record, event))
             .collect();
         for event in events.iter_mut().filter(|event| event.summary.is_some()) {
-            if let Some(newer) = newest.get(&event.record).filter(|newer| newer.position > event.position) {
+            if let Some(newer) = newest
+                .get(&event.record)
+                .filter(|newer| newer.position > event.position)
+            {
                 (event.view, event.summary) = (newer.view.clone(), newer.summary);
             }
         }

@@ -34,7 +34,11 @@ pub(super) fn contacts(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<Rost
 }
 
 /// Returns the active contacts within `clearance`, for `owner` or for all members.
-pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) -> anyhow::Result<Vec<ContactView>> {
+pub(super) fn views(
+    inner: &Inner,
+    clearance: Tlp,
+    owner: Option<MemberCode>,
+) -> anyhow::Result<Vec<ContactView>> {
     let listing = inner.shared.listing.read();
     let is_requested = |row: &&vatra_projection::listing::ListRow| {
         let summary = &row.summary;
@@ -47,13 +51,21 @@ pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) ->
         *count += 1;
         *count <= CONTACTS_MAX
     };
-    let requested = listing.contacts().filter(|row| !row.summary.is_exercise).filter(is_requested);
-    let records: Vec<_> = requested.filter(|row| is_within_limit(row)).map(|row| row.record).collect();
+    let requested = listing
+        .contacts()
+        .filter(|row| !row.summary.is_exercise)
+        .filter(is_requested);
+    let records: Vec<_> = requested
+        .filter(|row| is_within_limit(row))
+        .map(|row| row.record)
+        .collect();
     drop(listing);
     let snapshot = inner.shared.views.reader.snapshot()?;
     let mut contacts = Vec::new();
     for record in records {
-        let Some(View::Contact(contact)) = inner.shared.views.view(&snapshot, record)? else { continue };
+        let Some(View::Contact(contact)) = inner.shared.views.view(&snapshot, record)? else {
+            continue;
+        };
         // The contact may have changed since the listing was read.
         if contact.status == ContactStatus::Active && contact.tlp <= clearance {
             contacts.push(*contact);
@@ -62,7 +74,11 @@ pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) ->
     Ok(contacts)
 }
 impl ContactService for NodeService {
-    async fn create_contact(&self, caller: &Caller, mut contact: NewContact) -> Result<Receipt, ServiceError> {
+    async fn create_contact(
+        &self,
+        caller: &Caller,
+        mut contact: NewContact,
+    ) -> Result<Receipt, ServiceError> {
         let tlp = contact.draft.tlp.unwrap_or(Tlp::Green);
         check_clearance(caller, Some(&tlp))?;
         self.resolve_audience(caller, &mut contact.draft.audience)?;
@@ -71,7 +87,15 @@ impl ContactService for NodeService {
         let create = contact.draft.into_create(self.inner.member, nonce)?;
         self.check_not_widened(caller, &create, tlp, &mut Default::default())?;
         let options = call_options(caller, IfMatch::default());
-        self.call_one(LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }, options).await
+        self.call_one(
+            LocalOp::Create {
+                create: Box::new(create),
+                parts: Vec::new(),
+                class,
+            },
+            options,
+        )
+        .await
     }
 
     async fn update_contact(
@@ -82,12 +106,30 @@ impl ContactService for NodeService {
         if_match: IfMatch,
     ) -> Result<Receipt, ServiceError> {
         let tlp = patch.tlp.as_new().copied();
-        self.patch(caller, LocalOp::PatchContact { record: id, patch: Box::new(patch) }, tlp, if_match).await
+        self.patch(
+            caller,
+            LocalOp::PatchContact {
+                record: id,
+                patch: Box::new(patch),
+            },
+            tlp,
+            if_match,
+        )
+        .await
     }
 
-    async fn remove_contact(&self, caller: &Caller, id: RecordId, if_match: IfMatch) -> Result<Receipt, ServiceError> {
+    async fn remove_contact(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        if_match: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
         let patch = Box::new(ContactPatch::left());
-        self.call_one(LocalOp::PatchContact { record: id, patch }, call_options(caller, if_match)).await
+        self.call_one(
+            LocalOp::PatchContact { record: id, patch },
+            call_options(caller, if_match),
+        )
+        .await
     }
 
     async fn contact(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
@@ -95,7 +137,8 @@ impl ContactService for NodeService {
     }
 
     async fn contacts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
-        self.read(move |inner| lists::records(inner, RecordKind::Contact, &query)).await
+        self.read(move |inner| lists::records(inner, RecordKind::Contact, &query))
+            .await
     }
 
     async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, ServiceError> {
@@ -107,7 +150,12 @@ impl ContactService for NodeService {
             ));
         }
         let last_seen = self.query_last_seen(member).await?;
-        let page = self.read(move |inner| lists::records(inner, RecordKind::Contact, &query)).await?;
-        Ok(Roster { page, heard_at: last_seen })
+        let page = self
+            .read(move |inner| lists::records(inner, RecordKind::Contact, &query))
+            .await?;
+        Ok(Roster {
+            page,
+            heard_at: last_seen,
+        })
     }
 }

@@ -49,9 +49,15 @@ impl NodeService {
     /// sinks.
     pub(crate) async fn run_sinks(self, hub: Hub, api: Api<NodeService>) {
         let site = &self.inner.shared.site;
-        let (mut changes, mut offers, mut config) =
-            (site.subscription_changes(), site.offer_changes(), self.inner.config.clone());
-        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<(String, u64), AbortHandle>::new());
+        let (mut changes, mut offers, mut config) = (
+            site.subscription_changes(),
+            site.offer_changes(),
+            self.inner.config.clone(),
+        );
+        let (mut tasks, mut running) = (
+            JoinSet::new(),
+            BTreeMap::<(String, u64), AbortHandle>::new(),
+        );
         loop {
             let mut stale = std::mem::take(&mut running);
             self.pause_after_rollback();
@@ -61,15 +67,20 @@ impl NodeService {
                 // A changed sink has a new generation, so it gets a new task.
                 let id = (name.clone(), sink.version.generation);
                 let task = stale.remove(&id).filter(|task| !task.is_finished());
-                let is_audit = inspection.opened.as_ref().and_then(|opened| opened.config()).is_some_and(|it| it.audit);
+                let is_audit = inspection
+                    .opened
+                    .as_ref()
+                    .and_then(|opened| opened.config())
+                    .is_some_and(|it| it.audit);
                 let is_wanted = match site.deliverer(&name) {
                     Deliverer::Me => true,
                     Deliverer::Undecided => task.is_some() && inspection.rank > 0,
                     // Every node that can forwards its own audit log.
                     Deliverer::Sibling(_) if is_audit => inspection.rank > 0,
-                    Deliverer::Sibling(_) | Deliverer::NoCandidate | Deliverer::Outdated | Deliverer::Unconfirmed => {
-                        false
-                    }
+                    Deliverer::Sibling(_)
+                    | Deliverer::NoCandidate
+                    | Deliverer::Outdated
+                    | Deliverer::Unconfirmed => false,
                 };
                 if is_wanted {
                     let span = match source_name(&name) {
@@ -78,7 +89,9 @@ impl NodeService {
                     };
                     let start = || {
                         tasks.spawn(
-                            self.clone().run_sink(hub.clone(), api.clone(), name, sink, inspection).instrument(span),
+                            self.clone()
+                                .run_sink(hub.clone(), api.clone(), name, sink, inspection)
+                                .instrument(span),
                         )
                     };
                     running.insert(id, task.unwrap_or_else(start));
@@ -92,7 +105,11 @@ impl NodeService {
                     continue;
                 }
                 self.clean_up_audit_sink(&name);
-                self.inner.shared.audit.record(AuditEvent::done("node".into(), "stopSink", vec![name]));
+                self.inner.shared.audit.record(AuditEvent::done(
+                    "node".into(),
+                    "stopSink",
+                    vec![name],
+                ));
             }
             while tasks.try_join_next().is_some() {}
             // While there are sinks, the site polls for offers continuously, which also covers changes to the charter.
@@ -121,7 +138,10 @@ impl NodeService {
         };
         let sinks: Vec<_> = all.into_iter().map(inspect).collect();
         site.offer(
-            sinks.iter().map(|(name, sink, inspection)| (name.clone(), (sink.version, inspection.rank))).collect(),
+            sinks
+                .iter()
+                .map(|(name, sink, inspection)| (name.clone(), (sink.version, inspection.rank)))
+                .collect(),
         );
         sinks
     }
@@ -139,7 +159,9 @@ impl NodeService {
 
     /// Returns the sink `name` if it is still in `generation`.
     pub(super) fn sink_in_generation(&self, name: &str, generation: u64) -> Option<Subscription> {
-        self.find_subscription(name).ok().filter(|sink| sink.version.generation == generation)
+        self.find_subscription(name)
+            .ok()
+            .filter(|sink| sink.version.generation == generation)
     }
 
     async fn run_sink(
@@ -154,26 +176,42 @@ impl NodeService {
         if let Some(config) = opened.and_then(|opened| opened.source()) {
             return self.poll_source(&api, &name, generation, config).await;
         }
-        let Some(config) = opened.and_then(|opened| opened.config()) else { return };
+        let Some(config) = opened.and_then(|opened| opened.config()) else {
+            return;
+        };
         let mut subjects = audit_subjects(&name, config);
         subjects.extend(
-            inspection.settings.sink.iter().map(|sink| format!("creator={}@{}", sink.token, inspection.creator)),
+            inspection
+                .settings
+                .sink
+                .iter()
+                .map(|sink| format!("creator={}@{}", sink.token, inspection.creator)),
         );
-        self.inner.shared.audit.record(AuditEvent::done("node".into(), "startSink", subjects));
+        self.inner
+            .shared
+            .audit
+            .record(AuditEvent::done("node".into(), "startSink", subjects));
         if config.audit {
             return self.run_audit_sink(name, &subscription, config).await;
         }
         let mut start = self.start_at(&subscription.place);
         let position = match &start {
-            Start::After(ResumePoint::Cursor(cursor)) if cursor.store == hub.store_id() => cursor.position,
+            Start::After(ResumePoint::Cursor(cursor)) if cursor.store == hub.store_id() => {
+                cursor.position
+            }
             _ => Default::default(),
         };
-        let progress = watch::Sender::new(Progress { position, delivered: 0, report: report(&subscription) });
+        let progress = watch::Sender::new(Progress {
+            position,
+            delivered: 0,
+            report: report(&subscription),
+        });
         let deliver = async {
             loop {
                 let delivery = async {
                     let sink = self.guarded_sink(&name, generation, config)?;
-                    let events = hub.subscribe_sink(&start, filter_of(&inspection.settings)?, config.tlp);
+                    let events =
+                        hub.subscribe_sink(&start, filter_of(&inspection.settings)?, config.tlp);
                     let Err(reason) = sink.deliver(events, &progress).await;
                     anyhow::Ok(reason)
                 };
@@ -198,7 +236,10 @@ impl NodeService {
             self.pause_automatically(&name, generation, "the receiver responded with 410 Gone");
         };
         let mail = async {
-            match (self.guarded_sink(&name, generation, config), filter_of(&inspection.settings)) {
+            match (
+                self.guarded_sink(&name, generation, config),
+                filter_of(&inspection.settings),
+            ) {
                 (Ok(sink), Ok(filter)) if config.kind == vatra_sinks::SinkKind::Email => {
                     self.mail_attention(sink, filter, config.tlp).await
                 }
@@ -214,49 +255,98 @@ impl NodeService {
     }
 
     /// Builds a sink that audits the restricted records that it sends, and stops as soon as it may no longer deliver.
-    fn guarded_sink(&self, name: &str, generation: u64, config: &SinkConfig) -> anyhow::Result<Sink> {
+    fn guarded_sink(
+        &self,
+        name: &str,
+        generation: u64,
+        config: &SinkConfig,
+    ) -> anyhow::Result<Sink> {
         let (service, actor) = (self.clone(), format!("sink {name}"));
         let audit = move |record: vatra_model::RecordId, tlp| {
             if tlp > Tlp::Green {
-                service.inner.shared.audit.record(AuditEvent::done(actor.clone(), "deliver", vec![record.to_string()]));
+                service.inner.shared.audit.record(AuditEvent::done(
+                    actor.clone(),
+                    "deliver",
+                    vec![record.to_string()],
+                ));
             }
         };
         // The scheduler would stop the sink too, but possibly only after one more event.
         let (service, name) = (self.clone(), name.to_owned());
         let is_permitted = move || {
-            !service.inner.shared.has_unchecked_sinks.load(Ordering::Relaxed)
+            !service
+                .inner
+                .shared
+                .has_unchecked_sinks
+                .load(Ordering::Relaxed)
                 && service
                     .sink_in_generation(&name, generation)
                     .is_some_and(|sink| service.inspect_sink(&name, &sink).rank > 0)
         };
-        Ok(Sink::new(config, &self.inner.name)?.on_sent(audit).only_while(is_permitted))
+        Ok(Sink::new(config, &self.inner.name)?
+            .on_sent(audit)
+            .only_while(is_permitted))
     }
 
     fn pause_automatically(&self, name: &str, generation: u64, reason: &str) {
-        let Some(sink) = self.sink_in_generation(name, generation).filter(Subscription::is_sink) else { return };
-        if let Some(opened) = self.inspect_sink(name, &sink).opened.as_ref().filter(|opened| opened.is_trusted) {
+        let Some(sink) = self
+            .sink_in_generation(name, generation)
+            .filter(Subscription::is_sink)
+        else {
+            return;
+        };
+        if let Some(opened) = self
+            .inspect_sink(name, &sink)
+            .opened
+            .as_ref()
+            .filter(|opened| opened.is_trusted)
+        {
             let paused = sink.paused.clone().or_else(|| Some(reason.to_owned()));
-            let mut revised = Subscription { version: sink.version.revised(), paused, ..sink };
-            self.sink_authority().authenticate(name, &mut revised, opened);
+            let mut revised = Subscription {
+                version: sink.version.revised(),
+                paused,
+                ..sink
+            };
+            self.sink_authority()
+                .authenticate(name, &mut revised, opened);
             self.inner.shared.site.revise(name.to_owned(), revised);
         }
     }
 
-    async fn checkpoint_progress(&self, name: &str, generation: u64, mut progress: watch::Receiver<Progress>) {
+    async fn checkpoint_progress(
+        &self,
+        name: &str,
+        generation: u64,
+        mut progress: watch::Receiver<Progress>,
+    ) {
         let (mut saved, mut saved_at) = (progress.borrow().clone(), Instant::now());
         while progress.changed().await.is_ok() {
-            let subscriptions = self.inner.shared.site.read(|state| state.subscriptions.len());
+            let subscriptions = self
+                .inner
+                .shared
+                .site
+                .read(|state| state.subscriptions.len());
             sleep(
-                CHECKPOINT_INTERVAL * u32::try_from(subscriptions.div_ceil(CHECKPOINTS_PER_SECOND)).unwrap_or(1).max(1),
+                CHECKPOINT_INTERVAL
+                    * u32::try_from(subscriptions.div_ceil(CHECKPOINTS_PER_SECOND))
+                        .unwrap_or(1)
+                        .max(1),
             )
             .await;
             let current = progress.borrow_and_update().clone();
-            let has_changed = (current.delivered, &current.report) != (saved.delivered, &saved.report);
-            let is_due = has_changed || (current != saved && saved_at.elapsed() >= IDLE_CHECKPOINT_INTERVAL);
+            let has_changed =
+                (current.delivered, &current.report) != (saved.delivered, &saved.report);
+            let is_due =
+                has_changed || (current != saved && saved_at.elapsed() >= IDLE_CHECKPOINT_INTERVAL);
             // A failed checkpoint is retried after the stream next reports progress.
             if is_due
                 && self
-                    .save_progress(name, generation, current.position, serde_json::json!(current.report).to_string())
+                    .save_progress(
+                        name,
+                        generation,
+                        current.position,
+                        serde_json::json!(current.report).to_string(),
+                    )
                     .await
                     .is_ok()
             {
@@ -269,5 +359,11 @@ impl NodeService {
 /// Returns the filter of a sink. A local sink is denied sealed records even if its node is later given the sealing key.
 fn filter_of(settings: &Settings) -> anyhow::Result<Filter> {
     let filter = Filter::default().with(&settings.filter)?;
-    Ok(if settings.sink.as_ref().is_some_and(|sink| !sink.is_local) { filter } else { filter.without_sealed() })
+    Ok(
+        if settings.sink.as_ref().is_some_and(|sink| !sink.is_local) {
+            filter
+        } else {
+            filter.without_sealed()
+        },
+    )
 }

@@ -13,17 +13,34 @@ use crate::site::is_sibling;
 impl Inner {
     /// Returns the active claim on an alert.
     pub(super) fn claim_of(&self, alert: RecordId) -> Option<Claim> {
-        self.shared.site.read(|state| state.claim(alert, wall()).cloned()).map(api_claim)
+        self.shared
+            .site
+            .read(|state| state.claim(alert, wall()).cloned())
+            .map(api_claim)
     }
 
     /// Returns the active claims on alerts within `clearance`.
     pub(super) fn claims(&self, clearance: Tlp) -> Vec<ClaimedAlert> {
         let now = wall();
-        let claims: Vec<_> = self.shared.site.read(|state| state.claims.clone().into_iter().collect());
+        let claims: Vec<_> = self
+            .shared
+            .site
+            .read(|state| state.claims.clone().into_iter().collect());
         let listing = self.shared.listing.read();
-        let is_cleared = |alert: &RecordId| listing.get(*alert).is_some_and(|row| row.summary.tlp <= clearance);
-        let visible = claims.into_iter().filter(|(alert, claim)| claim.is_active(now) && is_cleared(alert));
-        visible.map(|(alert, claim)| ClaimedAlert { alert, claim: api_claim(claim) }).collect()
+        let is_cleared = |alert: &RecordId| {
+            listing
+                .get(*alert)
+                .is_some_and(|row| row.summary.tlp <= clearance)
+        };
+        let visible = claims
+            .into_iter()
+            .filter(|(alert, claim)| claim.is_active(now) && is_cleared(alert));
+        visible
+            .map(|(alert, claim)| ClaimedAlert {
+                alert,
+                claim: api_claim(claim),
+            })
+            .collect()
     }
 }
 
@@ -36,14 +53,30 @@ impl NodeService {
         })
     }
 
-    pub(super) async fn claim(&self, alert: RecordId, request: ClaimRequest) -> Result<Claim, ServiceError> {
+    pub(super) async fn claim(
+        &self,
+        alert: RecordId,
+        request: ClaimRequest,
+    ) -> Result<Claim, ServiceError> {
         let ClaimRequest { by, takes_over } = request;
         let (mut at, is_checked) = self.time_bounds().await?;
-        if !is_checked && let Some(known) = self.inner.shared.site.read(|state| state.claims.get(&alert).cloned()) {
+        if !is_checked
+            && let Some(known) = self
+                .inner
+                .shared
+                .site
+                .read(|state| state.claims.get(&alert).cloned())
+        {
             // Nothing but this node's own clock says that the claim has expired, so replacing it needs a takeover.
             at.earliest = at.earliest.min(known.since);
         }
-        let claim = Command::Claim { alert, by, node: self.inner.name.clone(), at, takes_over };
+        let claim = Command::Claim {
+            alert,
+            by,
+            node: self.inner.name.clone(),
+            at,
+            takes_over,
+        };
         match self.propose(claim).await? {
             Outcome::Claimed(claim) => Ok(api_claim(claim)),
             Outcome::Held(claim) => {
@@ -65,28 +98,46 @@ impl NodeService {
         let config = self.inner.config.borrow().clone();
         let (mut siblings, mut others) = (Vec::new(), Vec::new());
         for link in links.iter().filter(|link| link.greeted) {
-            let is_ours = trust.node(&link.node).is_some_and(|node| is_sibling(config.certificate.certificate(), node));
+            let is_ours = trust
+                .node(&link.node)
+                .is_some_and(|node| is_sibling(config.certificate.certificate(), node));
             if is_ours { &mut siblings } else { &mut others }.push(link.clock_ahead_ms);
         }
         // Offsets are measured when a link is established. The monotonic clock reveals a later jump of the wall clock.
         let (now, started) = (self.inner.clock.now(), self.inner.started);
-        let steady = WallMs(started.wall.0.saturating_add(now.mono.0.saturating_sub(started.mono.0)));
-        let is_only_node = trust.charter().current().members.len() == 1 && trust.nodes().nth(1).is_none();
-        let is_checked = siblings.len() + others.len() > 0 || is_only_node || steady.0 - started.wall.0 >= CLAIM_MS;
-        Ok((time_bounds([now.wall, steady], &siblings, &others), is_checked))
+        let steady = WallMs(
+            started
+                .wall
+                .0
+                .saturating_add(now.mono.0.saturating_sub(started.mono.0)),
+        );
+        let is_only_node =
+            trust.charter().current().members.len() == 1 && trust.nodes().nth(1).is_none();
+        let is_checked = siblings.len() + others.len() > 0
+            || is_only_node
+            || steady.0 - started.wall.0 >= CLAIM_MS;
+        Ok((
+            time_bounds([now.wall, steady], &siblings, &others),
+            is_checked,
+        ))
     }
 
     /// Returns this node's view of the site's Raft group.
     pub(super) fn site_group(&self) -> SiteGroup {
         let (group, trust) = (self.inner.shared.site.status(), self.trust());
         let members = group.members.iter().map(|&(key, votes)| SiteMember {
-            name: trust.node(&key).map_or_else(|| key.short(), |node| node.node.clone()),
+            name: trust
+                .node(&key)
+                .map_or_else(|| key.short(), |node| node.node.clone()),
             votes,
             leads: group.leader == Some(key),
         });
         let mut members: Vec<SiteMember> = members.collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
-        SiteGroup { has_quorum: group.has_quorum, members }
+        SiteGroup {
+            has_quorum: group.has_quorum,
+            members,
+        }
     }
 }
 
@@ -100,21 +151,49 @@ fn time_bounds(own: [WallMs; 2], siblings: &[i64], others: &[i64]) -> TimeBounds
         all.sort_unstable();
         (all[(all.len() - 1) / 2], all[all.len() / 2])
     };
-    let lower = medians(if siblings.is_empty() { others } else { siblings }).0;
+    let lower = medians(if siblings.is_empty() {
+        others
+    } else {
+        siblings
+    })
+    .0;
     TimeBounds {
-        earliest: WallMs(own[0].min(own[1]).0.saturating_add_signed(if siblings.is_empty() {
-            lower.min(0)
-        } else {
-            lower
-        })),
-        latest: WallMs(own[0].max(own[1]).0.saturating_add_signed(medians(siblings).1)),
+        earliest: WallMs(
+            own[0]
+                .min(own[1])
+                .0
+                .saturating_add_signed(if siblings.is_empty() {
+                    lower.min(0)
+                } else {
+                    lower
+                }),
+        ),
+        latest: WallMs(
+            own[0]
+                .max(own[1])
+                .0
+                .saturating_add_signed(medians(siblings).1),
+        ),
     }
 }
 
 /// Converts a claim to its API representation.
 pub(super) fn api_claim(claim: vatra_site::Claim) -> Claim {
-    let vatra_site::Claim { by, node, since, until, token, .. } = claim;
-    Claim { by, node, since, until, token }
+    let vatra_site::Claim {
+        by,
+        node,
+        since,
+        until,
+        token,
+        ..
+    } = claim;
+    Claim {
+        by,
+        node,
+        since,
+        until,
+        token,
+    }
 }
 
 pub(super) fn outcome_error(outcome: &Outcome, resource: &str) -> ServiceError {
@@ -125,7 +204,10 @@ pub(super) fn outcome_error(outcome: &Outcome, resource: &str) -> ServiceError {
         )
         .with_limit(*limit as u64)
         .with_remedy(format!("remove {resource} that are no longer needed")),
-        _ => ServiceError::new(ServiceErrorKind::Fault, "the site returned an unexpected result for this command"),
+        _ => ServiceError::new(
+            ServiceErrorKind::Fault,
+            "the site returned an unexpected result for this command",
+        ),
     }
 }
 
@@ -140,12 +222,40 @@ mod tests {
             (earliest.0, latest.0)
         };
         // The true time is 100.
-        assert_eq!(bounds([150; 2], &[-50, -50], &[]), (100, 100), "two siblings outvote a fast clock");
-        assert_eq!(bounds([100; 2], &[50, 0], &[]), (100, 100), "a sibling's fast clock is outvoted");
-        assert_eq!(bounds([150; 2], &[-50], &[]), (100, 150), "a fast clock cannot expire a claim");
-        assert_eq!(bounds([50; 2], &[50], &[]), (50, 100), "a slow clock cannot shorten a claim");
-        assert_eq!(bounds([150; 2], &[], &[-50]), (100, 150), "a single node asks other sites");
-        assert_eq!(bounds([100; 2], &[], &[50, 50]), (100, 100), "other sites cannot expire a claim");
-        assert_eq!(bounds([150, 100], &[], &[]), (100, 150), "a jump of the clock does not expire a claim");
+        assert_eq!(
+            bounds([150; 2], &[-50, -50], &[]),
+            (100, 100),
+            "two siblings outvote a fast clock"
+        );
+        assert_eq!(
+            bounds([100; 2], &[50, 0], &[]),
+            (100, 100),
+            "a sibling's fast clock is outvoted"
+        );
+        assert_eq!(
+            bounds([150; 2], &[-50], &[]),
+            (100, 150),
+            "a fast clock cannot expire a claim"
+        );
+        assert_eq!(
+            bounds([50; 2], &[50], &[]),
+            (50, 100),
+            "a slow clock cannot shorten a claim"
+        );
+        assert_eq!(
+            bounds([150; 2], &[], &[-50]),
+            (100, 150),
+            "a single node asks other sites"
+        );
+        assert_eq!(
+            bounds([100; 2], &[], &[50, 50]),
+            (100, 100),
+            "other sites cannot expire a claim"
+        );
+        assert_eq!(
+            bounds([150, 100], &[], &[]),
+            (100, 150),
+            "a jump of the clock does not expire a claim"
+        );
     }
 }

@@ -13,7 +13,9 @@ use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::{Views, event_type, is_restoration};
 use vatra_store::engine::EngineError;
 use vatra_store::{ReadError, StreamRow};
-use vatra_stream::{CursorPart, EventBatch, EventSource, EventType, KeyTag, NodeChangeCounts, StoreId, StoredEvent};
+use vatra_stream::{
+    CursorPart, EventBatch, EventSource, EventType, KeyTag, NodeChangeCounts, StoreId, StoredEvent,
+};
 
 use crate::core::origin_quarantine::OriginFilter;
 use crate::service::recent::RecentEvents;
@@ -77,7 +79,10 @@ struct MissedRanges {
 
 impl MissedRanges {
     fn add(&mut self, position: Position, at: WallMs, role: RowRole) {
-        if self.last_received.is_some_and(|(_, received)| received != at) {
+        if self
+            .last_received
+            .is_some_and(|(_, received)| received != at)
+        {
             self.drop_delivered_notices();
         }
         match role {
@@ -96,9 +101,15 @@ impl MissedRanges {
     }
 
     fn drop_delivered_notices(&mut self) {
-        let Some((position, at)) = self.last_received.take() else { return };
+        let Some((position, at)) = self.last_received.take() else {
+            return;
+        };
         self.notices.retain(|notice| *notice > position);
-        while self.statement_notices.front().is_some_and(|(_, emitted)| emitted.plus(STATEMENT_LAG_MS_MAX) < at) {
+        while self
+            .statement_notices
+            .front()
+            .is_some_and(|(_, emitted)| emitted.plus(STATEMENT_LAG_MS_MAX) < at)
+        {
             self.statement_notices.pop_front();
         }
     }
@@ -106,7 +117,11 @@ impl MissedRanges {
     fn flush_notices(&mut self) {
         self.drop_delivered_notices();
         let mut notices = Vec::from_iter(self.notices.drain(..));
-        notices.extend(self.statement_notices.drain(..).map(|(position, _)| position));
+        notices.extend(
+            self.statement_notices
+                .drain(..)
+                .map(|(position, _)| position),
+        );
         notices.sort_unstable();
         for position in notices {
             self.push(position);
@@ -147,16 +162,24 @@ impl NodeEvents {
         let (snapshot, mut passed) = (self.views.reader.snapshot()?, Vec::new());
         for event in events {
             let row = snapshot.stream_row(event.position)?;
-            if !row.map_or(Ok(false), |row| self.origin_filter.withholds(&self.views, &snapshot, &row))? {
+            if !row.map_or(Ok(false), |row| {
+                self.origin_filter.withholds(&self.views, &snapshot, &row)
+            })? {
                 passed.push(event);
             }
         }
-        Ok(EventBatch { events: passed, end })
+        Ok(EventBatch {
+            events: passed,
+            end,
+        })
     }
 
     fn event_at(&self, position: Position) -> Result<Option<StoredEvent>, ReadError> {
         let batch = self.events_after(Position(position.0.saturating_sub(1)), 1)?;
-        Ok(batch.events.into_iter().find(|event| event.position == position))
+        Ok(batch
+            .events
+            .into_iter()
+            .find(|event| event.position == position))
     }
 }
 
@@ -178,7 +201,9 @@ impl EventSource for NodeEvents {
         if let Some(events) = self.recent.after(after, limit) {
             // Events enter the cache before `durable` announces them, so the next call returns anything beyond this
             // end.
-            let end = events.last().map_or(durable.max(after), |event| event.position);
+            let end = events
+                .last()
+                .map_or(durable.max(after), |event| event.position);
             return self.filtered(events, end);
         }
         let (events, end) = match self.views.events(after, limit) {
@@ -187,7 +212,8 @@ impl EventSource for NodeEvents {
             Err(ReadError::Engine(EngineError::Reopened)) => self.views.events(after, limit)?,
             read => read?,
         };
-        self.recent.record_store_read(self.views.reader.last_position().unwrap_or(end));
+        self.recent
+            .record_store_read(self.views.reader.last_position().unwrap_or(end));
         self.filtered(events, end)
     }
 
@@ -198,24 +224,37 @@ impl EventSource for NodeEvents {
     fn active_alerts(&self, item: ItemTag, at: Position) -> Result<Vec<StoredEvent>, ReadError> {
         let is_wanted = |row: &&ListRow| {
             let summary = &row.summary;
-            summary.item == Some(item) && summary.status == AlertStatus::Active && !summary.is_expired
+            summary.item == Some(item)
+                && summary.status == AlertStatus::Active
+                && !summary.is_expired
         };
         let mut rows: Vec<ListRow> = {
             let listing = self.listing.read();
-            listing.oldest_first(None).filter(is_wanted).copied().collect()
+            listing
+                .oldest_first(None)
+                .filter(is_wanted)
+                .copied()
+                .collect()
         };
         rows.sort_by_key(|row| Reverse(row.summary.severity));
         let mut events = Vec::new();
         for row in rows {
-            let (latest, _) = self.views.events(Position(row.latest.0.saturating_sub(1)), 1)?;
+            let (latest, _) = self
+                .views
+                .events(Position(row.latest.0.saturating_sub(1)), 1)?;
             // The subscriber has only seen another alert about this item, so present this one as newly created.
-            events.extend(latest.into_iter().filter(|event| event.record == row.record).map(|event| StoredEvent {
-                position: at,
-                event_type: EventType::AlertCreated,
-                is_notice: true,
-                earlier: [None; 2],
-                ..event
-            }));
+            events.extend(
+                latest
+                    .into_iter()
+                    .filter(|event| event.record == row.record)
+                    .map(|event| StoredEvent {
+                        position: at,
+                        event_type: EventType::AlertCreated,
+                        is_notice: true,
+                        earlier: [None; 2],
+                        ..event
+                    }),
+            );
         }
         Ok(events)
     }
@@ -226,7 +265,9 @@ impl EventSource for NodeEvents {
         limit: usize,
         is_wanted: &dyn Fn(Position, &Summary) -> bool,
     ) -> Result<Vec<StoredEvent>, ReadError> {
-        let fits = |ListRow { created, summary, .. }: &&ListRow| {
+        let fits = |ListRow {
+                        created, summary, ..
+                    }: &&ListRow| {
             summary.class == Some(Class::Flash)
                 && summary.status == AlertStatus::Active
                 && !summary.is_expired
@@ -234,13 +275,25 @@ impl EventSource for NodeEvents {
         };
         let positions: Vec<Position> = {
             let listing = self.listing.read();
-            listing.oldest_first(Some(after)).filter(fits).take(limit).map(|row| row.created).collect()
+            listing
+                .oldest_first(Some(after))
+                .filter(fits)
+                .take(limit)
+                .map(|row| row.created)
+                .collect()
         };
-        positions.into_iter().filter_map(|position| self.event_at(position).transpose()).collect()
+        positions
+            .into_iter()
+            .filter_map(|position| self.event_at(position).transpose())
+            .collect()
     }
 
     fn latest(&self, record: RecordId) -> Result<Option<StoredEvent>, ReadError> {
-        self.views.reader.snapshot()?.id(record)?.map_or(Ok(None), |id| self.event_at(id.latest))
+        self.views
+            .reader
+            .snapshot()?
+            .id(record)?
+            .map_or(Ok(None), |id| self.event_at(id.latest))
     }
 
     fn undelivered_ranges(
@@ -250,7 +303,10 @@ impl EventSource for NodeEvents {
     ) -> Result<Vec<(Position, Position)>, ReadError> {
         let snapshot = self.views.reader.snapshot()?;
         let lineage = vatra_projection::lineage::Lineage::load(&self.views, &snapshot, None);
-        let expand = |part: &CursorPart| CursorPart { heights: lineage.expand(&part.heights), keys: part.keys.clone() };
+        let expand = |part: &CursorPart| CursorPart {
+            heights: lineage.expand(&part.heights),
+            keys: part.keys.clone(),
+        };
         let frontier = Vec::from_iter(frontier.iter().map(expand));
         let mut missed = MissedRanges::default();
         let mut at = Position(0);
@@ -259,11 +315,18 @@ impl EventSource for NodeEvents {
             for row in page.rows.iter().filter(|row| row.position <= to) {
                 let key = row.key.and_then(|id| self.views.origins.keys.get(id));
                 let was_readable = |part: &CursorPart| {
-                    let Some((key, tags)) = key.as_ref().zip(part.keys.as_ref()) else { return true };
-                    key.readers().keys().any(|public| tags.contains(&KeyTag::of(public)))
+                    let Some((key, tags)) = key.as_ref().zip(part.keys.as_ref()) else {
+                        return true;
+                    };
+                    key.readers()
+                        .keys()
+                        .any(|public| tags.contains(&KeyTag::of(public)))
                 };
-                let has_entry =
-                    |part: &&CursorPart| part.heights.get(&row.log).is_some_and(|height| row.seq.0 < *height);
+                let has_entry = |part: &&CursorPart| {
+                    part.heights
+                        .get(&row.log)
+                        .is_some_and(|height| row.seq.0 < *height)
+                };
                 let is_received = frontier.iter().filter(has_entry).any(was_readable);
                 missed.add(row.position, row.received, RowRole::of(row, is_received));
             }
@@ -304,14 +367,22 @@ mod tests {
                 'r' => RowRole::Restoration,
                 'n' => RowRole::Notice,
                 pause => {
-                    at = at.plus(if pause == '+' { 2 * STATEMENT_LAG_MS_MAX } else { 1 });
+                    at = at.plus(if pause == '+' {
+                        2 * STATEMENT_LAG_MS_MAX
+                    } else {
+                        1
+                    });
                     continue;
                 }
             };
             position += 1;
             missed.add(Position(position), at, role);
         }
-        missed.into_ranges().into_iter().map(|(first, last)| (first.0, last.0)).collect()
+        missed
+            .into_ranges()
+            .into_iter()
+            .map(|(first, last)| (first.0, last.0))
+            .collect()
     }
 
     #[test]

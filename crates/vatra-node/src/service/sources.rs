@@ -33,10 +33,16 @@ pub(super) fn source_name(key: &str) -> Option<&str> {
 impl SourceService for NodeService {
     fn sources(&self) -> Vec<SourceStatus> {
         let sources = self.inner.shared.site.read(|state| {
-            let sources = state.subscriptions.iter().filter(|(key, _)| source_name(key).is_some());
+            let sources = state
+                .subscriptions
+                .iter()
+                .filter(|(key, _)| source_name(key).is_some());
             Vec::from_iter(sources.map(|(key, source)| (key.clone(), source.clone())))
         });
-        sources.iter().filter_map(|(key, source)| self.describe_source(key, source).ok()).collect()
+        sources
+            .iter()
+            .filter_map(|(key, source)| self.describe_source(key, source).ok())
+            .collect()
     }
 
     async fn put_source(
@@ -45,26 +51,40 @@ impl SourceService for NodeService {
         name: String,
         request: SourceRequest,
     ) -> Result<SourceStatus, ServiceError> {
-        let SourceRequest { source: mut config, replace } = request;
+        let SourceRequest {
+            source: mut config,
+            replace,
+        } = request;
         // An alert's ID depends on its audience, so a later change to a group must not change the audience.
         self.resolve_audience(caller, &mut config.audience)?;
         let checked = config.clone();
-        tokio::task::spawn_blocking(move || Source::new(checked, None)).await.map_err(|_| shutdown_error())??;
+        tokio::task::spawn_blocking(move || Source::new(checked, None))
+            .await
+            .map_err(|_| shutdown_error())??;
         let authority = self.sink_authority();
-        if authority.current_key().is_none() && (config.audience.is_some() || !authority.is_relay()) {
+        if authority.current_key().is_none() && (config.audience.is_some() || !authority.is_relay())
+        {
             let detail = "this node does not have the member's current sealing key, so it cannot add this source";
             return Err(forbidden(detail).with_remedy(USE_READING_NODE));
         }
-        let (key, connector) = (format!("{KEY_PREFIX}{name}"), Connector::Source(Box::new(config.clone())));
+        let (key, connector) = (
+            format!("{KEY_PREFIX}{name}"),
+            Connector::Source(Box::new(config.clone())),
+        );
         let put = |known: Option<&Subscription>, version| {
             if let Some(known) = known {
                 let inspection = self.inspect_sink(&key, known);
-                let is_same = inspection.opened.as_ref().and_then(|opened| opened.source()) == Some(&config);
+                let is_same = inspection
+                    .opened
+                    .as_ref()
+                    .and_then(|opened| opened.source())
+                    == Some(&config);
                 match (replace, is_same) {
                     (true, _) => self.check_may_change(&key, known)?,
                     (false, true) => return Ok(Update::Keep),
                     (false, false) => {
-                        let detail = format!("source {name} already exists with different settings");
+                        let detail =
+                            format!("source {name} already exists with different settings");
                         return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
                             .with_remedy("choose another name, or pass --replace"));
                     }
@@ -85,15 +105,22 @@ impl SourceService for NodeService {
     }
 
     /// Starts a new generation. Whichever node is selected for it polls at once, and a poll in progress is cancelled.
-    async fn run_source(&self, name: String, approver: Option<&Caller>) -> Result<SourceStatus, ServiceError> {
+    async fn run_source(
+        &self,
+        name: String,
+        approver: Option<&Caller>,
+    ) -> Result<SourceStatus, ServiceError> {
         let key = format!("{KEY_PREFIX}{name}");
         let restart = |known: Option<&Subscription>, version| {
             let known = known.ok_or_else(|| not_found_error(&name))?;
             let inspection = self.inspect_sink(&key, known);
             if let Some(reason) = inspection.hold.as_ref().or(known.paused.as_ref()) {
-                if let Some((caller, config)) =
-                    approver.zip(inspection.opened.as_ref().and_then(|opened| opened.source()))
-                {
+                if let Some((caller, config)) = approver.zip(
+                    inspection
+                        .opened
+                        .as_ref()
+                        .and_then(|opened| opened.source()),
+                ) {
                     self.check_may_change(&key, known)?;
                     self.resolve_audience(caller, &mut config.audience.clone())?;
                     let mut new = Subscription {
@@ -101,8 +128,18 @@ impl SourceService for NodeService {
                         is_unconfirmed: false,
                         ..successor(Some(known), version, &known.place)
                     };
-                    self.create_sink(caller, &key, &mut new, Vec::new(), &Connector::Source(Box::new(config.clone())))?;
-                    let event = AuditEvent::done(caller.actor(), "approveSource", audit_subjects(&name, config));
+                    self.create_sink(
+                        caller,
+                        &key,
+                        &mut new,
+                        Vec::new(),
+                        &Connector::Source(Box::new(config.clone())),
+                    )?;
+                    let event = AuditEvent::done(
+                        caller.actor(),
+                        "approveSource",
+                        audit_subjects(&name, config),
+                    );
                     self.inner.shared.audit.record(event);
                     return Ok(Update::Put(Box::new(new)));
                 }
@@ -110,12 +147,20 @@ impl SourceService for NodeService {
                     ServiceErrorKind::Conflict,
                     format!("source {name} is paused: {reason}"),
                 )
-                .with_remedy("approve it with `vatra source run --approve`, or add it again with --replace"));
+                .with_remedy(
+                    "approve it with `vatra source run --approve`, or add it again with --replace",
+                ));
             }
-            let Some(opened) = inspection.opened.as_ref().filter(|opened| opened.is_trusted) else {
+            let Some(opened) = inspection
+                .opened
+                .as_ref()
+                .filter(|opened| opened.is_trusted)
+            else {
                 let reason = inspection.obstacle.as_deref().unwrap_or_default();
-                return Err(forbidden(format!("this node cannot run source {name}: {reason}"))
-                    .with_remedy("send the request to the node that polls the source"));
+                return Err(
+                    forbidden(format!("this node cannot run source {name}: {reason}"))
+                        .with_remedy("send the request to the node that polls the source"),
+                );
             };
             let mut new = successor(Some(known), version, &known.place);
             self.sink_authority().authenticate(&key, &mut new, opened);
@@ -128,7 +173,8 @@ impl SourceService for NodeService {
     async fn remove_source(&self, name: String) -> Result<SourceStatus, ServiceError> {
         let key = format!("{KEY_PREFIX}{name}");
         let remove = |known: Option<&Subscription>, _| {
-            self.check_may_change(&key, known.ok_or_else(|| not_found_error(&name))?).map(|()| Update::Remove)
+            self.check_may_change(&key, known.ok_or_else(|| not_found_error(&name))?)
+                .map(|()| Update::Remove)
         };
         let source = self.update(&key, remove).await?;
         self.describe_source(&key, &source)
@@ -136,22 +182,45 @@ impl SourceService for NodeService {
 }
 
 impl NodeService {
-    fn describe_source(&self, key: &str, source: &Subscription) -> Result<SourceStatus, ServiceError> {
-        let (name, inspection) = (source_name(key).unwrap_or(key), self.inspect_sink(key, source));
-        let summary = inspection.settings.sink.clone().ok_or_else(|| not_found_error(name))?;
-        let ConnectorKind::Source(kind) = summary.kind else { return Err(not_found_error(name)) };
-        let config = inspection.opened.as_ref().and_then(|opened| opened.source());
+    fn describe_source(
+        &self,
+        key: &str,
+        source: &Subscription,
+    ) -> Result<SourceStatus, ServiceError> {
+        let (name, inspection) = (
+            source_name(key).unwrap_or(key),
+            self.inspect_sink(key, source),
+        );
+        let summary = inspection
+            .settings
+            .sink
+            .clone()
+            .ok_or_else(|| not_found_error(name))?;
+        let ConnectorKind::Source(kind) = summary.kind else {
+            return Err(not_found_error(name));
+        };
+        let config = inspection
+            .opened
+            .as_ref()
+            .and_then(|opened| opened.source());
         let deliverer = self.inner.shared.site.deliverer(key);
         // After a key rotation, the creator has a version with its new key before the other nodes do.
-        let paused = inspection.hold.clone().filter(|_| deliverer != Deliverer::Outdated).or(source.paused.clone());
+        let paused = inspection
+            .hold
+            .clone()
+            .filter(|_| deliverer != Deliverer::Outdated)
+            .or(source.paused.clone());
         let (polled_by, obstacle) = match deliverer {
             _ if paused.is_some() => (None, None),
             Deliverer::Me => (Some(self.inner.name.clone()), None),
-            Deliverer::Sibling(node) => (self.trust().node(&node).map(|node| node.node.clone()), None),
-            Deliverer::NoCandidate => (None, inspection.obstacle.clone()),
-            Deliverer::Unconfirmed => {
-                (None, Some("polling waits until the restored node has rejoined its site".to_owned()))
+            Deliverer::Sibling(node) => {
+                (self.trust().node(&node).map(|node| node.node.clone()), None)
             }
+            Deliverer::NoCandidate => (None, inspection.obstacle.clone()),
+            Deliverer::Unconfirmed => (
+                None,
+                Some("polling waits until the restored node has rejoined its site".to_owned()),
+            ),
             Deliverer::Outdated | Deliverer::Undecided => (None, None),
         };
         let mut report = Report::of(source);
@@ -163,13 +232,20 @@ impl NodeService {
             tlp: summary.tlp,
             audience: config.and_then(|config| config.audience.clone()),
             review: config.map(|config| config.review),
-            created_by: SinkCreator { node: inspection.creator.clone(), token: summary.token },
+            created_by: SinkCreator {
+                node: inspection.creator.clone(),
+                token: summary.token,
+            },
             polled_by,
             paused,
             pending: report.generation != source.version.generation,
             stalled: obstacle.is_some(),
             failing: obstacle
-                .map(|reason| Failure { since: inspection.at, reason, withdrawal: None })
+                .map(|reason| Failure {
+                    since: inspection.at,
+                    reason,
+                    withdrawal: None,
+                })
                 .or(report.failing),
             last_success: report.last_success,
             next_poll: report.next_poll,
@@ -181,21 +257,31 @@ impl NodeService {
 
 /// Returns the name, origin and policy of a source, for the audit log.
 fn audit_subjects(name: &str, config: &SourceConfig) -> Vec<String> {
-    let label = |option: &str, tlp: Option<Tlp>| tlp.map(|tlp| format!("{option}={}", tlp.as_str()));
+    let label =
+        |option: &str, tlp: Option<Tlp>| tlp.map(|tlp| format!("{option}={}", tlp.as_str()));
     let subjects = [
         Some(name.to_owned()),
         Some(format!("from={}", config.origin())),
         label("tlp", Some(config.tlp)),
         label("unlabelled", config.unlabelled_tlp),
         label("relabel", config.relabel_tlp),
-        config.audience.as_ref().map(|members| format!("to={}", members.join(","))),
+        config
+            .audience
+            .as_ref()
+            .map(|members| format!("to={}", members.join(","))),
         config.review.then(|| "review".to_owned()),
     ];
-    let accepted = config.accepted_markings.iter().map(|marking| format!("accept={marking}"));
+    let accepted = config
+        .accepted_markings
+        .iter()
+        .map(|marking| format!("accept={marking}"));
     subjects.into_iter().flatten().chain(accepted).collect()
 }
 
 fn not_found_error(name: &str) -> ServiceError {
-    ServiceError::new(ServiceErrorKind::NotFound, format!("this site has no source named {name}"))
-        .with_remedy("run `vatra source list` to see the existing sources")
+    ServiceError::new(
+        ServiceErrorKind::NotFound,
+        format!("this site has no source named {name}"),
+    )
+    .with_remedy("run `vatra source list` to see the existing sources")
 }

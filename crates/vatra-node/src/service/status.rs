@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use vatra_api_types::{
-    CutStatus, FrontierStatus, IncarnationStatus, LinkState, LinkStatus, LinkTransport, ReplicationLag, ServiceError,
-    Status, StoreState, StoreStatus,
+    CutStatus, FrontierStatus, IncarnationStatus, LinkState, LinkStatus, LinkTransport,
+    ReplicationLag, ServiceError, Status, StoreState, StoreStatus,
 };
 use vatra_model::view::Digest;
 use vatra_model::{MemberCode, NodeKey, WallMs};
@@ -25,7 +25,10 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl NodeService {
     pub(super) async fn replica_status(&self) -> Result<(ReplicaStatus, Health), ServiceError> {
-        let response = self.inner.shared.query(|core, now| (core.replica().status(now), core.health()));
+        let response = self
+            .inner
+            .shared
+            .query(|core, now| (core.replica().status(now), core.health()));
         let mut response = response.ok_or_else(shutdown_error)?;
         loop {
             match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut response).await {
@@ -40,10 +43,15 @@ impl NodeService {
         let (replica, health) = self.replica_status().await?;
         let shared = &self.inner.shared;
         let state = *shared.state.borrow();
-        let behind = replica.behind.iter().map(|(member, lag)| (*member, behind(lag)));
+        let behind = replica
+            .behind
+            .iter()
+            .map(|(member, lag)| (*member, behind(lag)));
         let members = self.members(&replica);
         let own_logs = own_logs(&replica);
-        let incarnations = self.read(move |inner| Incarnations::read(&inner.shared.views, &own_logs)).await;
+        let incarnations = self
+            .read(move |inner| Incarnations::read(&inner.shared.views, &own_logs))
+            .await;
         let incarnations = incarnations.unwrap_or_else(|error| {
             tracing::error!(?error, "failed to read incarnations");
             Incarnations::default()
@@ -67,14 +75,23 @@ impl NodeService {
             links: self.links(&replica),
             behind: behind.collect(),
             members,
-            incarnations: local_incarnations.into_iter().map(incarnation_status).collect(),
+            incarnations: local_incarnations
+                .into_iter()
+                .map(incarnation_status)
+                .collect(),
             forks: self.forks(&replica),
             quarantined: shared.quarantine.by_member().values().sum(),
             quarantine: self.quarantine(),
             charter_epoch: replica.charter_epoch,
             charter_hash: hex::encode(replica.charter_hash),
             store: self.store_status(&health),
-            cuts: self.inner.drills.active().into_iter().map(cut_status).collect(),
+            cuts: self
+                .inner
+                .drills
+                .active()
+                .into_iter()
+                .map(cut_status)
+                .collect(),
             state: diagnosis.state,
             healthy: diagnosis.healthy,
             issues: diagnosis.issues(),
@@ -89,7 +106,11 @@ impl NodeService {
     pub(super) fn store_status(&self, health: &Health) -> StoreStatus {
         let reader = &self.inner.shared.views.reader;
         StoreStatus {
-            state: if matches!(health, Health::Writable) { StoreState::Ok } else { StoreState::ReadOnly },
+            state: if matches!(health, Health::Writable) {
+                StoreState::Ok
+            } else {
+                StoreState::ReadOnly
+            },
             engine: reader.engine().to_string(),
             format: FORMAT_VERSION,
             reason: match health {
@@ -103,10 +124,19 @@ impl NodeService {
     /// Returns the status of all established links and of the links to configured peers that are down.
     pub(super) fn links(&self, replica: &ReplicaStatus) -> Vec<LinkStatus> {
         let trust = self.inner.shared.trust.read().clone();
-        let live: BTreeMap<NodeKey, LinkInfo> =
-            self.inner.mesh.links().into_iter().map(|link| (link.node, link)).collect();
-        let greeted: BTreeSet<NodeKey> =
-            replica.links.iter().filter(|link| link.greeted).map(|link| link.node).collect();
+        let live: BTreeMap<NodeKey, LinkInfo> = self
+            .inner
+            .mesh
+            .links()
+            .into_iter()
+            .map(|link| (link.node, link))
+            .collect();
+        let greeted: BTreeSet<NodeKey> = replica
+            .links
+            .iter()
+            .filter(|link| link.greeted)
+            .map(|link| link.node)
+            .collect();
         let mut nodes: BTreeSet<NodeKey> = self.wanted_peers().into_iter().collect();
         nodes.extend(live.keys());
         let status = |node: NodeKey| {
@@ -119,7 +149,11 @@ impl NodeService {
                 node,
                 name: Some(certificate.node.clone()),
                 member: certificate.member,
-                state: if up.is_some() { LinkState::Up } else { LinkState::Down },
+                state: if up.is_some() {
+                    LinkState::Up
+                } else {
+                    LinkState::Down
+                },
                 since: match up {
                     Some(link) => Some(wall_of(link)),
                     None => disconnect.as_ref().map(|disconnect| disconnect.at),
@@ -134,7 +168,11 @@ impl NodeService {
                 route_failure: up.and_then(|link| link.route_failure.clone()),
                 bytes_in: link.map_or(0, |link| traffic(link).0),
                 bytes_out: link.map_or(0, |link| traffic(link).1),
-                reason: if up.is_some() { None } else { self.link_down_reason(node, disconnect) },
+                reason: if up.is_some() {
+                    None
+                } else {
+                    self.link_down_reason(node, disconnect)
+                },
             })
         };
         nodes.into_iter().filter_map(status).collect()
@@ -145,7 +183,8 @@ impl NodeService {
         let config = self.inner.config.borrow().clone();
         let mut peers: Vec<NodeKey> = config.peer_keys().collect();
         if config.mesh.peers == PeerSource::Charter {
-            let wanted = peer_policy::desired_peers(&self.trust(), self.inner.mesh.node()).into_iter();
+            let wanted =
+                peer_policy::desired_peers(&self.trust(), self.inner.mesh.node()).into_iter();
             peers.extend(wanted.filter(|key| !config.peer_keys().any(|listed| listed == *key)));
         }
         peers
@@ -153,13 +192,27 @@ impl NodeService {
 
     /// Returns the reason why there is no link to `node`: its rejection of this node, the last dial error, or the
     /// reason why the last link closed.
-    pub(super) fn link_down_reason(&self, node: NodeKey, disconnect: Option<Disconnect>) -> Option<String> {
-        let rejection = self.inner.shared.links.rejected_by(&node).map(|rejection| rejection.reason);
-        rejection.or_else(|| self.inner.mesh.failed_dial(node)).or(disconnect.map(|disconnect| disconnect.reason))
+    pub(super) fn link_down_reason(
+        &self,
+        node: NodeKey,
+        disconnect: Option<Disconnect>,
+    ) -> Option<String> {
+        let rejection = self
+            .inner
+            .shared
+            .links
+            .rejected_by(&node)
+            .map(|rejection| rejection.reason);
+        rejection
+            .or_else(|| self.inner.mesh.failed_dial(node))
+            .or(disconnect.map(|disconnect| disconnect.reason))
     }
 
     /// Returns the time at which any node of `member` was last seen.
-    pub(super) async fn query_last_seen(&self, member: MemberCode) -> Result<Option<WallMs>, ServiceError> {
+    pub(super) async fn query_last_seen(
+        &self,
+        member: MemberCode,
+    ) -> Result<Option<WallMs>, ServiceError> {
         let (replica, _) = self.replica_status().await?;
         Ok(self.last_seen(&replica, member))
     }
@@ -168,8 +221,14 @@ impl NodeService {
         if member == replica.member {
             return Some(crate::runtime::clock::wall());
         }
-        let nodes = replica.nodes.iter().filter(|node| node.member == Some(member));
-        nodes.filter_map(|node| node.last_seen).max().map(|at| self.inner.clock.wall_of(at))
+        let nodes = replica
+            .nodes
+            .iter()
+            .filter(|node| node.member == Some(member));
+        nodes
+            .filter_map(|node| node.last_seen)
+            .max()
+            .map(|at| self.inner.clock.wall_of(at))
     }
 }
 
@@ -181,8 +240,14 @@ pub(super) fn behind(lag: &MemberLag) -> ReplicationLag {
     }
 }
 
-fn incarnation_status(incarnation: vatra_projection::incarnations::IncarnationInfo) -> IncarnationStatus {
-    IncarnationStatus { incarnation: incarnation.number, opened: incarnation.opened, reason: incarnation.reason }
+fn incarnation_status(
+    incarnation: vatra_projection::incarnations::IncarnationInfo,
+) -> IncarnationStatus {
+    IncarnationStatus {
+        incarnation: incarnation.number,
+        opened: incarnation.opened,
+        reason: incarnation.reason,
+    }
 }
 
 pub(super) fn cut_status(drill: crate::runtime::drill::Drill) -> CutStatus {
@@ -206,5 +271,7 @@ pub(super) fn wall_ms(at: SystemTime) -> WallMs {
 
 /// Returns the bytes received and sent on a link.
 fn traffic(link: &LinkInfo) -> (u64, u64) {
-    link.lanes.iter().fold((0, 0), |(received, sent), lane| (received + lane.received_bytes, sent + lane.sent_bytes))
+    link.lanes.iter().fold((0, 0), |(received, sent), lane| {
+        (received + lane.received_bytes, sent + lane.sent_bytes)
+    })
 }

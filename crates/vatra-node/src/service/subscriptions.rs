@@ -7,7 +7,9 @@ use vatra_api::{AuditEvent, Caller, OpenedSubscription, SubscriptionAction, Subs
 use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
 use vatra_model::{Position, WallMs};
 use vatra_sinks::Report;
-use vatra_site::{Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version};
+use vatra_site::{
+    Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version,
+};
 use vatra_stream::{Cursor, KeyTag, Start};
 
 use super::site::outcome_error;
@@ -33,16 +35,33 @@ pub(super) fn report(subscription: &Subscription) -> Report {
 }
 
 /// Returns `known`, or a subscription that starts at `place`, as the basis of a new `version`.
-pub(super) fn successor(known: Option<&Subscription>, version: Version, place: &StreamPosition) -> Subscription {
-    let new = || Subscription { place: place.clone(), ..Subscription::default() };
-    Subscription { version, acknowledgements: 0, ..known.cloned().unwrap_or_else(new) }
+pub(super) fn successor(
+    known: Option<&Subscription>,
+    version: Version,
+    place: &StreamPosition,
+) -> Subscription {
+    let new = || Subscription {
+        place: place.clone(),
+        ..Subscription::default()
+    };
+    Subscription {
+        version,
+        acknowledgements: 0,
+        ..known.cloned().unwrap_or_else(new)
+    }
 }
 
 impl SubscriptionService for NodeService {
     fn subscriptions(&self) -> Vec<NamedSubscription> {
-        let all = self.inner.shared.site.read(|state| state.subscriptions.clone());
+        let all = self
+            .inner
+            .shared
+            .site
+            .read(|state| state.subscriptions.clone());
         let subscriptions = all.iter().filter(|(name, _)| source_name(name).is_none());
-        subscriptions.map(|(name, subscription)| self.describe(name, subscription)).collect()
+        subscriptions
+            .map(|(name, subscription)| self.describe(name, subscription))
+            .collect()
     }
 
     async fn put_subscription(
@@ -51,12 +70,22 @@ impl SubscriptionService for NodeService {
         name: String,
         request: SubscriptionRequest,
     ) -> Result<NamedSubscription, ServiceError> {
-        let is_unknown =
-            |token: &&String| self.inner.config.borrow().api.tokens.iter().all(|configured| configured.name != **token);
+        let is_unknown = |token: &&String| {
+            self.inner
+                .config
+                .borrow()
+                .api
+                .tokens
+                .iter()
+                .all(|configured| configured.name != **token)
+        };
         if request.token.as_ref().filter(is_unknown).is_some() {
-            return Err(ServiceError::new(ServiceErrorKind::Invalid, "token does not name an API token on this node")
-                .with_field("token")
-                .with_remedy("run `vatra token list` to see the available tokens"));
+            return Err(ServiceError::new(
+                ServiceErrorKind::Invalid,
+                "token does not name an API token on this node",
+            )
+            .with_field("token")
+            .with_remedy("run `vatra token list` to see the available tokens"));
         }
         if let Some(config) = &request.sink {
             self.check_new_sink(config)?;
@@ -72,23 +101,43 @@ impl SubscriptionService for NodeService {
                     };
                 }
                 self.check_may_change(&name, known)?;
-                if Settings::of(known).sink.is_some_and(|sink| sink.tlp > caller.clearance()) {
-                    let detail = format!("sink {name} receives a label above the token's clearance");
+                if Settings::of(known)
+                    .sink
+                    .is_some_and(|sink| sink.tlp > caller.clearance())
+                {
+                    let detail =
+                        format!("sink {name} receives a label above the token's clearance");
                     return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
                         .with_field("name")
                         .with_remedy("use a token that is cleared for the sink's label"));
                 }
             }
-            let mut new = Subscription { client: None, is_unconfirmed: false, ..successor(known, version, &place) };
-            if known.is_some_and(|known| known.is_sink() && self.inspect_sink(&name, known).hold.is_some()) {
+            let mut new = Subscription {
+                client: None,
+                is_unconfirmed: false,
+                ..successor(known, version, &place)
+            };
+            if known.is_some_and(|known| {
+                known.is_sink() && self.inspect_sink(&name, known).hold.is_some()
+            }) {
                 new.paused = None;
             }
             match &request.sink {
-                Some(config) => self.create_sink(caller, &name, &mut new, request.filter.clone(), &config.into())?,
+                Some(config) => self.create_sink(
+                    caller,
+                    &name,
+                    &mut new,
+                    request.filter.clone(),
+                    &config.into(),
+                )?,
                 None => {
-                    let settings =
-                        Settings { filter: request.filter.clone(), token: request.token.clone(), sink: None };
-                    (new.settings, new.secret, new.tag) = (settings.encode(), Vec::new(), Vec::new());
+                    let settings = Settings {
+                        filter: request.filter.clone(),
+                        token: request.token.clone(),
+                        sink: None,
+                    };
+                    (new.settings, new.secret, new.tag) =
+                        (settings.encode(), Vec::new(), Vec::new());
                 }
             }
             Ok(Update::Put(Box::new(new)))
@@ -117,10 +166,16 @@ impl SubscriptionService for NodeService {
                 return Err(if is_synced {
                     not_found
                 } else {
-                    ServiceError::new(ServiceErrorKind::Unavailable, "this node has not synchronised with its site yet")
+                    ServiceError::new(
+                        ServiceErrorKind::Unavailable,
+                        "this node has not synchronised with its site yet",
+                    )
                 });
             }
-            Err(_) => self.subscribe_client(caller, &name, start != Start::Now).await?,
+            Err(_) => {
+                self.subscribe_client(caller, &name, start != Start::Now)
+                    .await?
+            }
         };
         check_owner(caller, &subscription)?;
         if let Some(reason) = &subscription.paused {
@@ -131,7 +186,8 @@ impl SubscriptionService for NodeService {
             .with_remedy(format!("run `vatra subscription resume {name}`")));
         }
         let generation = subscription.version.generation;
-        self.opened().retain(|name, _| site.read(|state| state.subscriptions.contains_key(name)));
+        self.opened()
+            .retain(|name, _| site.read(|state| state.subscriptions.contains_key(name)));
         self.opened().insert(name.clone(), generation);
         let incomplete = self.sink_authority().current_key().is_none().then(|| {
             format!(
@@ -143,9 +199,16 @@ impl SubscriptionService for NodeService {
         let start = self.start_at(&subscription.place);
         let changed = Box::pin(async move {
             let mut changes = site.subscription_changes();
-            while site.read(|state| state.version(&name).generation) == generation && changes.changed().await.is_ok() {}
+            while site.read(|state| state.version(&name).generation) == generation
+                && changes.changed().await.is_ok()
+            {}
         });
-        Ok(OpenedSubscription { start, filter: Settings::of(&subscription).filter, changed, incomplete })
+        Ok(OpenedSubscription {
+            start,
+            filter: Settings::of(&subscription).filter,
+            changed,
+            incomplete,
+        })
     }
 
     async fn control_subscription(
@@ -174,7 +237,11 @@ impl SubscriptionService for NodeService {
                 SubscriptionAction::Discard { withdrawals } => {
                     let mut dead_letters = report(known).dead_letters;
                     dead_letters.retain(|_, failure| failure.withdrawal.is_some() && !withdrawals);
-                    new.report = serde_json::json!(Report { failing: None, dead_letters }).to_string();
+                    new.report = serde_json::json!(Report {
+                        failing: None,
+                        dead_letters
+                    })
+                    .to_string();
                 }
             }
             if known.is_sink() {
@@ -193,14 +260,24 @@ impl NodeService {
     }
 
     pub(super) fn find_subscription(&self, name: &str) -> Result<Subscription, ServiceError> {
-        self.inner.shared.site.read(|state| state.subscriptions.get(name).cloned()).ok_or_else(|| not_found_error(name))
+        self.inner
+            .shared
+            .site
+            .read(|state| state.subscriptions.get(name).cloned())
+            .ok_or_else(|| not_found_error(name))
     }
 
     fn describe(&self, name: &str, subscription: &Subscription) -> NamedSubscription {
         let Settings { filter, token, .. } = Settings::of(subscription);
-        let StreamPosition { cursor, portable, at } = subscription.place.clone();
+        let StreamPosition {
+            cursor,
+            portable,
+            at,
+        } = subscription.place.clone();
         let (sink, hold) = self.describe_sink(name, subscription).unzip();
-        let here = self.local_cursor(&subscription.place).filter(|_| sink.as_ref().is_none_or(|sink| !sink.audit));
+        let here = self
+            .local_cursor(&subscription.place)
+            .filter(|_| sink.as_ref().is_none_or(|sink| !sink.audit));
         NamedSubscription {
             name: name.to_owned(),
             filter,
@@ -214,31 +291,63 @@ impl NodeService {
             cursor,
             portable_cursor: portable,
             at,
-            behind: here.map(|here| self.inner.shared.durable.borrow().0.saturating_sub(here.position.0)),
+            behind: here.map(|here| {
+                self.inner
+                    .shared
+                    .durable
+                    .borrow()
+                    .0
+                    .saturating_sub(here.position.0)
+            }),
         }
     }
 
     /// Returns whether `known` has exactly the settings in `request`.
-    fn has_settings(&self, name: &str, known: &Subscription, request: &SubscriptionRequest) -> bool {
-        let (settings, inspection) = (Settings::of(known), known.is_sink().then(|| self.inspect_sink(name, known)));
-        let config = inspection.as_ref().and_then(|inspection| inspection.opened.as_ref()?.config());
-        (&settings.filter, &settings.token, config) == (&request.filter, &request.token, request.sink.as_ref())
+    fn has_settings(
+        &self,
+        name: &str,
+        known: &Subscription,
+        request: &SubscriptionRequest,
+    ) -> bool {
+        let (settings, inspection) = (
+            Settings::of(known),
+            known.is_sink().then(|| self.inspect_sink(name, known)),
+        );
+        let config = inspection
+            .as_ref()
+            .and_then(|inspection| inspection.opened.as_ref()?.config());
+        (&settings.filter, &settings.token, config)
+            == (&request.filter, &request.token, request.sink.as_ref())
     }
 
     fn local_cursor(&self, progress: &StreamPosition) -> Option<Cursor> {
-        progress.cursor.parse::<Cursor>().ok().filter(|cursor| cursor.store == self.inner.store_id)
+        progress
+            .cursor
+            .parse::<Cursor>()
+            .ok()
+            .filter(|cursor| cursor.store == self.inner.store_id)
     }
 
     /// Returns the point at which a subscription resumes on this node. If its cursor is unusable, the stream reports
     /// the loss and starts again.
     pub(super) fn start_at(&self, progress: &StreamPosition) -> Start {
-        let portable = progress.portable.as_ref().filter(|_| self.local_cursor(progress).is_none());
-        portable.unwrap_or(&progress.cursor).parse().map_or_else(Start::InvalidCursor, Start::After)
+        let portable = progress
+            .portable
+            .as_ref()
+            .filter(|_| self.local_cursor(progress).is_none());
+        portable
+            .unwrap_or(&progress.cursor)
+            .parse()
+            .map_or_else(Start::InvalidCursor, Start::After)
     }
 
     fn progress_at(&self, point: &StreamPoint) -> StreamPosition {
         StreamPosition {
-            cursor: Cursor { store: self.inner.store_id, position: point.position }.to_string(),
+            cursor: Cursor {
+                store: self.inner.store_id,
+                position: point.position,
+            }
+            .to_string(),
             portable: point.portable(),
             at: wall(),
         }
@@ -246,25 +355,41 @@ impl NodeService {
 
     /// Returns the current end of the stream and the log heights that it covers.
     async fn current_point(&self) -> Result<StreamPoint, ServiceError> {
-        let response = self.inner.shared.query(|core, _| core.stream_point()).ok_or_else(shutdown_error)?;
-        response.await.map_err(|_| shutdown_error())?.map_err(|error| store_read_error(&error.into()))
+        let response = self
+            .inner
+            .shared
+            .query(|core, _| core.stream_point())
+            .ok_or_else(shutdown_error)?;
+        response
+            .await
+            .map_err(|_| shutdown_error())?
+            .map_err(|error| store_read_error(&error.into()))
     }
 
     /// Returns the stream point just before `since`, or the start of the stream if `since` is `None`.
     async fn point_before(&self, since: Option<WallMs>) -> Result<StreamPoint, ServiceError> {
-        let Some(since) = since else { return Ok(StreamPoint::default()) };
+        let Some(since) = since else {
+            return Ok(StreamPoint::default());
+        };
         let now = self.current_point().await?;
         self.read(move |inner| {
             let (snapshot, mut point) = (inner.shared.views.reader.snapshot()?, now.clone());
             loop {
-                let rows =
-                    snapshot.stream_before(Some(Position(point.position.0 + 1)), vatra_store::PAGE_ROWS_MAX)?.rows;
+                let rows = snapshot
+                    .stream_before(
+                        Some(Position(point.position.0 + 1)),
+                        vatra_store::PAGE_ROWS_MAX,
+                    )?
+                    .rows;
                 if rows.first().is_none_or(|row| row.received < since) {
                     return Ok(point);
                 }
                 for row in rows.iter().take_while(|row| row.received >= since) {
                     point.position = Position(row.position.0 - 1);
-                    point.heights.entry(row.log).and_modify(|height| *height = row.seq.0.min(*height));
+                    point
+                        .heights
+                        .entry(row.log)
+                        .and_modify(|height| *height = row.seq.0.min(*height));
                 }
             }
         })
@@ -273,9 +398,18 @@ impl NodeService {
 
     /// Returns the position at which a new subscription starts.
     async fn initial_place(&self, from_start: bool) -> Result<StreamPosition, ServiceError> {
-        let mut point = if from_start { StreamPoint::default() } else { self.current_point().await? };
+        let mut point = if from_start {
+            StreamPoint::default()
+        } else {
+            self.current_point().await?
+        };
         // Cover the keys that this node lacks too, so that another node does not deliver their old events.
-        point.keys.extend(self.trust().charter().sealing_keys(self.inner.member).map(|key| KeyTag::of(&key)));
+        point.keys.extend(
+            self.trust()
+                .charter()
+                .sealing_keys(self.inner.member)
+                .map(|key| KeyTag::of(&key)),
+        );
         Ok(self.progress_at(&point))
     }
 
@@ -286,12 +420,26 @@ impl NodeService {
         name: &str,
         from_start: bool,
     ) -> Result<Subscription, ServiceError> {
-        let (place, client) = (self.initial_place(from_start).await?, Some(caller.name().to_owned()));
-        let settings = Settings { token: client.clone(), ..Settings::default() }.encode();
+        let (place, client) = (
+            self.initial_place(from_start).await?,
+            Some(caller.name().to_owned()),
+        );
+        let settings = Settings {
+            token: client.clone(),
+            ..Settings::default()
+        }
+        .encode();
         let subscribe = |known: Option<&Subscription>, version| {
-            let new =
-                Subscription { settings: settings.clone(), client: client.clone(), ..successor(None, version, &place) };
-            Ok(if known.is_some() { Update::Keep } else { Update::Put(Box::new(new)) })
+            let new = Subscription {
+                settings: settings.clone(),
+                client: client.clone(),
+                ..successor(None, version, &place)
+            };
+            Ok(if known.is_some() {
+                Update::Keep
+            } else {
+                Update::Put(Box::new(new))
+            })
         };
         let subscription = self.update(name, subscribe).await?;
         if subscription.client == client {
@@ -311,25 +459,47 @@ impl NodeService {
         name: &str,
         change: impl Fn(Option<&Subscription>, Version) -> Result<Update, ServiceError>,
     ) -> Result<Subscription, ServiceError> {
-        self.propose(Command::Read { name: name.to_owned() }).await?;
+        self.propose(Command::Read {
+            name: name.to_owned(),
+        })
+        .await?;
         for _ in 0..ATTEMPTS_MAX {
             let site = &self.inner.shared.site;
-            let (known, based_on) = site.read(|state| (state.subscriptions.get(name).cloned(), state.generation(name)));
+            let (known, based_on) = site.read(|state| {
+                (
+                    state.subscriptions.get(name).cloned(),
+                    state.generation(name),
+                )
+            });
             let version = Version::after(based_on, wall());
             let (command, result) = match change(known.as_ref(), version)? {
                 Update::Keep => return known.ok_or_else(|| not_found_error(name)),
-                Update::Remove => {
-                    (Command::Remove { name: name.to_owned(), based_on, generation: version.generation }, known)
-                }
+                Update::Remove => (
+                    Command::Remove {
+                        name: name.to_owned(),
+                        based_on,
+                        generation: version.generation,
+                    },
+                    known,
+                ),
                 Update::Put(new) => {
                     check_size(name, &new)?;
-                    (Command::Put { name: name.to_owned(), based_on, new: new.clone() }, Some(*new))
+                    (
+                        Command::Put {
+                            name: name.to_owned(),
+                            based_on,
+                            new: new.clone(),
+                        },
+                        Some(*new),
+                    )
                 }
             };
             match self.propose(command).await? {
                 Outcome::Done => return result.ok_or_else(|| not_found_error(name)),
                 Outcome::Stale => {}
-                Outcome::Full { limit } if limit < SUBSCRIPTIONS_MAX => return Err(quota_error(limit)),
+                Outcome::Full { limit } if limit < SUBSCRIPTIONS_MAX => {
+                    return Err(quota_error(limit));
+                }
                 other => return Err(outcome_error(&other, "subscriptions")),
             }
         }
@@ -340,15 +510,25 @@ impl NodeService {
         .with_remedy("retry the request"))
     }
 
-    async fn acknowledge(&self, caller: &Caller, name: &str, cursor: Cursor) -> Result<Subscription, ServiceError> {
+    async fn acknowledge(
+        &self,
+        caller: &Caller,
+        name: &str,
+        cursor: Cursor,
+    ) -> Result<Subscription, ServiceError> {
         let subscription = self.find_subscription(name)?;
         check_owner(caller, &subscription)?;
         // Never move the cursor backwards, even with two consumers under one name or a delayed acknowledgement.
         if self.local_cursor(&subscription.place) >= Some(cursor) {
             return Ok(subscription);
         }
-        let generation = self.opened().get(name).copied().unwrap_or(subscription.version.generation);
-        self.save_progress(name, generation, cursor.position, String::new()).await?;
+        let generation = self
+            .opened()
+            .get(name)
+            .copied()
+            .unwrap_or(subscription.version.generation);
+        self.save_progress(name, generation, cursor.position, String::new())
+            .await?;
         self.find_subscription(name)
     }
 
@@ -363,11 +543,23 @@ impl NodeService {
         let mut point = self.current_point().await?;
         point.carry_over(self.find_subscription(name)?.place.portable.as_deref());
         let place = StreamPosition {
-            cursor: Cursor { store: self.inner.store_id, position }.to_string(),
+            cursor: Cursor {
+                store: self.inner.store_id,
+                position,
+            }
+            .to_string(),
             portable: self.inner.cursors.advance(name, position, point),
             at: wall(),
         };
-        match self.propose(Command::Acknowledge { name: name.to_owned(), generation, place, report }).await? {
+        match self
+            .propose(Command::Acknowledge {
+                name: name.to_owned(),
+                generation,
+                place,
+                report,
+            })
+            .await?
+        {
             Outcome::Done => Ok(()),
             _ => Err(ServiceError::new(
                 ServiceErrorKind::Conflict,
@@ -383,31 +575,48 @@ fn check_size(name: &str, subscription: &Subscription) -> Result<(), ServiceErro
     if bytes <= SETTINGS_BYTES_MAX {
         return Ok(());
     }
-    let field = if subscription.is_sink() { "sink" } else { "filter" };
-    Err(ServiceError::new(ServiceErrorKind::Invalid, format!("the settings are too large: {bytes} bytes"))
-        .with_field(source_name(name).map_or(field, |_| "source"))
-        .with_limit(SETTINGS_BYTES_MAX as u64)
-        .with_remedy("use fewer certificates or filter conditions, or a shorter template"))
+    let field = if subscription.is_sink() {
+        "sink"
+    } else {
+        "filter"
+    };
+    Err(ServiceError::new(
+        ServiceErrorKind::Invalid,
+        format!("the settings are too large: {bytes} bytes"),
+    )
+    .with_field(source_name(name).map_or(field, |_| "source"))
+    .with_limit(SETTINGS_BYTES_MAX as u64)
+    .with_remedy("use fewer certificates or filter conditions, or a shorter template"))
 }
 
 fn exists_error(name: &str) -> ServiceError {
-    ServiceError::new(ServiceErrorKind::Conflict, format!("subscription {name} already exists with different settings"))
-        .with_remedy("choose another name, or pass --replace")
+    ServiceError::new(
+        ServiceErrorKind::Conflict,
+        format!("subscription {name} already exists with different settings"),
+    )
+    .with_remedy("choose another name, or pass --replace")
 }
 
 fn quota_error(limit: usize) -> ServiceError {
-    let whose =
-        if limit == vatra_site::SUBSCRIPTIONS_PER_CLIENT_MAX { "this token has" } else { "this site's clients have" };
-    ServiceError::new(ServiceErrorKind::Conflict, format!("{whose} already created {limit} subscriptions"))
-        .with_field("name")
-        .with_limit(limit as u64)
-        .with_remedy("reuse an existing name, or ask an administrator to run `vatra subscription add`")
+    let whose = if limit == vatra_site::SUBSCRIPTIONS_PER_CLIENT_MAX {
+        "this token has"
+    } else {
+        "this site's clients have"
+    };
+    ServiceError::new(
+        ServiceErrorKind::Conflict,
+        format!("{whose} already created {limit} subscriptions"),
+    )
+    .with_field("name")
+    .with_limit(limit as u64)
+    .with_remedy("reuse an existing name, or ask an administrator to run `vatra subscription add`")
 }
 
 /// Checks that the subscription belongs to the client's token. A client that could move another's cursor could make it
 /// miss alerts.
 fn check_owner(caller: &Caller, subscription: &Subscription) -> Result<(), ServiceError> {
-    if !subscription.is_sink() && Settings::of(subscription).token.as_deref() == Some(caller.name()) {
+    if !subscription.is_sink() && Settings::of(subscription).token.as_deref() == Some(caller.name())
+    {
         return Ok(());
     }
     Err(ServiceError::new(ServiceErrorKind::NotCleared, "this subscription name belongs to another token or to a sink")
@@ -416,6 +625,9 @@ fn check_owner(caller: &Caller, subscription: &Subscription) -> Result<(), Servi
 }
 
 fn not_found_error(name: &str) -> ServiceError {
-    ServiceError::new(ServiceErrorKind::NotFound, format!("this site has no subscription named {name}"))
-        .with_remedy("run `vatra subscription list` to see the existing subscriptions")
+    ServiceError::new(
+        ServiceErrorKind::NotFound,
+        format!("this site has no subscription named {name}"),
+    )
+    .with_remedy("run `vatra subscription list` to see the existing subscriptions")
 }

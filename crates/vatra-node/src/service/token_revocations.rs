@@ -9,23 +9,40 @@ use super::{NodeService, shutdown_error, wall};
 impl NodeService {
     pub(super) async fn revoke_for_site(&self, name: String) -> Result<WallMs, ServiceError> {
         let (site, mut config) = (&self.inner.shared.site, self.inner.config.clone());
-        let (count, earlier) =
-            site.read(|state| (state.revoked_tokens.len(), state.revoked_tokens.get(&name).copied()));
+        let (count, earlier) = site.read(|state| {
+            (
+                state.revoked_tokens.len(),
+                state.revoked_tokens.get(&name).copied(),
+            )
+        });
         if count >= REVOKED_TOKENS_MAX && earlier.is_none() {
-            let detail = format!("the site has reached its limit of {REVOKED_TOKENS_MAX} revoked names");
-            let error = ServiceError::new(ServiceErrorKind::Conflict, detail).with_limit(REVOKED_TOKENS_MAX as u64);
+            let detail =
+                format!("the site has reached its limit of {REVOKED_TOKENS_MAX} revoked names");
+            let error = ServiceError::new(ServiceErrorKind::Conflict, detail)
+                .with_limit(REVOKED_TOKENS_MAX as u64);
             return Err(error.with_remedy("run `vatra token remove` without --site on each node"));
         }
         // The clock may have been set back since the token was created.
-        let created =
-            config.borrow().api.tokens.iter().find(|token| token.name == name).and_then(|token| token.created);
+        let created = config
+            .borrow()
+            .api
+            .tokens
+            .iter()
+            .find(|token| token.name == name)
+            .and_then(|token| token.created);
         let at = created.max(earlier).unwrap_or_default().max(wall());
         let is_durable = site.revoke_tokens([(name.clone(), at)]).await;
-        config.wait_for(|config| config.api.revoked.get(&name) >= Some(&at)).await.map_err(|_| shutdown_error())?;
+        config
+            .wait_for(|config| config.api.revoked.get(&name) >= Some(&at))
+            .await
+            .map_err(|_| shutdown_error())?;
         if !is_durable {
             let detail = "the revocation is in effect, but could not be saved and may be lost if the node restarts";
-            return Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
-                .with_remedy("make the node directory writable; the node keeps trying to save the change"));
+            return Err(
+                ServiceError::new(ServiceErrorKind::Unavailable, detail).with_remedy(
+                    "make the node directory writable; the node keeps trying to save the change",
+                ),
+            );
         }
         Ok(at)
     }

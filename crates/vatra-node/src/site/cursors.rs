@@ -34,25 +34,45 @@ impl StreamPoint {
     /// Takes the progress for other sealing keys from an `earlier` portable cursor of the same subscription. Their
     /// events then wait for a node that can decrypt them, and are neither skipped nor repeated.
     pub(crate) fn carry_over(&mut self, earlier: Option<&str>) {
-        let Some(Ok(ResumePoint::Portable(parts))) = earlier.map(str::parse) else { return };
+        let Some(Ok(ResumePoint::Portable(parts))) = earlier.map(str::parse) else {
+            return;
+        };
         let remainder = |part: CursorPart| {
             let keys = &part.keys? - &self.keys;
-            (!keys.is_empty()).then_some(CursorPart { heights: part.heights, keys: Some(keys) })
+            (!keys.is_empty()).then_some(CursorPart {
+                heights: part.heights,
+                keys: Some(keys),
+            })
         };
-        self.carried = parts.into_iter().filter_map(remainder).take(CURSOR_PARTS_MAX - 1).collect();
+        self.carried = parts
+            .into_iter()
+            .filter_map(remainder)
+            .take(CURSOR_PARTS_MAX - 1)
+            .collect();
     }
 
     /// Encodes the point as a portable cursor.
     ///
     /// Carried parts and logs that do not fit are omitted, so their events may be repeated.
     pub(crate) fn portable(&self) -> Option<String> {
-        (0..=CURSOR_LOGS_MAX).rev().step_by(16).find_map(|logs_max| {
-            let heights = self.lineage.compress(&self.heights, logs_max);
-            let parts = [&[CursorPart { heights, keys: Some(self.keys.clone()) }], &self.carried[..]].concat();
-            let mut texts =
-                (1..=parts.len()).rev().map(|count| ResumePoint::Portable(parts[..count].to_vec()).to_string());
-            texts.find(|text| text.len() <= CURSOR_BYTES_MAX)
-        })
+        (0..=CURSOR_LOGS_MAX)
+            .rev()
+            .step_by(16)
+            .find_map(|logs_max| {
+                let heights = self.lineage.compress(&self.heights, logs_max);
+                let parts = [
+                    &[CursorPart {
+                        heights,
+                        keys: Some(self.keys.clone()),
+                    }],
+                    &self.carried[..],
+                ]
+                .concat();
+                let mut texts = (1..=parts.len())
+                    .rev()
+                    .map(|count| ResumePoint::Portable(parts[..count].to_vec()).to_string());
+                texts.find(|text| text.len() <= CURSOR_BYTES_MAX)
+            })
     }
 }
 
@@ -88,24 +108,41 @@ mod tests {
     fn point_at(heights: BTreeMap<LogId, u64>) -> StreamPoint {
         let (mut lineage, member) = (Lineage::default(), "UA".parse().expect("valid member code"));
         for log in heights.keys() {
-            lineage.insert(*log, member, vatra_model::NodeKey([1; 32]), Some(Vec::new().into()));
+            lineage.insert(
+                *log,
+                member,
+                vatra_model::NodeKey([1; 32]),
+                Some(Vec::new().into()),
+            );
         }
-        StreamPoint { heights, lineage: Arc::new(lineage), ..StreamPoint::default() }
+        StreamPoint {
+            heights,
+            lineage: Arc::new(lineage),
+            ..StreamPoint::default()
+        }
     }
 
     #[test]
     fn logs_that_do_not_fit_are_omitted() {
         for (height, expected) in [(10_000, CURSOR_LOGS_MAX), (u64::MAX - 1, 112)] {
-            let heights = (0..1_000_u128).map(|number| (LogId(number.to_be_bytes()), height)).collect();
+            let heights = (0..1_000_u128)
+                .map(|number| (LogId(number.to_be_bytes()), height))
+                .collect();
             let text = point_at(heights).portable().expect("a cursor always fits");
-            let Ok(ResumePoint::Portable(parts)) = text.parse() else { panic!("invalid cursor {text}") };
-            assert_eq!((text.len() <= 4_096, parts[0].heights.len()), (true, expected));
+            let Ok(ResumePoint::Portable(parts)) = text.parse() else {
+                panic!("invalid cursor {text}")
+            };
+            assert_eq!(
+                (text.len() <= 4_096, parts[0].heights.len()),
+                (true, expected)
+            );
         }
     }
 
     #[test]
     fn progress_for_missing_sealing_keys_is_carried_over() {
-        let tags = |keys: &[u8]| BTreeSet::from_iter(keys.iter().map(|key| KeyTag::of(&[*key; 32])));
+        let tags =
+            |keys: &[u8]| BTreeSet::from_iter(keys.iter().map(|key| KeyTag::of(&[*key; 32])));
         let part = |height, keys: &[u8]| CursorPart {
             heights: BTreeMap::from([(LogId([1; 16]), height)]),
             keys: Some(tags(keys)),
@@ -117,7 +154,10 @@ mod tests {
             (7, &[], vec![part(7, &[]), part(5, &[2]), part(3, &[1])]),
             (9, &[1, 2], vec![part(9, &[1, 2])]),
         ] {
-            let mut point = StreamPoint { keys: tags(keys), ..point_at(part(height, keys).heights) };
+            let mut point = StreamPoint {
+                keys: tags(keys),
+                ..point_at(part(height, keys).heights)
+            };
             point.carry_over(cursor.as_deref());
             cursor = point.portable();
             assert_eq!(cursor, Some(ResumePoint::Portable(expected).to_string()));
@@ -138,8 +178,18 @@ mod tests {
             "the subscriber is at the end of the stream"
         );
         assert_eq!(cursors.advance("siem", Position(6), point(9, 7)), None);
-        assert_eq!(cursors.advance("siem", Position(8), point(12, 9)), None, "the recorded point has not been reached");
-        assert_eq!(cursors.advance("siem", Position(9), point(15, 11)), portable(7));
-        assert_eq!(cursors.advance("siem", Position(20), point(20, 15)), portable(15));
+        assert_eq!(
+            cursors.advance("siem", Position(8), point(12, 9)),
+            None,
+            "the recorded point has not been reached"
+        );
+        assert_eq!(
+            cursors.advance("siem", Position(9), point(15, 11)),
+            portable(7)
+        );
+        assert_eq!(
+            cursors.advance("siem", Position(20), point(20, 15)),
+            portable(15)
+        );
     }
 }

@@ -43,7 +43,10 @@ pub(crate) fn is_sibling(me: &NodeCertificate, other: &NodeCertificate) -> bool 
 
 /// Returns whether the two keys belong to different, known nodes of one site.
 pub(crate) fn are_siblings(trust: &Trust, one: &NodeKey, other: &NodeKey) -> bool {
-    trust.node(one).zip(trust.node(other)).is_some_and(|(one, other)| is_sibling(one, other))
+    trust
+        .node(one)
+        .zip(trust.node(other))
+        .is_some_and(|(one, other)| is_sibling(one, other))
 }
 
 impl SiteHost {
@@ -55,7 +58,8 @@ impl SiteHost {
 /// Returns whether a newer certificate exists for the same node name.
 fn is_replaced(trust: &Trust, node: &NodeCertificate) -> bool {
     trust.nodes().any(|other| {
-        (other.member, &other.site, &other.node) == (node.member, &node.site, &node.node) && other.serial > node.serial
+        (other.member, &other.site, &other.node) == (node.member, &node.site, &node.node)
+            && other.serial > node.serial
     })
 }
 
@@ -63,27 +67,39 @@ impl Host for SiteHost {
     fn siblings(&self) -> Vec<Sibling> {
         let trust = self.trust();
         let mut newest: BTreeMap<&str, &NodeCertificate> = BTreeMap::new();
-        let others = trust.nodes().filter(|other| is_sibling(&self.me, other) && other.node != self.me.node);
+        let others = trust
+            .nodes()
+            .filter(|other| is_sibling(&self.me, other) && other.node != self.me.node);
         for other in others.filter(|other| !trust.charter().is_revoked(other.member, &other.key)) {
             let known = newest.entry(&other.node).or_insert(other);
             if other.serial > known.serial {
                 *known = other;
             }
         }
-        let sibling = |other: &NodeCertificate| Sibling { key: other.key, is_linked: self.links.is_linked(&other.key) };
+        let sibling = |other: &NodeCertificate| Sibling {
+            key: other.key,
+            is_linked: self.links.is_linked(&other.key),
+        };
         newest.into_values().map(sibling).collect()
     }
 
     fn may_have_more_siblings(&self) -> bool {
         let trust = self.trust();
-        let Some(member) = trust.charter().current().member(self.me.member) else { return false };
+        let Some(member) = trust.charter().current().member(self.me.member) else {
+            return false;
+        };
         // Behind NAT, this node cannot tell whether a public address leads to itself or to a sibling.
         let (listen, own) = (self.mesh.local_address(), self.mesh.interface_addresses());
         let is_own = |address: SocketAddr| {
             let is_loopback = address.ip().is_loopback() && address.port() == listen.port();
-            address == listen || own.contains(&address) || (is_loopback && listen.ip().is_unspecified())
+            address == listen
+                || own.contains(&address)
+                || (is_loopback && listen.ip().is_unspecified())
         };
-        member.addresses.iter().any(|address| address.parse().map_or(true, |address| !is_own(address)))
+        member
+            .addresses
+            .iter()
+            .any(|address| address.parse().map_or(true, |address| !is_own(address)))
     }
 
     fn display_name(&self, node: &NodeKey) -> String {
@@ -93,7 +109,9 @@ impl Host for SiteHost {
     fn is_revoked(&self, node: &NodeKey) -> bool {
         let trust = self.trust();
         trust.charter().is_revoked(self.me.member, node)
-            || trust.node(node).is_some_and(|node| is_replaced(&trust, node))
+            || trust
+                .node(node)
+                .is_some_and(|node| is_replaced(&trust, node))
     }
 
     fn send(&self, node: NodeKey, bytes: Vec<u8>) -> bool {
@@ -105,7 +123,10 @@ impl Host for SiteHost {
         let page = self.reader.site_rows().map_err(|error| error.to_string())?;
         // Return a corrupt row with an empty value. The site then treats its whole state as unreadable and deletes this
         // key with the others.
-        let corrupt = page.corrupt.into_iter().map(|corruption| (corruption.key, Vec::new()));
+        let corrupt = page
+            .corrupt
+            .into_iter()
+            .map(|corruption| (corruption.key, Vec::new()));
         Ok(page.rows.into_iter().chain(corrupt).collect())
     }
 

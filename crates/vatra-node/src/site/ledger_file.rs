@@ -39,7 +39,10 @@ pub fn mark_new_member(dir: &Path) -> io::Result<()> {
 /// Reads the ledger. Without a fence, the file did not survive on this disk but was restored from a backup.
 pub(crate) fn load(dir: &Path, has_fence: bool) -> SavedLedger {
     let file = read_file(&dir.join(FILE), BYTES_MAX).unwrap_or_default();
-    match file.split_first_chunk::<32>().filter(|(checksum, bytes)| Sha256::digest(bytes)[..] == checksum[..]) {
+    match file
+        .split_first_chunk::<32>()
+        .filter(|(checksum, bytes)| Sha256::digest(bytes)[..] == checksum[..])
+    {
         Some((_, bytes)) if has_fence => SavedLedger::Current(bytes.to_vec()),
         Some((_, bytes)) => SavedLedger::Restored(bytes.to_vec()),
         None if file == NEW_MEMBER => SavedLedger::NewMember,
@@ -49,17 +52,23 @@ pub(crate) fn load(dir: &Path, has_fence: bool) -> SavedLedger {
 }
 
 fn read_revocations(dir: &Path) -> BTreeMap<String, WallMs> {
-    serde_json::from_slice(&read_file(&dir.join(REVOCATIONS_FILE), BYTES_MAX).unwrap_or_default()).unwrap_or_default()
+    serde_json::from_slice(&read_file(&dir.join(REVOCATIONS_FILE), BYTES_MAX).unwrap_or_default())
+        .unwrap_or_default()
 }
 
 /// Keeps the token revocations of the extracted `backup` for [`apply_restored_revocations`].
 ///
 /// The node's own ledger is newer than the backup's, but may have been lost and started again.
 pub(crate) fn restore_revocations(dir: &Path, backup: &Path) -> anyhow::Result<()> {
-    let SavedLedger::Restored(bytes) = load(backup, false) else { return Ok(()) };
+    let SavedLedger::Restored(bytes) = load(backup, false) else {
+        return Ok(());
+    };
     let mut revoked = read_revocations(dir);
     for (name, at) in codec::decode_serde::<SiteState>(&bytes, "the site's state")?.revoked_tokens {
-        revoked.entry(name).and_modify(|known| *known = at.max(*known)).or_insert(at);
+        revoked
+            .entry(name)
+            .and_modify(|known| *known = at.max(*known))
+            .or_insert(at);
     }
     if !revoked.is_empty() {
         replace_file(&dir.join(REVOCATIONS_FILE), &serde_json::to_vec(&revoked)?)?;
@@ -77,5 +86,8 @@ pub(crate) async fn apply_restored_revocations(dir: &Path, site: &Site) {
 }
 
 pub(super) fn save(dir: &Path, bytes: &[u8]) -> io::Result<()> {
-    replace_file(&dir.join(FILE), &[&Sha256::digest(bytes)[..], bytes].concat())
+    replace_file(
+        &dir.join(FILE),
+        &[&Sha256::digest(bytes)[..], bytes].concat(),
+    )
 }

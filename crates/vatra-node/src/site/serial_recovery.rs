@@ -19,7 +19,10 @@ use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
 
 /// Initial and maximum interval between checks of whether the node has caught up.
-const CHECK_INTERVAL: Backoff = Backoff { min_ms: 20, max_ms: 2_000 };
+const CHECK_INTERVAL: Backoff = Backoff {
+    min_ms: 20,
+    max_ms: 2_000,
+};
 /// Number of serial numbers that are skipped after a recovery. The last ones may belong to alerts that were erased, or
 /// that have not reached this node.
 const SAFETY_GAP: u64 = 100;
@@ -27,7 +30,12 @@ const SAFETY_GAP: u64 = 100;
 /// Returns whether the store has every alert of `member` that the reachable nodes have.
 ///
 /// If `needs_other_member` is set, the other nodes of the site do not suffice, because they may have lost their disks too.
-fn is_caught_up(core: &NodeCore, now: vatra_replica::Now, member: MemberCode, needs_other_member: bool) -> bool {
+fn is_caught_up(
+    core: &NodeCore,
+    now: vatra_replica::Now,
+    member: MemberCode,
+    needs_other_member: bool,
+) -> bool {
     let replica = core.replica();
     let is_only_member = replica.trust().charter().current().members.len() == 1;
     if is_only_member && replica.trust().nodes().nth(1).is_none() && needs_other_member {
@@ -37,7 +45,9 @@ fn is_caught_up(core: &NodeCore, now: vatra_replica::Now, member: MemberCode, ne
         return false;
     }
     let behind = replica.status(now).behind;
-    let reaches_other_member = behind.iter().any(|(code, lag)| *code != member && lag.reachable);
+    let reaches_other_member = behind
+        .iter()
+        .any(|(code, lag)| *code != member && lag.reachable);
     behind.get(&member).is_none_or(|lag| lag.entries == 0)
         && (reaches_other_member || is_only_member || !needs_other_member)
 }
@@ -52,18 +62,28 @@ struct UsedSerials {
 }
 
 /// Returns the serial numbers of this site among the alerts that changed after `after`.
-fn used_serials(node: &DriverHandle, member: MemberCode, after: Position) -> anyhow::Result<UsedSerials> {
+fn used_serials(
+    node: &DriverHandle,
+    member: MemberCode,
+    after: Position,
+) -> anyhow::Result<UsedSerials> {
     let records: Vec<_> = {
         let listing = node.listing.read();
-        let own =
-            listing.all().filter(|row| (row.summary.owner, row.summary.record_kind) == (member, RecordKind::Alert));
-        own.filter(|row| row.latest > after).map(|row| row.record).collect()
+        let own = listing.all().filter(|row| {
+            (row.summary.owner, row.summary.record_kind) == (member, RecordKind::Alert)
+        });
+        own.filter(|row| row.latest > after)
+            .map(|row| row.record)
+            .collect()
     };
     let (snapshot, mut used) = (node.views.reader.snapshot()?, UsedSerials::default());
     for record in records {
         // A corrupt record is reported when it is served, and must not keep the site from numbering alerts.
         if let Ok(Some(View::Alert(alert))) = node.views.view(&snapshot, record)
-            && let Some((year, number)) = alert.serial.as_deref().and_then(|serial| node.serials.parse(serial))
+            && let Some((year, number)) = alert
+                .serial
+                .as_deref()
+                .and_then(|serial| node.serials.parse(serial))
         {
             used.has_overlap |= node.serials.was_leased_again(record, year, number);
             let known = used.highest.entry(year).or_insert(number);
@@ -77,14 +97,26 @@ fn used_serials(node: &DriverHandle, member: MemberCode, after: Position) -> any
 pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, member: MemberCode) {
     let (site, started_at) = (&node.site, *node.durable.borrow());
     let mut retries = 0;
-    let UsedSerials { highest, has_overlap } = loop {
+    let UsedSerials {
+        highest,
+        has_overlap,
+    } = loop {
         let is_recovering = !site.read(|state| state.knows_serials);
         let query = node.query(move |core, now| is_caught_up(core, now, member, is_recovering));
         if let Some(response) = query
             && response.await == Ok(true)
         {
-            let (node, after) = (node.clone(), if is_recovering { Position(0) } else { started_at });
-            if let Ok(Ok(used)) = tokio::task::spawn_blocking(move || used_serials(&node, member, after)).await {
+            let (node, after) = (
+                node.clone(),
+                if is_recovering {
+                    Position(0)
+                } else {
+                    started_at
+                },
+            );
+            if let Ok(Ok(used)) =
+                tokio::task::spawn_blocking(move || used_serials(&node, member, after)).await
+            {
                 break used;
             }
         }
@@ -93,22 +125,38 @@ pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, membe
     };
     let unaccounted = || -> BTreeMap<u16, u64> {
         let next = site.read(|state| state.next_serials.clone());
-        let ahead =
-            highest.iter().filter(|(year, number)| has_overlap || next.get(year).is_none_or(|next| *number >= next));
-        ahead.map(|(year, number)| (*year, number.saturating_add(1 + SAFETY_GAP))).collect()
+        let ahead = highest.iter().filter(|(year, number)| {
+            has_overlap || next.get(year).is_none_or(|next| *number >= next)
+        });
+        ahead
+            .map(|(year, number)| (*year, number.saturating_add(1 + SAFETY_GAP)))
+            .collect()
     };
     // A sibling's alert can arrive before the lease of its number. An empty lease fetches the leader's counters.
     while let Some((&year, _)) = unaccounted().first_key_value().filter(|_| !has_overlap)
-        && site.write(Command::LeaseSerials { year, count: 0, from: 0 }).await.is_err()
+        && site
+            .write(Command::LeaseSerials {
+                year,
+                count: 0,
+                from: 0,
+            })
+            .await
+            .is_err()
     {
         tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL.max_ms)).await;
     }
     let recovered = unaccounted();
     let has_lost_state = !recovered.is_empty();
     if has_lost_state {
-        tracing::warn!(?recovered, "site had lost its serial number counters; continuing after the replicated alerts");
+        tracing::warn!(
+            ?recovered,
+            "site had lost its serial number counters; continuing after the replicated alerts"
+        );
     }
     let complete_since = site.read(|state| state.complete_since);
-    site.confirm_serials(recovered, complete_since.unwrap_or(if has_lost_state { wall() } else { WallMs(0) }));
+    site.confirm_serials(
+        recovered,
+        complete_since.unwrap_or(if has_lost_state { wall() } else { WallMs(0) }),
+    );
     serials.on_confirmed(has_lost_state);
 }

@@ -85,7 +85,10 @@ struct Pool {
 
 impl Pool {
     fn remaining(&self) -> u64 {
-        self.blocks.iter().map(|block| block.end - block.start).sum()
+        self.blocks
+            .iter()
+            .map(|block| block.end - block.start)
+            .sum()
     }
 
     /// Returns whether the next block should be leased.
@@ -106,7 +109,10 @@ impl Pool {
 
 /// Returns the UTC year of `at`.
 fn year(at: WallMs) -> u16 {
-    let timestamp = i64::try_from(at.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
+    let timestamp = i64::try_from(at.0)
+        .ok()
+        .and_then(|ms| Timestamp::from_millisecond(ms).ok())
+        .unwrap_or_default();
     u16::try_from(TimeZone::UTC.to_datetime(timestamp).year()).unwrap_or(0)
 }
 
@@ -115,8 +121,15 @@ impl SerialNumbers {
         let member = me.member.to_string();
         // Each site has its own counter, so include the site name unless it equals the member code.
         let name = me.site.to_uppercase();
-        let after = if name == member { String::new() } else { format!("{name}-") };
-        let pool = Pool { block_size: BLOCK_MIN, ..Pool::default() };
+        let after = if name == member {
+            String::new()
+        } else {
+            format!("{name}-")
+        };
+        let pool = Pool {
+            block_size: BLOCK_MIN,
+            ..Pool::default()
+        };
         SerialNumbers {
             site,
             prefix: (member, after),
@@ -153,13 +166,22 @@ impl SerialNumbers {
         if pool.is_low() {
             self.wanted.notify_one();
         }
-        Some(format!("{}-{}-{}{:06}", self.prefix.0, origin.1, self.prefix.1, number?))
+        Some(format!(
+            "{}-{}-{}{:06}",
+            self.prefix.0, origin.1, self.prefix.1, number?
+        ))
     }
 
     /// Returns the year and number of `serial`, if this site issued it.
     pub(super) fn parse(&self, serial: &str) -> Option<(u16, u64)> {
-        let (year, rest) = serial.strip_prefix(&self.prefix.0)?.strip_prefix('-')?.split_once('-')?;
-        Some((year.parse().ok()?, rest.strip_prefix(&self.prefix.1)?.parse().ok()?))
+        let (year, rest) = serial
+            .strip_prefix(&self.prefix.0)?
+            .strip_prefix('-')?
+            .split_once('-')?;
+        Some((
+            year.parse().ok()?,
+            rest.strip_prefix(&self.prefix.1)?.parse().ok()?,
+        ))
     }
 
     /// Stops issuing numbers until the site's counters have been checked, unless they already have been.
@@ -173,7 +195,10 @@ impl SerialNumbers {
         let pool = self.pool();
         pool.is_tracking()
             && !pool.early_alerts.contains(&alert)
-            && pool.early_blocks.iter().any(|(leased_in, block)| *leased_in == year && block.contains(&number))
+            && pool
+                .early_blocks
+                .iter()
+                .any(|(leased_in, block)| *leased_in == year && block.contains(&number))
     }
 
     /// Resumes leasing after the site's counters have been checked. If they were too low, the leased blocks are dropped.
@@ -236,22 +261,41 @@ impl SerialNumbers {
             }
             pool.block_size
         };
-        let next = self.site.read(|state| state.knows_serials.then(|| state.next_serials.get(&origin.1).copied()));
-        let Some(from) = next.map(Option::unwrap_or_default) else { return false };
-        let lease = Command::LeaseSerials { year: origin.1, count, from };
-        let Ok(Outcome::Serials { first }) = self.site.write(lease).await else { return false };
+        let next = self.site.read(|state| {
+            state
+                .knows_serials
+                .then(|| state.next_serials.get(&origin.1).copied())
+        });
+        let Some(from) = next.map(Option::unwrap_or_default) else {
+            return false;
+        };
+        let lease = Command::LeaseSerials {
+            year: origin.1,
+            count,
+            from,
+        };
+        let Ok(Outcome::Serials { first }) = self.site.write(lease).await else {
+            return false;
+        };
         // The group may have been created while the lease was pending.
         let origin = (origin.0.or(self.origin(now).0), origin.1);
         let mut pool = self.pool();
         if pool.origin != origin {
             pool.blocks.clear();
         }
-        let was_short = pool.leased_at.is_some_and(|at| at.elapsed() < BLOCK_TARGET_LIFETIME);
-        pool.block_size = if was_short { count.saturating_mul(2).min(BLOCK_MAX) } else { (count / 2).max(BLOCK_MIN) };
+        let was_short = pool
+            .leased_at
+            .is_some_and(|at| at.elapsed() < BLOCK_TARGET_LIFETIME);
+        pool.block_size = if was_short {
+            count.saturating_mul(2).min(BLOCK_MAX)
+        } else {
+            (count / 2).max(BLOCK_MIN)
+        };
         (pool.origin, pool.leased_at) = (origin, Some(Instant::now()));
         pool.blocks.push_back(first..first + u64::from(count));
         if pool.is_tracking() {
-            pool.early_blocks.push((origin.1, first..first + u64::from(count)));
+            pool.early_blocks
+                .push((origin.1, first..first + u64::from(count)));
         }
         drop(pool);
         self.refilled.notify_waiters();
@@ -260,7 +304,10 @@ impl SerialNumbers {
 
     /// Keeps the pool filled and numbers unnumbered alerts until the node stops.
     pub(crate) async fn run(self: Arc<Self>, node: Arc<DriverHandle>, me: NodeCertificate) {
-        tokio::join!(super::serial_recovery::run(&self, &node, me.member), self.keep_filled(&node, &me));
+        tokio::join!(
+            super::serial_recovery::run(&self, &node, me.member),
+            self.keep_filled(&node, &me)
+        );
     }
 
     async fn keep_filled(&self, node: &DriverHandle, me: &NodeCertificate) {
@@ -274,7 +321,9 @@ impl SerialNumbers {
             if !has_scanned {
                 let (views, own) = (node.views.clone(), me.key);
                 // If the scan fails, those alerts stay unnumbered until the next start.
-                if let Ok(Ok(records)) = tokio::task::spawn_blocking(move || unnumbered(&views, own)).await {
+                if let Ok(Ok(records)) =
+                    tokio::task::spawn_blocking(move || unnumbered(&views, own)).await
+                {
                     self.pool().unnumbered.extend(records);
                 }
                 has_scanned = true;
@@ -291,7 +340,9 @@ impl SerialNumbers {
     async fn number_batch(&self, node: &DriverHandle) -> bool {
         let (mut ops, mut records) = (Vec::new(), Vec::new());
         while ops.len() < NUMBERING_BATCH {
-            let Some(record) = self.pool().unnumbered.pop_front() else { break };
+            let Some(record) = self.pool().unnumbered.pop_front() else {
+                break;
+            };
             let Some(serial) = self.next_serial(record, wall()) else {
                 self.pool().unnumbered.push_front(record);
                 break;
@@ -303,8 +354,15 @@ impl SerialNumbers {
             return false;
         }
         let (reply, response) = oneshot::channel();
-        let weight = Weight { changes: ops.len(), ..Weight::SMALL };
-        let call = DriverInput::Call { ops, options: CallOptions::with_clearance(Tlp::Red), reply };
+        let weight = Weight {
+            changes: ops.len(),
+            ..Weight::SMALL
+        };
+        let call = DriverInput::Call {
+            ops,
+            options: CallOptions::with_clearance(Tlp::Red),
+            reply,
+        };
         let results = match node.mailbox.try_post(Urgency::Bulk, weight, call) {
             Ok(()) => response.await.unwrap_or_default(),
             Err(_) => Vec::new(),
@@ -313,7 +371,9 @@ impl SerialNumbers {
         let is_retryable = |result: Option<&LocalResult>| {
             matches!(
                 result,
-                None | Some(Err(LocalError::StoreFull | LocalError::StoreReadOnly(_) | LocalError::NotStored))
+                None | Some(Err(LocalError::StoreFull
+                    | LocalError::StoreReadOnly(_)
+                    | LocalError::NotStored))
             )
         };
         let to_retry: Vec<RecordId> = records
@@ -336,8 +396,15 @@ fn unnumbered(views: &Views, own: NodeKey) -> anyhow::Result<Vec<RecordId>> {
     let snapshot = views.reader.snapshot()?;
     let mut records = Vec::new();
     for row in snapshot.stream_before(None, STARTUP_SCAN_ROWS)?.rows {
-        let is_create = snapshot.id(row.record)?.is_some_and(|id| id.created == row.position);
-        if !is_create || views.origins.get(&row.log).is_none_or(|origin| origin.node != own) {
+        let is_create = snapshot
+            .id(row.record)?
+            .is_some_and(|id| id.created == row.position);
+        if !is_create
+            || views
+                .origins
+                .get(&row.log)
+                .is_none_or(|origin| origin.node != own)
+        {
             continue;
         }
         if let Some(View::Alert(alert)) = views.view(&snapshot, row.record)?
@@ -371,12 +438,19 @@ mod tests {
     #[test]
     fn year_uses_utc() {
         let at = |text| year(WallMs::parse(text).expect("time is valid"));
-        assert_eq!([at("2026-12-31T23:59:59Z"), at("2027-01-01T00:00:00Z")], [2026, 2027]);
+        assert_eq!(
+            [at("2026-12-31T23:59:59Z"), at("2027-01-01T00:00:00Z")],
+            [2026, 2027]
+        );
     }
 
     #[test]
     fn pool_issues_numbers_block_by_block() {
-        let mut pool = Pool { block_size: 4, blocks: VecDeque::from([1..3, 9..12]), ..Pool::default() };
+        let mut pool = Pool {
+            block_size: 4,
+            blocks: VecDeque::from([1..3, 9..12]),
+            ..Pool::default()
+        };
         assert!(!pool.is_low());
         let taken: Vec<Option<u64>> = (0..6).map(|_| pool.take()).collect();
         assert_eq!(taken, [Some(1), Some(2), Some(9), Some(10), Some(11), None]);

@@ -39,7 +39,8 @@ const SIGNATURE_LABEL: &str = "vatra sink v1";
 const TOKEN_REVOKED: &str = "the token that created it was removed or lost its permissions";
 
 /// The reason that a site's only node records when it pauses a sink after a rollback.
-pub(crate) const ROLLED_BACK: &str = "this node was rolled back, and the sink may have been removed since";
+pub(crate) const ROLLED_BACK: &str =
+    "this node was rolled back, and the sink may have been removed since";
 /// Name of the file in the node directory that lists the tags of the sinks that the node has accepted.
 const ACCEPTED_FILE: &str = "accepted-sinks";
 
@@ -118,12 +119,20 @@ pub(crate) struct OpenedSink {
 impl OpenedSink {
     /// Returns the configuration of a sink, or `None` for a source.
     pub(crate) fn config(&self) -> Option<&SinkConfig> {
-        if let Connector::Sink(config) = &self.config { Some(config) } else { None }
+        if let Connector::Sink(config) = &self.config {
+            Some(config)
+        } else {
+            None
+        }
     }
 
     /// Returns the configuration of a source, or `None` for a sink.
     pub(crate) fn source(&self) -> Option<&SourceConfig> {
-        if let Connector::Source(config) = &self.config { Some(config) } else { None }
+        if let Connector::Source(config) = &self.config {
+            Some(config)
+        } else {
+            None
+        }
     }
 }
 
@@ -165,7 +174,13 @@ fn token_tag(own: &OwnKey, token: &TokenConfig) -> String {
 }
 
 fn tagged_bytes(name: &str, sink: &Subscription) -> Vec<u8> {
-    codec::encode_serde(&(name, sink.version, &sink.paused, &sink.settings, &sink.secret))
+    codec::encode_serde(&(
+        name,
+        sink.version,
+        &sink.paused,
+        &sink.settings,
+        &sink.secret,
+    ))
 }
 
 impl SinkAuthority {
@@ -176,7 +191,10 @@ impl SinkAuthority {
 
     /// Returns the member's current public sealing key, if this node has its secret.
     pub(crate) fn current_key(&self) -> Option<[u8; 32]> {
-        self.trust.charter().sealing_key(self.config.member).filter(|key| self.sealing.contains_key(key))
+        self.trust
+            .charter()
+            .sealing_key(self.config.member)
+            .filter(|key| self.sealing.contains_key(key))
     }
 
     /// Writes the settings, secret and tag of a sink that this node and `token` create. `sink` must already have its
@@ -190,8 +208,18 @@ impl SinkAuthority {
         token: &TokenConfig,
     ) {
         let (kind, receiver, tlp, audit) = match config {
-            Connector::Sink(sink) => (ConnectorKind::Sink(sink.kind), sink.receiver(), sink.tlp, sink.audit),
-            Connector::Source(source) => (ConnectorKind::Source(source.kind), source.origin(), source.tlp, false),
+            Connector::Sink(sink) => (
+                ConnectorKind::Sink(sink.kind),
+                sink.receiver(),
+                sink.tlp,
+                sink.audit,
+            ),
+            Connector::Source(source) => (
+                ConnectorKind::Source(source.kind),
+                source.origin(),
+                source.tlp,
+                false,
+            ),
         };
         let summary = SinkSummary {
             kind,
@@ -203,7 +231,17 @@ impl SinkAuthority {
             token: token.name.clone(),
             token_tag: token_tag(&self.own[0], token),
         };
-        self.sign(name, sink, Settings { filter, token: None, sink: Some(summary) }, config, self.current_key());
+        self.sign(
+            name,
+            sink,
+            Settings {
+                filter,
+                token: None,
+                sink: Some(summary),
+            },
+            config,
+            self.current_key(),
+        );
     }
 
     /// Signs a sink with this node's current key, and encrypts it with the sealing key `key`.
@@ -223,19 +261,32 @@ impl SinkAuthority {
         }
         sink.settings = settings.encode();
         let payload = serde_json::json!(config).to_string().into_bytes();
-        let signature = self.config.key.secret().sign(SIGNATURE_LABEL, &signed_bytes(name, &sink.settings, &payload));
+        let signature = self.config.key.secret().sign(
+            SIGNATURE_LABEL,
+            &signed_bytes(name, &sink.settings, &payload),
+        );
         self.encrypt(name, sink, &[&signature[..], &payload].concat(), key);
     }
 
     /// Returns the token on this node that created a sink, unless it was removed or lost the necessary permissions.
     fn creating_token(&self, summary: &SinkSummary) -> Option<&TokenConfig> {
-        let token = self.config.api.tokens.iter().find(|token| token.name == summary.token)?;
-        let is_same = self.own.iter().any(|own| token_tag(own, token) == summary.token_tag);
+        let token = self
+            .config
+            .api
+            .tokens
+            .iter()
+            .find(|token| token.name == summary.token)?;
+        let is_same = self
+            .own
+            .iter()
+            .any(|own| token_tag(own, token) == summary.token_tag);
         (is_same && token.role == TokenRole::Admin && token.tlp >= summary.tlp).then_some(token)
     }
 
     fn encrypt(&self, name: &str, sink: &mut Subscription, signed: &[u8], key: Option<[u8; 32]>) {
-        let key = key.and_then(|key| self.sealing.get(&key)).unwrap_or(&self.own[0].settings);
+        let key = key
+            .and_then(|key| self.sealing.get(&key))
+            .unwrap_or(&self.own[0].settings);
         sink.secret = key.seal(signed);
         sink.tag = key.tag(&tagged_bytes(name, sink)).to_vec();
     }
@@ -248,22 +299,43 @@ impl SinkAuthority {
     }
 
     /// Returns the automatic change that `sink` needs after its token was revoked or a key was rotated, if any.
-    pub(crate) fn revision(&self, name: &str, sink: &Subscription, inspection: &Inspection) -> Option<Subscription> {
-        let must_pause = inspection.has_revoked_token && sink.paused.as_deref() != Some(TOKEN_REVOKED);
-        let mut revised = Subscription { version: sink.version.revised(), ..sink.clone() };
+    pub(crate) fn revision(
+        &self,
+        name: &str,
+        sink: &Subscription,
+        inspection: &Inspection,
+    ) -> Option<Subscription> {
+        let must_pause =
+            inspection.has_revoked_token && sink.paused.as_deref() != Some(TOKEN_REVOKED);
+        let mut revised = Subscription {
+            version: sink.version.revised(),
+            ..sink.clone()
+        };
         if must_pause {
             revised.paused = Some(TOKEN_REVOKED.to_owned());
         }
-        let Some(opened) = inspection.opened.as_ref().filter(|opened| opened.is_trusted) else {
+        let Some(opened) = inspection
+            .opened
+            .as_ref()
+            .filter(|opened| opened.is_trusted)
+        else {
             // Without the sealing key, the pause invalidates the sink's tag, which stops it on every node too.
             return must_pause.then_some(revised);
         };
         let key = opened.key.map(|key| self.current_key().unwrap_or(key));
-        if !must_pause && (sink.is_unconfirmed || (!inspection.has_retired_creator && key == opened.key)) {
+        if !must_pause
+            && (sink.is_unconfirmed || (!inspection.has_retired_creator && key == opened.key))
+        {
             return None;
         }
         if inspection.has_retired_creator {
-            self.sign(name, &mut revised, inspection.settings.clone(), &opened.config, key);
+            self.sign(
+                name,
+                &mut revised,
+                inspection.settings.clone(),
+                &opened.config,
+                key,
+            );
         } else {
             self.authenticate(name, &mut revised, opened);
         }
@@ -280,7 +352,9 @@ impl SinkAuthority {
         let creator = creator.certificate();
         let own = self.own.iter().find(|own| own.key == creator.key);
         let (key, signed) = if summary.is_local {
-            let own = own.ok_or_else(|| format!("only the relay-only node {} can deliver it", creator.node))?;
+            let own = own.ok_or_else(|| {
+                format!("only the relay-only node {} can deliver it", creator.node)
+            })?;
             (None, own.settings.open(&sink.secret).ok())
         } else if self.is_relay() {
             return Err("this node has no sealing key".to_owned());
@@ -296,12 +370,22 @@ impl SinkAuthority {
         let verify = |signed: Vec<u8>| {
             let (signature, payload) = signed.split_first_chunk()?;
             let bytes = signed_bytes(name, &sink.settings, payload);
-            Public::new(&creator.key.0).ok()?.verify(SIGNATURE_LABEL, &bytes, signature).ok()?;
+            Public::new(&creator.key.0)
+                .ok()?
+                .verify(SIGNATURE_LABEL, &bytes, signature)
+                .ok()?;
             let config = serde_json::from_slice(payload).ok()?;
             let is_current = key == self.trust.charter().sealing_key(self.config.member);
-            Some(OpenedSink { config, signed, key, is_trusted: is_current || own.is_some() })
+            Some(OpenedSink {
+                config,
+                signed,
+                key,
+                is_trusted: is_current || own.is_some(),
+            })
         };
-        signed.and_then(verify).ok_or_else(|| "its settings are not authentic".to_owned())
+        signed
+            .and_then(verify)
+            .ok_or_else(|| "its settings are not authentic".to_owned())
     }
 
     /// Assesses `sink`. `was_trusted` states whether this node trusted the same version before the sealing key changed.
@@ -317,8 +401,12 @@ impl SinkAuthority {
             has_retired_creator: false,
             has_revoked_token: false,
         };
-        let Some(summary) = &inspection.settings.sink else { return inspection };
-        let Ok(certificate) = decode_certificate(&summary.certificate) else { return inspection };
+        let Some(summary) = &inspection.settings.sink else {
+            return inspection;
+        };
+        let Ok(certificate) = decode_certificate(&summary.certificate) else {
+            return inspection;
+        };
         let (creator, charter) = (certificate.certificate(), self.trust.charter());
         let own = self.own.iter().position(|own| own.key == creator.key);
         inspection.creator.clone_from(&creator.node);
@@ -332,16 +420,22 @@ impl SinkAuthority {
             }
             Err(reason) => inspection.obstacle = Some(reason),
         }
-        let is_admitted = (creator.member, &creator.site) == (self.config.member, &self.config.site)
+        let is_admitted = (creator.member, &creator.site)
+            == (self.config.member, &self.config.site)
             && charter.admit(&certificate).is_ok();
         inspection.hold = if !is_admitted && !inspection.has_retired_creator {
-            Some(format!("the key of node {}, which created it, was revoked", creator.node))
+            Some(format!(
+                "the key of node {}, which created it, was revoked",
+                creator.node
+            ))
         } else if inspection.has_revoked_token || sink.paused.as_deref() == Some(TOKEN_REVOKED) {
             Some(TOKEN_REVOKED.to_owned())
         } else if sink.paused.as_deref() == Some(ROLLED_BACK) {
             sink.paused.clone()
         } else {
-            sink.is_unconfirmed.then(|| "it was recovered from a backup, and may have been removed since".to_owned())
+            sink.is_unconfirmed.then(|| {
+                "it was recovered from a backup, and may have been removed since".to_owned()
+            })
         };
         if inspection.hold.is_none() && inspection.obstacle.is_none() && sink.paused.is_none() {
             // A node that lacks the current key can deliver only the older sealed records, so it is the last resort.
@@ -351,7 +445,12 @@ impl SinkAuthority {
     }
 
     fn obstacle(&self, opened: &OpenedSink) -> Option<String> {
-        if self.trust.charter().admit(&self.config.certificate).is_err() {
+        if self
+            .trust
+            .charter()
+            .admit(&self.config.certificate)
+            .is_err()
+        {
             return Some("this node's key is revoked".to_owned());
         }
         if !opened.is_trusted {
@@ -388,32 +487,73 @@ impl SinkInspector {
         // Without the file, sinks under a replaced sealing key need an administrator's approval.
         let tags = read_file(&accepted_path, SUBSCRIPTIONS_MAX * 32).unwrap_or_default();
         let accepted = Mutex::new(tags.chunks(32).map(<[u8]>::to_vec).collect());
-        SinkInspector { own, authority: Mutex::default(), inspections: Mutex::default(), accepted, accepted_path }
+        SinkInspector {
+            own,
+            authority: Mutex::default(),
+            inspections: Mutex::default(),
+            accepted,
+            accepted_path,
+        }
     }
 
     /// Returns the authority for the given configuration and charter.
-    pub(crate) fn authority(&self, config: Arc<NodeConfig>, trust: Arc<Trust>) -> Arc<SinkAuthority> {
+    pub(crate) fn authority(
+        &self,
+        config: Arc<NodeConfig>,
+        trust: Arc<Trust>,
+    ) -> Arc<SinkAuthority> {
         let mut cached = self.authority.lock();
-        cached.take_if(|known| !Arc::ptr_eq(&known.config, &config) || !Arc::ptr_eq(&known.trust, &trust));
+        cached.take_if(|known| {
+            !Arc::ptr_eq(&known.config, &config) || !Arc::ptr_eq(&known.trust, &trust)
+        });
         let new = || {
             let sealing = config.sealing.keys.settings_keys().collect();
-            Arc::new(SinkAuthority { config, trust, own: self.own.clone(), sealing })
+            Arc::new(SinkAuthority {
+                config,
+                trust,
+                own: self.own.clone(),
+                sealing,
+            })
         };
         cached.get_or_insert_with(new).clone()
     }
 
     /// Returns this node's assessment of `sink`.
-    pub(crate) fn inspect(&self, authority: &Arc<SinkAuthority>, name: &str, sink: &Subscription) -> Arc<Inspection> {
+    pub(crate) fn inspect(
+        &self,
+        authority: &Arc<SinkAuthority>,
+        name: &str,
+        sink: &Subscription,
+    ) -> Arc<Inspection> {
         let mut inspections = self.inspections.lock();
-        let Subscription { version, is_unconfirmed, paused, secret, tag, settings, .. } = sink;
-        let key = (*version, *is_unconfirmed, paused.clone(), secret.clone(), tag.clone(), settings.clone());
+        let Subscription {
+            version,
+            is_unconfirmed,
+            paused,
+            secret,
+            tag,
+            settings,
+            ..
+        } = sink;
+        let key = (
+            *version,
+            *is_unconfirmed,
+            paused.clone(),
+            secret.clone(),
+            tag.clone(),
+            settings.clone(),
+        );
         let known = inspections.get(name).filter(|known| known.sink == key);
         if let Some(known) = known.filter(|known| Arc::ptr_eq(&known.authority, authority)) {
             return known.inspection.clone();
         }
         let was_trusted = self.accepted.lock().contains(tag);
         let inspection = Arc::new(authority.inspect(name, sink, was_trusted));
-        let cached = CachedInspection { authority: authority.clone(), sink: key, inspection: inspection.clone() };
+        let cached = CachedInspection {
+            authority: authority.clone(),
+            sink: key,
+            inspection: inspection.clone(),
+        };
         inspections.insert(name.to_owned(), cached);
         inspection
     }
@@ -424,12 +564,19 @@ impl SinkInspector {
         self.inspections.lock().retain(|name, _| exists(name));
         let bytes = {
             let mut accepted = self.accepted.lock();
-            let is_trusted =
-                |inspection: &Inspection| inspection.opened.as_ref().is_some_and(|opened| opened.is_trusted);
-            let trusted =
-                current.iter().filter(|(_, sink, inspection)| is_trusted(inspection) || accepted.contains(&sink.tag));
-            let tags: BTreeSet<Vec<u8>> =
-                trusted.map(|(_, sink, _)| sink.tag.clone()).filter(|tag| tag.len() == 32).collect();
+            let is_trusted = |inspection: &Inspection| {
+                inspection
+                    .opened
+                    .as_ref()
+                    .is_some_and(|opened| opened.is_trusted)
+            };
+            let trusted = current.iter().filter(|(_, sink, inspection)| {
+                is_trusted(inspection) || accepted.contains(&sink.tag)
+            });
+            let tags: BTreeSet<Vec<u8>> = trusted
+                .map(|(_, sink, _)| sink.tag.clone())
+                .filter(|tag| tag.len() == 32)
+                .collect();
             if tags == *accepted {
                 return;
             }
@@ -439,7 +586,9 @@ impl SinkInspector {
         let path = self.accepted_path.clone();
         // The timeout keeps a stalled disk from delaying the scheduler. The write then continues in the background.
         let write = tokio::task::spawn_blocking(move || replace_file(&path, &bytes));
-        if let Ok(Ok(Err(error))) = tokio::time::timeout(std::time::Duration::from_secs(1), write).await {
+        if let Ok(Ok(Err(error))) =
+            tokio::time::timeout(std::time::Duration::from_secs(1), write).await
+        {
             tracing::warn!(%error, file = ACCEPTED_FILE, "failed to record the accepted sinks");
         }
     }

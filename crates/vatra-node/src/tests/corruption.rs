@@ -11,7 +11,11 @@ use crate::core::boot;
 use crate::maintenance::{FsckOutcome, fsck};
 
 fn check(dir: &Path) -> FsckOutcome {
-    fsck(&NodeConfig::load(dir).expect("lab node configuration loads"), |_, _| ()).expect("store opens")
+    fsck(
+        &NodeConfig::load(dir).expect("lab node configuration loads"),
+        |_, _| (),
+    )
+    .expect("store opens")
 }
 
 /// Flips one bit in the middle of every occurrence of `bytes` in the store's files.
@@ -20,8 +24,12 @@ fn flip(dir: &Path, bytes: &[u8]) {
     for file in std::fs::read_dir(dir.join("store")).expect("store directory exists") {
         let path = file.expect("directory entry is readable").path();
         let mut content = std::fs::read(&path).expect("readable");
-        let offsets: Vec<usize> =
-            content.windows(bytes.len()).enumerate().filter(|(_, w)| *w == bytes).map(|(at, _)| at).collect();
+        let offsets: Vec<usize> = content
+            .windows(bytes.len())
+            .enumerate()
+            .filter(|(_, w)| *w == bytes)
+            .map(|(at, _)| at)
+            .collect();
         for at in &offsets {
             content[at + bytes.len() / 2] ^= 1;
         }
@@ -30,28 +38,54 @@ fn flip(dir: &Path, bytes: &[u8]) {
         }
         found += offsets.len();
     }
-    assert!(found > 0, "the bytes to corrupt were not found in the store");
+    assert!(
+        found > 0,
+        "the bytes to corrupt were not found in the store"
+    );
 }
 
 /// Fills a store with alerts, edits, a response, a cancellation and a contact, then closes it.
 async fn populate_store(dir: &Path) {
     let node = start(dir).await;
-    let made = call(&node, (0..20).map(|n| draft(&format!("alert {n}"))).collect()).await;
-    let records: Vec<_> = made.iter().map(|made| made.as_ref().expect("operation succeeds").record).collect();
-    let patch =
-        |json: &str| Box::new(vatra_model::draft::AlertPatch::from_json(json.as_bytes()).expect("patch is valid"));
-    let response =
-        vatra_model::draft::ResponseDraft::from_json(br#"{"assessment":"affected"}"#).expect("response is valid");
+    let made = call(
+        &node,
+        (0..20).map(|n| draft(&format!("alert {n}"))).collect(),
+    )
+    .await;
+    let records: Vec<_> = made
+        .iter()
+        .map(|made| made.as_ref().expect("operation succeeds").record)
+        .collect();
+    let patch = |json: &str| {
+        Box::new(
+            vatra_model::draft::AlertPatch::from_json(json.as_bytes()).expect("patch is valid"),
+        )
+    };
+    let response = vatra_model::draft::ResponseDraft::from_json(br#"{"assessment":"affected"}"#)
+        .expect("response is valid");
     let contact = vatra_model::draft::ContactDraft::from_json(br#"{"name":"Duty desk"}"#);
     let contact = contact
         .expect("contact is valid")
         .into_create("UA".parse().expect("member code is valid"), [7; 16])
         .expect("small");
     let ops = vec![
-        LocalOp::PatchAlert { record: records[1], patch: patch(r#"{"title":"edited"}"#) },
-        LocalOp::PatchAlert { record: records[2], patch: patch(r#"{"status":"cancelled"}"#) },
-        LocalOp::Respond { record: records[3], draft: Box::new(response) },
-        LocalOp::Create { create: Box::new(contact), parts: Vec::new(), class: vatra_model::Class::Routine },
+        LocalOp::PatchAlert {
+            record: records[1],
+            patch: patch(r#"{"title":"edited"}"#),
+        },
+        LocalOp::PatchAlert {
+            record: records[2],
+            patch: patch(r#"{"status":"cancelled"}"#),
+        },
+        LocalOp::Respond {
+            record: records[3],
+            draft: Box::new(response),
+        },
+        LocalOp::Create {
+            create: Box::new(contact),
+            parts: Vec::new(),
+            class: vatra_model::Class::Routine,
+        },
     ];
     let done = call(&node, ops).await;
     assert!(done.iter().all(Result::is_ok), "{done:?}");
@@ -79,18 +113,32 @@ async fn fsck_passes_clean_store_and_detects_bit_flip() {
         let reader = boot::open(&config).expect("store opens").reader();
         let row = reader.log_rows().expect("readable").rows.remove(0);
         let limits = vatra_store::PageLimits::rows(2);
-        let entries = reader.entries(row.0, Seq(1), Seq(1), limits).expect("readable");
+        let entries = reader
+            .entries(row.0, Seq(1), Seq(1), limits)
+            .expect("readable");
         entries.rows[0].bytes.clone()
     };
     flip(&ua, &entry);
     let corrupt = check(&ua);
-    let spaces: Vec<Space> = corrupt.report.findings.iter().map(|finding| finding.space).collect();
-    assert!(spaces.contains(&Space::Entries), "{:?}", corrupt.report.findings);
+    let spaces: Vec<Space> = corrupt
+        .report
+        .findings
+        .iter()
+        .map(|finding| finding.space)
+        .collect();
+    assert!(
+        spaces.contains(&Space::Entries),
+        "{:?}",
+        corrupt.report.findings
+    );
 }
 
 /// Corrupts the bytes that `choose` selects from a populated store, and asserts that the next alert is written to a new
 /// log. `is_entry` is whether those bytes are an entry.
-async fn assert_log_is_abandoned(is_entry: bool, choose: impl FnOnce(&vatra_store::Reader, LogId, Vec<u8>) -> Vec<u8>) {
+async fn assert_log_is_abandoned(
+    is_entry: bool,
+    choose: impl FnOnce(&vatra_store::Reader, LogId, Vec<u8>) -> Vec<u8>,
+) {
     let dir = lab_directory();
     let ua = dir.path().join("lab/ua-1");
     populate_store(&ua).await;
@@ -104,8 +152,13 @@ async fn assert_log_is_abandoned(is_entry: bool, choose: impl FnOnce(&vatra_stor
     assert_eq!(check(&ua).is_repairable(), is_entry);
     let node = start(&ua).await;
     let after = call(&node, vec![draft("after")]).await;
-    let receipt = after[0].as_ref().expect("a node with a corrupt store still accepts alerts");
-    assert_ne!(receipt.log, log, "a log whose end is unknown must be abandoned");
+    let receipt = after[0]
+        .as_ref()
+        .expect("a node with a corrupt store still accepts alerts");
+    assert_ne!(
+        receipt.log, log,
+        "a log whose end is unknown must be abandoned"
+    );
     node.stop().await;
 }
 
@@ -113,7 +166,12 @@ async fn assert_log_is_abandoned(is_entry: bool, choose: impl FnOnce(&vatra_stor
 fn packed(dir: &Path, log: LogId, seqs: &[u64]) -> Vec<Vec<u8>> {
     let config = NodeConfig::load(dir).expect("lab node configuration loads");
     let reader = boot::open(&config).expect("store opens").reader();
-    let bytes = |seq: &u64| reader.entry(log, Seq(*seq)).expect("readable").expect("entry exists");
+    let bytes = |seq: &u64| {
+        reader
+            .entry(log, Seq(*seq))
+            .expect("readable")
+            .expect("entry exists")
+    };
     seqs.iter().map(bytes).collect()
 }
 
@@ -128,10 +186,16 @@ async fn corrupt_entries_are_refetched_from_peer() {
     // Entry 0 opens the log, and the log row records the height in steps of 256.
     let mut receipt = None;
     for number in 1..300 {
-        receipt = call(&ua, vec![draft(&format!("alert {number}"))]).await.remove(0).ok();
+        receipt = call(&ua, vec![draft(&format!("alert {number}"))])
+            .await
+            .remove(0)
+            .ok();
     }
     let log = receipt.expect("operation succeeds").log;
-    wait_until("all alerts have replicated", || state(&lt).digest == state(&ua).digest).await;
+    wait_until("all alerts have replicated", || {
+        state(&lt).digest == state(&ua).digest
+    })
+    .await;
     let digest = state(&lt).digest;
     lt.stop().await;
     ua.stop().await;
@@ -145,16 +209,37 @@ async fn corrupt_entries_are_refetched_from_peer() {
         flip(&ua_dir, &bytes);
     }
     let corrupt = check(&lt_dir);
-    assert!(corrupt.is_repairable(), "{:?} {:?}", corrupt.report.findings, corrupt.global_findings);
+    assert!(
+        corrupt.is_repairable(),
+        "{:?} {:?}",
+        corrupt.report.findings,
+        corrupt.global_findings
+    );
     let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
-    wait_until("the origin has repaired its own entries", || ua.shared.metrics.repaired.get() == 2).await;
-    wait_until("entries below the recorded height are repaired", || lt.shared.metrics.repaired.get() == 4).await;
-    wait_until("the remaining entries are repaired", || lt.shared.views.reader.corrupt_count() == 0).await;
+    wait_until("the origin has repaired its own entries", || {
+        ua.shared.metrics.repaired.get() == 2
+    })
+    .await;
+    wait_until("entries below the recorded height are repaired", || {
+        lt.shared.metrics.repaired.get() == 4
+    })
+    .await;
+    wait_until("the remaining entries are repaired", || {
+        lt.shared.views.reader.corrupt_count() == 0
+    })
+    .await;
     assert_eq!(ua.shared.views.reader.corrupt_count(), 0);
     assert_eq!(state(&lt).digest, digest);
     let after = call(&ua, vec![draft("after")]).await;
-    assert_eq!(after[0].as_ref().expect("operation succeeds").log, log, "the origin must continue in the same log");
-    wait_until("replication resumes", || state(&lt).alerts == 301 && state(&lt).digest == state(&ua).digest).await;
+    assert_eq!(
+        after[0].as_ref().expect("operation succeeds").log,
+        log,
+        "the origin must continue in the same log"
+    );
+    wait_until("replication resumes", || {
+        state(&lt).alerts == 301 && state(&lt).digest == state(&ua).digest
+    })
+    .await;
     lt.stop().await;
     ua.stop().await;
     for dir in [&ua_dir, &lt_dir] {
@@ -172,7 +257,11 @@ async fn corrupt_entries_are_refetched_from_peer() {
 fn read_events(node: &Node, mut after: Position) -> (Vec<ChangeId>, Position) {
     let mut read = Vec::new();
     loop {
-        let (events, end) = node.shared.views.events(after, 64).expect("store is readable");
+        let (events, end) = node
+            .shared
+            .views
+            .events(after, 64)
+            .expect("store is readable");
         read.extend(events.iter().map(|event| event.change));
         if end == after {
             return (read, end);
@@ -188,20 +277,33 @@ async fn skipped_events_are_reemitted_after_repair() {
     let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
     let mut made = Vec::new();
     for number in 0..300 {
-        made.push(call(&ua, vec![draft(&format!("alert {number}"))]).await.remove(0).expect("operation succeeds"));
+        made.push(
+            call(&ua, vec![draft(&format!("alert {number}"))])
+                .await
+                .remove(0)
+                .expect("operation succeeds"),
+        );
     }
     // Entry 0 opens the log, so the fifth alert is in entry 5.
     let (record, log) = (made[4].record, made[4].log);
-    let patch = vatra_model::draft::AlertPatch::from_json(br#"{"status":"cancelled"}"#).expect("patch is valid");
-    call(&ua, vec![LocalOp::PatchAlert { record, patch: Box::new(patch) }])
-        .await
-        .remove(0)
-        .expect("operation succeeds");
+    let patch = vatra_model::draft::AlertPatch::from_json(br#"{"status":"cancelled"}"#)
+        .expect("patch is valid");
+    call(
+        &ua,
+        vec![LocalOp::PatchAlert {
+            record,
+            patch: Box::new(patch),
+        }],
+    )
+    .await
+    .remove(0)
+    .expect("operation succeeds");
     let digest = |node: &Node| node.shared.state.borrow().digest;
     wait_until("all alerts have replicated", || digest(&lt) == digest(&ua)).await;
     // The digest and the metrics change shortly before the driver notifies subscribers.
-    let is_announced =
-        |node: &Node| node.shared.views.reader.last_position().ok() == Some(*node.shared.durable.borrow());
+    let is_announced = |node: &Node| {
+        node.shared.views.reader.last_position().ok() == Some(*node.shared.durable.borrow())
+    };
     wait_until("subscribers are notified", || is_announced(&lt)).await;
     let (all, end) = read_events(&lt, Position(0));
     assert_eq!((all.len() as u64, end), (301, *lt.shared.durable.borrow()));
@@ -216,23 +318,53 @@ async fn skipped_events_are_reemitted_after_repair() {
     // is linked.
     let lt = start(&lt_dir).await;
     let (before, cursor) = read_events(&lt, Position(0));
-    assert_eq!((before.len(), cursor), (298, end), "corruption must not block the subscriber");
+    assert_eq!(
+        (before.len(), cursor),
+        (298, end),
+        "corruption must not block the subscriber"
+    );
     lt.stop().await;
     let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
-    wait_until("the events are re-emitted", || lt.shared.metrics.reemitted.get() == seqs.len() as u64).await;
+    wait_until("the events are re-emitted", || {
+        lt.shared.metrics.reemitted.get() == seqs.len() as u64
+    })
+    .await;
     wait_until("subscribers are notified again", || is_announced(&lt)).await;
     let (mut again, end) = read_events(&lt, cursor);
-    let mut skipped: Vec<ChangeId> = all.iter().filter(|change| !before.contains(change)).copied().collect();
+    let mut skipped: Vec<ChangeId> = all
+        .iter()
+        .filter(|change| !before.contains(change))
+        .copied()
+        .collect();
     // An event is re-emitted when its entry is repaired, and entries are repaired in the order in which they are read.
     again.sort_unstable();
     skipped.sort_unstable();
-    assert_eq!(again, skipped, "exactly the skipped events must be re-emitted");
-    assert_eq!(*lt.shared.durable.borrow(), end, "subscribers must be notified");
+    assert_eq!(
+        again, skipped,
+        "exactly the skipped events must be re-emitted"
+    );
+    assert_eq!(
+        *lt.shared.durable.borrow(),
+        end,
+        "subscribers must be notified"
+    );
     let snapshot = lt.shared.views.reader.snapshot().expect("readable");
     for position in cursor.0 + 1..=end.0 {
-        let row = snapshot.stream_row(Position(position)).expect("readable").expect("row was re-emitted");
-        let view = lt.shared.views.view(&snapshot, row.record).expect("readable").expect("record is visible");
-        assert_eq!(row.summary, view.summary().to_bytes(), "the summary must reflect the current view");
+        let row = snapshot
+            .stream_row(Position(position))
+            .expect("readable")
+            .expect("row was re-emitted");
+        let view = lt
+            .shared
+            .views
+            .view(&snapshot, row.record)
+            .expect("readable")
+            .expect("record is visible");
+        assert_eq!(
+            row.summary,
+            view.summary().to_bytes(),
+            "the summary must reflect the current view"
+        );
     }
     let due = vatra_projection::reemit::due(&snapshot, Position(0), 10).expect("readable");
     assert_eq!((due, digest(&lt)), ((Vec::new(), false), digest(&ua)));
@@ -256,9 +388,19 @@ fn visible_state(node: &Node) -> (Records, [u8; 32]) {
     let snapshot = node.shared.views.reader.snapshot().expect("readable");
     let mut records = BTreeMap::new();
     for position in (1..=node.shared.durable.borrow().0).map(Position) {
-        let row = snapshot.stream_row(position).expect("readable").expect("stream has no gaps");
-        let view = node.shared.views.view(&snapshot, row.record).expect("readable").expect("record is visible");
-        records.entry(row.record).or_insert((view.digest_item().to_vec(), row.received.0));
+        let row = snapshot
+            .stream_row(position)
+            .expect("readable")
+            .expect("stream has no gaps");
+        let view = node
+            .shared
+            .views
+            .view(&snapshot, row.record)
+            .expect("readable")
+            .expect("record is visible");
+        records
+            .entry(row.record)
+            .or_insert((view.digest_item().to_vec(), row.received.0));
     }
     (records, node.shared.state.borrow().digest)
 }
@@ -275,7 +417,10 @@ async fn store_is_rebuilt_from_entries() {
     let targets = {
         let reader = boot::open(&config).expect("store opens").reader();
         let log = reader.log_rows().expect("readable").rows.remove(0).1;
-        let document = before.0.keys().find_map(|record| reader.document(*record).expect("readable"));
+        let document = before
+            .0
+            .keys()
+            .find_map(|record| reader.document(*record).expect("readable"));
         [log, document.expect("an edited record has a document")]
     };
     for row in targets {
@@ -283,11 +428,20 @@ async fn store_is_rebuilt_from_entries() {
     }
     assert!(!check(&ua).is_clean() && !check(&ua).is_repairable());
 
-    let repaired = crate::maintenance::repair(&config, crate::wall(), |_, _| ()).expect("rebuild succeeds");
+    let repaired =
+        crate::maintenance::repair(&config, crate::wall(), |_, _| ()).expect("rebuild succeeds");
     assert_eq!(repaired.lost, 0);
-    assert!(repaired.kept.join("FORMAT").exists(), "the old store must be kept");
+    assert!(
+        repaired.kept.join("FORMAT").exists(),
+        "the old store must be kept"
+    );
     let clean = check(&ua);
-    assert!(clean.is_clean(), "{:?} {:?}", clean.report.findings, clean.global_findings);
+    assert!(
+        clean.is_clean(),
+        "{:?} {:?}",
+        clean.report.findings,
+        clean.global_findings
+    );
     let node = start(&ua).await;
     let after = visible_state(&node);
     assert_eq!(after.1, before.1, "the digest must be unchanged");
@@ -295,7 +449,10 @@ async fn store_is_rebuilt_from_entries() {
     for (record, (view, received)) in &after.0 {
         let (view_before, received_before) = &before.0[record];
         assert_eq!(view, view_before);
-        assert!(received.abs_diff(*received_before) <= 1_000, "the arrival time must be preserved");
+        assert!(
+            received.abs_diff(*received_before) <= 1_000,
+            "the arrival time must be preserved"
+        );
     }
     let new = call(&node, vec![draft("after")]).await;
     assert!(new[0].is_ok(), "{new:?}");
@@ -311,7 +468,12 @@ async fn corrupt_log_row_does_not_cause_fork() {
 async fn corrupt_newest_entry_does_not_cause_fork() {
     assert_log_is_abandoned(true, |reader, log, _| {
         let limits = vatra_store::PageLimits::rows(1);
-        let newest = reader.snapshot().expect("readable").entries_reverse(log, Seq(0), Seq(u64::MAX), limits);
+        let newest = reader.snapshot().expect("readable").entries_reverse(
+            log,
+            Seq(0),
+            Seq(u64::MAX),
+            limits,
+        );
         newest.expect("readable").rows.remove(0).bytes
     })
     .await;

@@ -20,8 +20,12 @@ fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> C
         sealing: SealingPublicKey::new([1; _]),
         addresses: vec![],
     };
-    let revocations =
-        vec![Revocation { name: String::new(), only_of: None, key, cut: last_valid.into_iter().collect() }];
+    let revocations = vec![Revocation {
+        name: String::new(),
+        only_of: None,
+        key,
+        cut: last_valid.into_iter().collect(),
+    }];
     let epoch = CharterEpoch {
         epoch: 1,
         previous: [0; 32],
@@ -46,7 +50,12 @@ async fn entries_past_revocation_are_listed_with_records() {
     let node = start(&ua).await;
     let mut made = Vec::new();
     for number in 0..5 {
-        made.push(call(&node, vec![draft(&format!("alert {number}"))]).await.remove(0).expect("operation succeeds"));
+        made.push(
+            call(&node, vec![draft(&format!("alert {number}"))])
+                .await
+                .remove(0)
+                .expect("operation succeeds"),
+        );
     }
     node.stop().await;
     let config = NodeConfig::load(&ua).expect("lab node configuration loads");
@@ -54,23 +63,45 @@ async fn entries_past_revocation_are_listed_with_records() {
     let reader = boot::open(&config).expect("store opens").reader();
     let log = made[0].log;
     let logs = || {
-        let logs = boot::restore_logs(&reader).expect("readable").logs.into_iter();
+        let logs = boot::restore_logs(&reader)
+            .expect("readable")
+            .logs
+            .into_iter();
         logs.map(|stored| (log, stored.row.descriptor))
     };
     // Entry 0 opens the log, so the third alert is in entry 3.
-    let third = reader.entry(log, Seq(3)).expect("readable").expect("entry exists");
+    let third = reader
+        .entry(log, Seq(3))
+        .expect("readable")
+        .expect("entry exists");
     let (_, third) = vatra_projection::entry_codec::unpack_header(&third).expect("header decodes");
-    let past = revoked::scan(&reader, &charter_revoking(key, vec![(log, Seq(3), third)]), logs()).expect("read");
+    let past = revoked::scan(
+        &reader,
+        &charter_revoking(key, vec![(log, Seq(3), third)]),
+        logs(),
+    )
+    .expect("read");
     let mut records = vec![made[3].record, made[4].record];
     records.sort_unstable();
-    assert_eq!((past.len(), past[0].entries, past[0].records.clone()), (1, 2, records));
+    assert_eq!(
+        (past.len(), past[0].entries, past[0].records.clone()),
+        (1, 2, records)
+    );
     let all = revoked::scan(&reader, &charter_revoking(key, Vec::new()), logs()).expect("read");
     assert_eq!(
         (all[0].entries, all[0].records.len(), &*all[0].name),
         (6, 5, "ua-1"),
         "every entry of the key is invalid"
     );
-    let other = revoked::scan(&reader, &charter_revoking(NodeKey([9; 32]), Vec::new()), logs()).expect("read");
+    let other = revoked::scan(
+        &reader,
+        &charter_revoking(NodeKey([9; 32]), Vec::new()),
+        logs(),
+    )
+    .expect("read");
     assert_eq!(other, Vec::new());
-    assert_eq!(revoked::scan(&reader, &config.charter, logs()).expect("read"), Vec::new());
+    assert_eq!(
+        revoked::scan(&reader, &config.charter, logs()).expect("read"),
+        Vec::new()
+    );
 }

@@ -45,17 +45,25 @@ struct Correction {
 impl Corrections {
     /// Returns the time of the stream row at `position`, which was stored when the clock showed `received`.
     pub fn local_time(&self, position: Position, received: WallMs) -> WallMs {
-        self.since(position).fold(received, |time, correction| time.min(correction.to))
+        self.since(position)
+            .fold(received, |time, correction| time.min(correction.to))
     }
 
     /// Like [`Corrections::local_time`], but keeps a time that a consumer may have received.
     pub fn revision_time(&self, position: Position, received: WallMs) -> WallMs {
-        self.since(position)
-            .fold(received, |time, correction| if time > correction.served { time.min(correction.to) } else { time })
+        self.since(position).fold(received, |time, correction| {
+            if time > correction.served {
+                time.min(correction.to)
+            } else {
+                time
+            }
+        })
     }
 
     fn since(&self, position: Position) -> impl Iterator<Item = &Correction> {
-        self.0.iter().filter(move |correction| correction.after >= position)
+        self.0
+            .iter()
+            .filter(move |correction| correction.after >= position)
     }
 }
 
@@ -86,7 +94,10 @@ pub(super) struct Timeline {
 
 impl Timeline {
     pub(super) fn new(not_before: WallMs) -> Timeline {
-        Timeline { not_before, ..Timeline::default() }
+        Timeline {
+            not_before,
+            ..Timeline::default()
+        }
     }
 
     /// Returns whether the clock reading `now` shows that the clock was ahead.
@@ -108,11 +119,21 @@ impl Timeline {
 
     /// Withdraws every date after `now`. Returns the last position whose withdrawn date may have been served, if any.
     pub(super) fn withdraw_after(&mut self, now: WallMs, served: WallMs) -> Option<Position> {
-        self.withdrawn.values_mut().for_each(|range| range.resume = range.resume.min(now));
+        self.withdrawn
+            .values_mut()
+            .for_each(|range| range.resume = range.resume.min(now));
         let (may_have_forgotten, mut served_to) = (self.assigned.len() == RANGES_MAX, None);
-        while let Some((first, last, position)) = self.assigned.back().copied().filter(|(_, last, _)| *last > now) {
+        while let Some((first, last, position)) = self
+            .assigned
+            .back()
+            .copied()
+            .filter(|(_, last, _)| *last > now)
+        {
             self.assigned.pop_back();
-            let range = Withdrawn { first: first.max(now.plus(1)), resume: now };
+            let range = Withdrawn {
+                first: first.max(now.plus(1)),
+                resume: now,
+            };
             self.withdrawn.insert(last, range);
             if range.first <= served || (may_have_forgotten && self.assigned.is_empty()) {
                 served_to = served_to.or(Some(Position(position)));
@@ -127,11 +148,19 @@ impl Timeline {
         if self.corrections.0.len() == CORRECTIONS_MAX {
             self.corrections.0.pop_front();
         }
-        self.corrections.0.push_back(Correction { after: Position(self.position), to: now, served });
+        self.corrections.0.push_back(Correction {
+            after: Position(self.position),
+            to: now,
+            served,
+        });
         (self.clock, self.date) = (now, now);
         // A version that stayed ahead after an earlier correction is in no range of assigned dates any more.
         self.served_to = self.served_to.max(served_to);
-        if served > now { self.served_to } else { served_to }
+        if served > now {
+            self.served_to
+        } else {
+            served_to
+        }
     }
 
     /// Returns a date to replace a withdrawn one.
@@ -154,7 +183,9 @@ impl Timeline {
             date = last.plus(1);
         }
         match self.assigned.back_mut() {
-            Some((_, last, position)) if date <= last.plus(1) => (*last, *position) = (date, self.position),
+            Some((_, last, position)) if date <= last.plus(1) => {
+                (*last, *position) = (date, self.position)
+            }
             _ => {
                 if self.assigned.len() == RANGES_MAX {
                     self.assigned.pop_front();

@@ -6,7 +6,9 @@ use vatra_store::IdRow;
 
 use super::preparation::PreparedCreate;
 use super::record_state::RecordState;
-use super::round::{EventPayload, Round, created_type, edited_type, increment_count, record_of, updated_type};
+use super::round::{
+    EventPayload, Round, created_type, edited_type, increment_count, record_of, updated_type,
+};
 use super::{Projector, inject_faults};
 use crate::Result;
 use crate::error::Context;
@@ -30,7 +32,11 @@ impl Projector {
             return round.mark_grace_period(&decoded, index, true);
         }
         if let Some(create) = prepared.filter(|create| round.is_unaffected(create)) {
-            round.out.commit.index.extend(create.follow_up.map(|copy| (copy.key(), Some(Vec::new()))));
+            round
+                .out
+                .commit
+                .index
+                .extend(create.follow_up.map(|copy| (copy.key(), Some(Vec::new()))));
             let set_view = |state: &mut RecordState, round: &mut Round<'_>| {
                 state.set_rendered_view(round, create.record, create.view)
             };
@@ -39,7 +45,11 @@ impl Projector {
         }
         let Ok(change) = decoded.change(index) else {
             // The entry is still stored and relayed. Every node that decodes the change quarantines it.
-            let reason = if decoded.is_sealed() { Reason::Unreadable } else { Reason::Malformed };
+            let reason = if decoded.is_sealed() {
+                Reason::Unreadable
+            } else {
+                Reason::Malformed
+            };
             round.quarantine(&decoded, index, reason);
             return Ok(());
         };
@@ -48,11 +58,17 @@ impl Projector {
             return Ok(());
         }
         let Some(record) = record_of(&change, &decoded) else {
-            self.metrics.newer.inc_by(u64::from(matches!(change, Change::Unknown { .. })));
+            self.metrics
+                .newer
+                .inc_by(u64::from(matches!(change, Change::Unknown { .. })));
             return Ok(());
         };
         inject_faults(&change);
-        round.out.commit.index.extend(FollowUp::of_copy(record, &change).map(|copy| (copy.key(), Some(Vec::new()))));
+        round
+            .out
+            .commit
+            .index
+            .extend(FollowUp::of_copy(record, &change).map(|copy| (copy.key(), Some(Vec::new()))));
         match self.apply_or_create(round, entry_index, index, record, &change) {
             Err(error) if !error.is_io() => {
                 // The stored record is corrupt. Defer the change, so that it does not block the rest of the log.
@@ -79,8 +95,12 @@ impl Projector {
             && round.snapshot.id(record)?.is_none()
         {
             let authored = round.entries[entry_index].authored(index, change);
-            if let Some(view) = view_of_create(record, authored.id, authored.author, authored.hlc, create) {
-                create_record(round, entry_index, index, record, |state, round| state.set_view(round, record, &view));
+            if let Some(view) =
+                view_of_create(record, authored.id, authored.author, authored.hlc, create)
+            {
+                create_record(round, entry_index, index, record, |state, round| {
+                    state.set_view(round, record, &view)
+                });
                 return Ok(());
             }
         }
@@ -117,7 +137,9 @@ impl Projector {
                     round.quarantine(&decoded, index, Reason::Rejected(reason));
                     Ok(())
                 }
-                ApplyOutcome::Applied => self.publish_change(round, &mut state, record_id, pending(), Some(change)),
+                ApplyOutcome::Applied => {
+                    self.publish_change(round, &mut state, record_id, pending(), Some(change))
+                }
                 ApplyOutcome::Quarantined(reason) => {
                     round.quarantine(&decoded, index, Reason::Quarantined(reason));
                     self.publish_change(round, &mut state, record_id, pending(), None)
@@ -151,7 +173,10 @@ impl Projector {
             return Ok(());
         };
         let unblocked = if state.may_have_pending() {
-            let dependencies = vec![MissingDependency::Change(pending.id), MissingDependency::Create];
+            let dependencies = vec![
+                MissingDependency::Change(pending.id),
+                MissingDependency::Create,
+            ];
             self.unblock(round, state, record_id, dependencies)?
         } else {
             Vec::new()
@@ -170,9 +195,19 @@ impl Projector {
             (true, Some(change)) => edited_type(change, &view),
             (true, None) => updated_type(&view),
         };
-        let position = round.emit(&pending.entry, pending.index, record_id, event_type, payload.clone());
+        let position = round.emit(
+            &pending.entry,
+            pending.index,
+            record_id,
+            event_type,
+            payload.clone(),
+        );
         if change.is_none() {
-            round.out.positions.remove(&(pending.entry.stored, pending.entry.entry.header.seq, pending.index));
+            round.out.positions.remove(&(
+                pending.entry.stored,
+                pending.entry.entry.header.seq,
+                pending.index,
+            ));
         }
         state.id.latest = position;
         if !was_visible {
@@ -183,7 +218,16 @@ impl Projector {
             }
             increment_count(&mut round.out.state, view.kind());
         }
-        state.emit_unblocked(round, record_id, &view, EventPayload { before: None, ..payload }, unblocked);
+        state.emit_unblocked(
+            round,
+            record_id,
+            &view,
+            EventPayload {
+                before: None,
+                ..payload
+            },
+            unblocked,
+        );
         Ok(())
     }
 }
@@ -196,7 +240,14 @@ fn create_record(
     record: RecordId,
     set_view: impl FnOnce(&mut RecordState, &mut Round<'_>) -> EventPayload,
 ) {
-    let mut state = RecordState::new(IdRow { created: Position(0), latest: Position(0), flags: [0; 8] }, None);
+    let mut state = RecordState::new(
+        IdRow {
+            created: Position(0),
+            latest: Position(0),
+            flags: [0; 8],
+        },
+        None,
+    );
     let payload = set_view(&mut state, round);
     let kind = payload.now.expect("a new record is visible").record_kind;
     let decoded = round.entries[entry_index].clone();

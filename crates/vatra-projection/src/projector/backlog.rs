@@ -32,8 +32,10 @@ impl Projector {
                     has_more = true;
                     break;
                 }
-                let Some(pending) =
-                    pending.map_or_else(|| self.read_pending(round, record, location), |p| Ok(Some(p)))?
+                let Some(pending) = pending.map_or_else(
+                    || self.read_pending(round, record, location),
+                    |p| Ok(Some(p)),
+                )?
                 else {
                     continue;
                 };
@@ -64,7 +66,10 @@ impl Projector {
         location: ChangeLocation,
     ) -> Result<Option<PendingChange>> {
         let at = (location.log, location.seq);
-        let in_round = round.entries.iter().find(|entry| (entry.stored, entry.entry.header.seq) == at);
+        let in_round = round
+            .entries
+            .iter()
+            .find(|entry| (entry.stored, entry.entry.header.seq) == at);
         let read = match in_round {
             Some(entry) => pending::from_entry(entry.clone(), location.index),
             None => pending::read(&self.views, &round.snapshot, location),
@@ -93,7 +98,8 @@ impl Projector {
         self.current_change = Some(at);
         state.is_changed = true;
         state.pending_updates.insert(key, None);
-        if self.views.is_past_end(&pending.entry) || round.is_hidden(&pending.entry, pending.index) {
+        if self.views.is_past_end(&pending.entry) || round.is_hidden(&pending.entry, pending.index)
+        {
             return None;
         }
         let change = pending.entry.change(pending.index).ok();
@@ -120,7 +126,9 @@ impl Projector {
                 None
             }
             ApplyOutcome::Applied | ApplyOutcome::Duplicate | ApplyOutcome::Quarantined(_) => {
-                let reason = record.quarantine_reason(pending.section, &pending.id).map(Reason::Quarantined);
+                let reason = record
+                    .quarantine_reason(pending.section, &pending.id)
+                    .map(Reason::Quarantined);
                 Some(UnblockedChange { pending, reason })
             }
         }
@@ -155,16 +163,23 @@ impl Projector {
             MissingDependency::Change(id) => record.has_change(&id),
             MissingDependency::Create => true,
         };
-        let result = match state.record.as_ref().filter(has_dependency).and_then(Record::view) {
+        let result = match state
+            .record
+            .as_ref()
+            .filter(has_dependency)
+            .and_then(Record::view)
+        {
             // The dependency was retracted by a revocation after it arrived.
             None => Ok(()),
-            Some(_) => self.unblock(round, &mut state, record, vec![dependency]).map(|unblocked| {
-                let view = state.record.as_ref().and_then(Record::view);
-                if let Some(view) = view.filter(|_| !unblocked.is_empty()) {
-                    let payload = state.set_view(round, record, &view);
-                    state.emit_unblocked(round, record, &view, payload, unblocked);
-                }
-            }),
+            Some(_) => self
+                .unblock(round, &mut state, record, vec![dependency])
+                .map(|unblocked| {
+                    let view = state.record.as_ref().and_then(Record::view);
+                    if let Some(view) = view.filter(|_| !unblocked.is_empty()) {
+                        let payload = state.set_view(round, record, &view);
+                        state.emit_unblocked(round, record, &view, payload, unblocked);
+                    }
+                }),
         };
         round.records.insert(record, state);
         result
@@ -184,15 +199,24 @@ impl RecordState {
         max: usize,
     ) -> Result<(Vec<(Vec<u8>, ChangeLocation, Option<PendingChange>)>, bool)> {
         let prefix = pending::prefix(record, dependency);
-        let fresh = self.pending_updates.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
+        let fresh = self
+            .pending_updates
+            .range(prefix.clone()..)
+            .take_while(|(key, _)| key.starts_with(&prefix));
         let fresh = fresh.filter_map(|(key, pending)| Some((key.clone(), pending.clone()?)));
-        let mut rows: Vec<_> = fresh.map(|(key, pending)| (key, pending.location(), Some(pending))).collect();
+        let mut rows: Vec<_> = fresh
+            .map(|(key, pending)| (key, pending.location(), Some(pending)))
+            .collect();
         let mut has_more = false;
         if self.has_pending_rows {
             // Read extra rows, because the snapshot still contains those that this chunk deleted.
             let deleted = self.pending_updates.len();
-            let (stored, more) =
-                pending::waiting_for(&round.snapshot, record, dependency, max.saturating_add(deleted))?;
+            let (stored, more) = pending::waiting_for(
+                &round.snapshot,
+                record,
+                dependency,
+                max.saturating_add(deleted),
+            )?;
             rows.extend(
                 stored
                     .into_iter()

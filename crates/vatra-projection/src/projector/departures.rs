@@ -48,27 +48,48 @@ impl DepartureScan {
             Err(ReadError::Corrupt(_)) => None,
             done => done?,
         };
-        let members = charter.epochs().iter().flat_map(|signed| &signed.epoch().members).map(|member| member.code);
+        let members = charter
+            .epochs()
+            .iter()
+            .flat_map(|signed| &signed.epoch().members)
+            .map(|member| member.code);
         let mut owners = BTreeSet::from_iter(members);
         // A rival epoch can undo a removal, so all members are examined if the last scan was for such an epoch.
-        let is_undone = done.as_ref().is_some_and(|done| charter.epochs().iter().all(|epoch| epoch.hash() != **done));
+        let is_undone = done
+            .as_ref()
+            .is_some_and(|done| charter.epochs().iter().all(|epoch| epoch.hash() != **done));
         owners.retain(|member| is_undone || charter.has_ever_left(*member));
         let is_due = !owners.is_empty() && done.is_none_or(|done| done != charter.hash());
-        Ok(is_due.then(|| DepartureScan { epoch: charter.hash(), owners, after: Position(0), has_skipped: false }))
+        Ok(is_due.then(|| DepartureScan {
+            epoch: charter.hash(),
+            owners,
+            after: Position(0),
+            has_skipped: false,
+        }))
     }
 }
 
 impl Projector {
     /// Continues the scan. It reads only committed state, so `round` must not contain other changes.
     pub(super) fn emit_departure_notices(&self, round: &mut Round<'_>) -> Result<()> {
-        let Some(mut scan) = self.removal_work.departures.clone() else { return Ok(()) };
+        let Some(mut scan) = self.removal_work.departures.clone() else {
+            return Ok(());
+        };
         let page = round.snapshot.stream_after(scan.after, ROWS_MAX)?;
         let (mut examined, mut has_more) = (BTreeSet::new(), page.has_more);
         let mut last = page.last;
-        for row in page.rows.iter().map(|row| self.views.origins.unmasked(*row)) {
-            let summary = Summary::from_bytes(&row.summary).filter(|_| !crate::sealed::is_masked(&row));
+        for row in page
+            .rows
+            .iter()
+            .map(|row| self.views.origins.unmasked(*row))
+        {
+            let summary =
+                Summary::from_bytes(&row.summary).filter(|_| !crate::sealed::is_masked(&row));
             scan.has_skipped |= summary.is_none();
-            let is_create = matches!(event_type(row.kind), Some(EventType::AlertCreated | EventType::ContactCreated));
+            let is_create = matches!(
+                event_type(row.kind),
+                Some(EventType::AlertCreated | EventType::ContactCreated)
+            );
             if !is_create || summary.is_none_or(|summary| !scan.owners.contains(&summary.owner)) {
                 continue;
             }
@@ -88,27 +109,49 @@ impl Projector {
             }
         }
         if !has_more && !scan.has_skipped {
-            round.out.commit.index.push((DONE_KEY.to_vec(), Some(scan.epoch.to_vec())));
+            round
+                .out
+                .commit
+                .index
+                .push((DONE_KEY.to_vec(), Some(scan.epoch.to_vec())));
         }
-        round.out.departures = Some(last.filter(|_| has_more).map(|after| DepartureScan { after, ..scan }));
+        round.out.departures = Some(
+            last.filter(|_| has_more)
+                .map(|after| DepartureScan { after, ..scan }),
+        );
         Ok(())
     }
 
     /// Emits a notice for the record that `created` creates, unless its latest event already has its status.
-    pub(super) fn emit_departure_notice(&self, round: &mut Round<'_>, created: &StreamRow) -> Result<()> {
+    pub(super) fn emit_departure_notice(
+        &self,
+        round: &mut Round<'_>,
+        created: &StreamRow,
+    ) -> Result<()> {
         let (snapshot, record) = (&round.snapshot, created.record);
-        let Some(view) = self.views.view(snapshot, record)? else { return Ok(()) };
-        let latest = all_positions(snapshot, record)?.pop().unwrap_or(created.position);
+        let Some(view) = self.views.view(snapshot, record)? else {
+            return Ok(());
+        };
+        let latest = all_positions(snapshot, record)?
+            .pop()
+            .unwrap_or(created.position);
         let key = [NOTICE_PREFIX, &record.0].concat();
         let saved = match snapshot.index(&key) {
             Err(ReadError::Corrupt(_)) => None,
             saved => saved?,
         };
-        let noticed = saved.and_then(|row| row.try_into().ok()).map(u64::from_be_bytes).map(Position);
-        let notice = noticed.filter(|noticed| *noticed > latest).map(|noticed| snapshot.stream_row(noticed));
+        let noticed = saved
+            .and_then(|row| row.try_into().ok())
+            .map(u64::from_be_bytes)
+            .map(Position);
+        let notice = noticed
+            .filter(|noticed| *noticed > latest)
+            .map(|noticed| snapshot.stream_row(noticed));
         let latest = match notice.transpose()?.flatten() {
             Some(notice) => notice,
-            None => snapshot.stream_row(latest)?.with_context(|| format!("stream row {latest} is missing"))?,
+            None => snapshot
+                .stream_row(latest)?
+                .with_context(|| format!("stream row {latest} is missing"))?,
         };
         let before = Summary::from_bytes(&self.views.origins.unmasked(latest).summary);
         let before = before.context("stream row has a corrupt summary")?;
@@ -116,7 +159,8 @@ impl Projector {
         if (before.status, before.text_hash) == (now.status, now.text_hash) {
             return Ok(());
         }
-        let has_ended = before.status == AlertStatus::Active && now.status == AlertStatus::Cancelled;
+        let has_ended =
+            before.status == AlertStatus::Active && now.status == AlertStatus::Cancelled;
         let event_type = match (now.record_kind, has_ended) {
             (RecordKind::Contact, true) => EventType::ContactRemoved,
             (RecordKind::Contact, false) => EventType::ContactUpdated,
@@ -131,9 +175,15 @@ impl Projector {
             received: round.now,
             ..*created
         };
-        let Some(event) = self.views.event(snapshot, &row, round.watermark)? else { return Ok(()) };
+        let Some(event) = self.views.event(snapshot, &row, round.watermark)? else {
+            return Ok(());
+        };
         if noticed.is_some() || self.views.origins.charter_if_left(now.owner).is_some() {
-            round.out.commit.index.push((key, Some(row.position.0.to_be_bytes().to_vec())));
+            round
+                .out
+                .commit
+                .index
+                .push((key, Some(row.position.0.to_be_bytes().to_vec())));
         }
         round.next = Position(round.next.0 + 1);
         round.bytes += event.view.len();

@@ -20,14 +20,18 @@ use vatra_stream::EventType;
 
 use super::record_state::RecordState;
 use super::retraction::retraction_of;
-use super::round::{EventPayload, Round, decrement_count, increment_count, record_of, updated_type};
+use super::round::{
+    EventPayload, Round, decrement_count, increment_count, record_of, updated_type,
+};
 use super::{ProjectedChunk, Projector};
 use crate::entry_codec::pack_entry;
 use crate::error::{Context, ProjectionError, Result};
 use crate::expiry::{self, Expiry};
 use crate::pending::{self, PENDING_READ_MAX, PendingChange, section_of};
 use crate::views::exports::Residue;
-use crate::views::{DecodedEntry, FLAG_EDITED, all_positions, event_kind, event_type, has_position, tombstone_json};
+use crate::views::{
+    DecodedEntry, FLAG_EDITED, all_positions, event_kind, event_type, has_position, tombstone_json,
+};
 
 /// Maximum number of records or entries per commit. A step takes a few milliseconds, during which an urgent alert may
 /// have to wait.
@@ -90,24 +94,35 @@ impl Projector {
                 if Arc::ptr_eq(previous, current) {
                     continue;
                 }
-                let erased =
-                    current.erased_from(*log, Seq(0)).filter(|(change, _)| !previous.erased.contains_key(change));
+                let erased = current
+                    .erased_from(*log, Seq(0))
+                    .filter(|(change, _)| !previous.erased.contains_key(change));
                 self.removal_work.erasure.extend(
                     BTreeSet::from_iter(erased.map(|(change, _)| change.seq.0))
                         .into_iter()
                         .enumerate()
                         .map(|(nth, seq)| ErasureStep::Erase(nth, *log, seq)),
                 );
-                if current.pruned.ranges_from(*log, 0).ne(previous.pruned.ranges_from(*log, 0)) {
+                if current
+                    .pruned
+                    .ranges_from(*log, 0)
+                    .ne(previous.pruned.ranges_from(*log, 0))
+                {
                     let queue = &mut self.removal_work.erasure;
-                    queue.retain(|step| !matches!(step, ErasureStep::Prune(other, _) if other == log));
+                    queue.retain(
+                        |step| !matches!(step, ErasureStep::Prune(other, _) if other == log),
+                    );
                     queue.insert(ErasureStep::Prune(*log, 0));
                 }
             }
         }
         if self.has_removal_work() {
-            self.removal_work.erasure.retain(|step| !matches!(step, ErasureStep::Sweep(_)));
-            self.removal_work.erasure.insert(ErasureStep::Sweep(Position(0)));
+            self.removal_work
+                .erasure
+                .retain(|step| !matches!(step, ErasureStep::Sweep(_)));
+            self.removal_work
+                .erasure
+                .insert(ErasureStep::Sweep(Position(0)));
         }
     }
 
@@ -118,12 +133,18 @@ impl Projector {
 
     /// Returns whether erased changes may still be visible.
     pub fn is_erasing(&self) -> bool {
-        matches!(self.removal_work.erasure.first(), Some(ErasureStep::Erase(..)))
+        matches!(
+            self.removal_work.erasure.first(),
+            Some(ErasureStep::Erase(..))
+        )
     }
 
     /// Returns whether pruned changes may still be visible.
     pub fn is_pruning(&self) -> bool {
-        self.removal_work.erasure.iter().any(|step| matches!(step, ErasureStep::Prune(..)))
+        self.removal_work
+            .erasure
+            .iter()
+            .any(|step| matches!(step, ErasureStep::Prune(..)))
     }
 
     pub(super) fn after_removal(&mut self, projected: &ProjectedChunk) {
@@ -142,7 +163,8 @@ impl Projector {
             if !projected.commit.deleted.logs.is_empty() {
                 self.views.origins.keys.clear_cache();
             }
-            self.heights.retain(|log, _| !projected.commit.deleted.logs.contains(log));
+            self.heights
+                .retain(|log, _| !projected.commit.deleted.logs.contains(log));
         }
     }
 
@@ -152,45 +174,97 @@ impl Projector {
     ///
     /// # Errors
     /// Fails if the store cannot be read or no work remains.
-    pub fn project_removal_step(&mut self, me: NodeKey, next: Position, now: WallMs) -> Result<ProjectedChunk> {
-        let step = *self.removal_work.erasure.first().context("no erasure or pruning work remains")?;
+    pub fn project_removal_step(
+        &mut self,
+        me: NodeKey,
+        next: Position,
+        now: WallMs,
+    ) -> Result<ProjectedChunk> {
+        let step = *self
+            .removal_work
+            .erasure
+            .first()
+            .context("no erasure or pruning work remains")?;
         let (batch, skipped) = (Batch::default(), BTreeSet::new());
-        let mut round =
-            Round::new(self.views.clone(), self.views.reader.snapshot()?, &batch, 0, me, next, &self.state, &skipped);
+        let mut round = Round::new(
+            self.views.clone(),
+            self.views.reader.snapshot()?,
+            &batch,
+            0,
+            me,
+            next,
+            &self.state,
+            &skipped,
+        );
         (round.now, round.watermark) = (now, self.expiry.watermark);
         round.ledger = self.views.origins.erasure_ledger();
-        let mut work = ErasureRound { round, records: BTreeSet::new(), residues: BTreeSet::new(), garbage: 0 };
+        let mut work = ErasureRound {
+            round,
+            records: BTreeSet::new(),
+            residues: BTreeSet::new(),
+            garbage: 0,
+        };
         let rest = match step {
-            ErasureStep::Erase(_, log, seq) => (!self.drop_at(&mut work, log, Seq(seq))?).then_some(step),
-            ErasureStep::Prune(log, from) => {
-                self.prune(&mut work, log, from)?.map(|from| ErasureStep::Prune(log, from))
+            ErasureStep::Erase(_, log, seq) => {
+                (!self.drop_at(&mut work, log, Seq(seq))?).then_some(step)
             }
+            ErasureStep::Prune(log, from) => self
+                .prune(&mut work, log, from)?
+                .map(|from| ErasureStep::Prune(log, from)),
             ErasureStep::Sweep(after) => self.sweep(&mut work, after)?.map(ErasureStep::Sweep),
         };
-        let ErasureRound { mut round, garbage, records, .. } = work;
+        let ErasureRound {
+            mut round,
+            garbage,
+            records,
+            ..
+        } = work;
         round.parts.retain(|alert, _| !records.contains(alert));
         self.emit_part_notices(&mut round)?;
         round.out.erasure_step = Some((step, rest));
         if garbage > 0 {
             let sum = crate::rows::garbage(&self.views.reader)?.saturating_add(garbage);
-            round.out.commit.meta.push((MetaKey::GARBAGE, codec::encode(&sum)));
+            round
+                .out
+                .commit
+                .meta
+                .push((MetaKey::GARBAGE, codec::encode(&sum)));
         }
-        if round.out.commit.is_empty() && round.records.is_empty() { Ok(round.out) } else { self.finish(round) }
+        if round.out.commit.is_empty() && round.records.is_empty() {
+            Ok(round.out)
+        } else {
+            self.finish(round)
+        }
     }
 
     /// Drops the next pruned entries of `log`. Returns the sequence number to resume at, or `None` when done.
-    fn prune(&mut self, work: &mut ErasureRound<'_>, log: LogId, mut from: u64) -> Result<Option<u64>> {
+    fn prune(
+        &mut self,
+        work: &mut ErasureRound<'_>,
+        log: LogId,
+        mut from: u64,
+    ) -> Result<Option<u64>> {
         let member = self.views.origins.get(&log).context("unknown log")?.member;
         let dropped = work.round.ledger.for_member(member).clone();
         let next_stored = |work: &ErasureRound<'_>, from| {
-            work.round.snapshot.entries(log, Seq(from), Seq(u64::MAX), PageLimits::rows(1)).map(|page| page.last)
+            work.round
+                .snapshot
+                .entries(log, Seq(from), Seq(u64::MAX), PageLimits::rows(1))
+                .map(|page| page.last)
         };
         for _ in 0..STEP_ITEMS_MAX {
-            let Some(seq) =
-                dropped.pruned.next_touched(log, from).map(|from| next_stored(work, from)).transpose()?.flatten()
+            let Some(seq) = dropped
+                .pruned
+                .next_touched(log, from)
+                .map(|from| next_stored(work, from))
+                .transpose()?
+                .flatten()
             else {
                 let kept = work.round.ledger.deleted(member).pruned.next_kept(log, 0);
-                if kept > 0 && next_stored(work, kept)?.is_none() && !self.views.origins.forks().contains_key(&log) {
+                if kept > 0
+                    && next_stored(work, kept)?.is_none()
+                    && !self.views.origins.forks().contains_key(&log)
+                {
                     return Ok((!self.delete_log(&mut work.round, log)?).then_some(from));
                 }
                 return Ok(None);
@@ -205,7 +279,10 @@ impl Projector {
 
     /// Deletes some key announcements of a fully pruned log, or the log itself. Returns whether it deleted the log.
     fn delete_log(&self, round: &mut Round<'_>, log: LogId) -> Result<bool> {
-        let page = round.snapshot.entries(log, Seq(0), Seq(u64::MAX), PageLimits::rows(STEP_ITEMS_MAX))?;
+        let page =
+            round
+                .snapshot
+                .entries(log, Seq(0), Seq(u64::MAX), PageLimits::rows(STEP_ITEMS_MAX))?;
         for row in &page.rows {
             if round.out.commit.deleted.entries.contains(&(log, row.seq)) {
                 continue;
@@ -227,8 +304,12 @@ impl Projector {
         let origin = self.views.origins.get(&log).context("unknown log")?;
         let deleted = work.round.ledger.deleted(origin.member).clone();
         // Keep these entries: nodes compare a fork by the headers from the end of its trunk onwards.
-        let is_forked =
-            self.views.origins.forks().get(&log).is_some_and(|fork_seq| seq.0.saturating_add(1) >= *fork_seq);
+        let is_forked = self
+            .views
+            .origins
+            .forks()
+            .get(&log)
+            .is_some_and(|fork_seq| seq.0.saturating_add(1) >= *fork_seq);
         let mut is_deleted = !is_forked && deleted.pruned.has_entry(log, seq.0);
         // If an entry is corrupt, the sweep finds its rows.
         for decoded in self.views.branches(&work.round.snapshot, log, seq)? {
@@ -238,7 +319,10 @@ impl Projector {
                 continue;
             }
             let (mut entry, mut garbage) = (decoded.entry.clone(), 0_u64);
-            for (index, slot) in (0..).zip(&mut entry.changes).filter(|(_, slot)| slot.bytes().is_some()) {
+            for (index, slot) in (0..)
+                .zip(&mut entry.changes)
+                .filter(|(_, slot)| slot.bytes().is_some())
+            {
                 let change = decoded.change_ref(index);
                 if !work.round.is_hidden(&decoded, index) {
                     continue;
@@ -251,7 +335,12 @@ impl Projector {
                     work.round.review_tombstones(tombstone.record);
                 }
                 if let Some(record) = hidden.and_then(|change| record_of(&change, &decoded)) {
-                    let is_erased = work.round.ledger.for_member(origin.member).erased.contains_key(&change);
+                    let is_erased = work
+                        .round
+                        .ledger
+                        .for_member(origin.member)
+                        .erased
+                        .contains_key(&change);
                     self.drop_from(work, record, is_erased)?;
                 }
                 let is_due = deleted.contains(&change);
@@ -260,7 +349,11 @@ impl Projector {
                     continue;
                 }
                 slot.erase();
-                garbage = if deleted.erased.contains_key(&change) { u64::MAX } else { garbage.saturating_add(1) };
+                garbage = if deleted.erased.contains_key(&change) {
+                    u64::MAX
+                } else {
+                    garbage.saturating_add(1)
+                };
             }
             work.garbage = work.garbage.saturating_add(garbage);
             if is_deleted {
@@ -280,22 +373,32 @@ impl Projector {
     }
 
     /// Rebuilds `record` without the changes that the erasure ledger lists as erased or pruned.
-    fn drop_from(&self, work: &mut ErasureRound<'_>, record: RecordId, is_erased: bool) -> Result<()> {
+    fn drop_from(
+        &self,
+        work: &mut ErasureRound<'_>,
+        record: RecordId,
+        is_erased: bool,
+    ) -> Result<()> {
         if work.records.contains(&record) {
             return Ok(());
         }
         let rebuilt = catch_unwind(AssertUnwindSafe(|| {
             self.rebuild_without_dropped(&work.round.snapshot, &work.round.ledger, record)
         }));
-        match rebuilt.unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while rebuilding the record"))) {
+        match rebuilt.unwrap_or_else(|_| {
+            Err(ProjectionError::corrupt(
+                "panic while rebuilding the record",
+            ))
+        }) {
             Ok(None) => {}
             Ok(Some(rebuilt)) => {
                 work.records.insert(record);
                 let (alert, is_active) = match &rebuilt.before {
                     Some(View::Part(part)) => (part.alert, false),
-                    Some(View::Alert(it)) => {
-                        (record, it.status == AlertStatus::Active && !it.expired_at(work.round.now))
-                    }
+                    Some(View::Alert(it)) => (
+                        record,
+                        it.status == AlertStatus::Active && !it.expired_at(work.round.now),
+                    ),
                     _ => (record, false),
                 };
                 if is_erased || is_active {
@@ -317,9 +420,17 @@ impl Projector {
         if !work.residues.insert(alert) {
             return Ok(());
         }
-        let row = catch_unwind(AssertUnwindSafe(|| self.views.residue_row(&work.round.snapshot, alert)));
-        match row.unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while reading the alert"))) {
-            Ok(row) => work.round.out.commit.index.extend(row.map(|row| (Residue::key(alert), Some(row)))),
+        let row = catch_unwind(AssertUnwindSafe(|| {
+            self.views.residue_row(&work.round.snapshot, alert)
+        }));
+        match row.unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while reading the alert")))
+        {
+            Ok(row) => work
+                .round
+                .out
+                .commit
+                .index
+                .extend(row.map(|row| (Residue::key(alert), Some(row)))),
             Err(error) if error.is_io() => return Err(error),
             // The erasure matters more than the withdrawal.
             Err(error) => {
@@ -336,20 +447,32 @@ impl Projector {
         ledger: &ErasureLedger,
         record: RecordId,
     ) -> Result<Option<RebuiltRecord>> {
-        let Some(id) = snapshot.id(record)? else { return Ok(None) };
-        let is_dropped =
-            |entry: &DecodedEntry, index| ledger.for_member(entry.origin.member).contains(&entry.change_ref(index));
+        let Some(id) = snapshot.id(record)? else {
+            return Ok(None);
+        };
+        let is_dropped = |entry: &DecodedEntry, index| {
+            ledger
+                .for_member(entry.origin.member)
+                .contains(&entry.change_ref(index))
+        };
         let (mut rows, mut dropped_pending, mut has_pending) = (Vec::new(), Vec::new(), false);
         for position in all_positions(snapshot, record)? {
-            let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
+            let row = snapshot
+                .stream_row(position)?
+                .with_context(|| format!("stream row {position} is missing"))?;
             let entry = self.views.entry(snapshot, row.log, row.seq)?;
-            let change = (!is_dropped(&entry, row.change_index)).then(|| entry.change(row.change_index)).transpose()?;
+            let change = (!is_dropped(&entry, row.change_index))
+                .then(|| entry.change(row.change_index))
+                .transpose()?;
             rows.push((row, entry, change));
         }
         for key in pending::keys(snapshot, record, PENDING_READ_MAX)? {
             let location = pending::parse(&key).context("invalid key of a pending change")?;
             if self.views.is_pruned(&location)
-                || is_dropped(&*self.views.entry(snapshot, location.log, location.seq)?, location.index)
+                || is_dropped(
+                    &*self.views.entry(snapshot, location.log, location.seq)?,
+                    location.index,
+                )
             {
                 dropped_pending.push(key);
             } else {
@@ -360,15 +483,32 @@ impl Projector {
             return Ok(None);
         }
         let (digest_item, before) = if id.flags[0] & FLAG_EDITED == 0 {
-            self.views.view(snapshot, record).map(|view| (view.as_ref().map(View::digest_item), view))?
+            self.views
+                .view(snapshot, record)
+                .map(|view| (view.as_ref().map(View::digest_item), view))?
         } else {
             let (digest_item, loaded) = self.views.load_edited(snapshot, record)?;
             let view = digest_item.and_then(|_| loaded.view());
-            (digest_item, view.map(|view| self.views.with_tombstone(snapshot, view)).transpose()?)
+            (
+                digest_item,
+                view.map(|view| self.views.with_tombstone(snapshot, view))
+                    .transpose()?,
+            )
         };
-        let kept = rows.iter().filter_map(|(row, entry, change)| Some((&**entry, row.change_index, change.as_ref()?)));
+        let kept = rows.iter().filter_map(|(row, entry, change)| {
+            Some((&**entry, row.change_index, change.as_ref()?))
+        });
         let (after, missing) = self.rebuild_record(record, kept);
-        Ok(Some(RebuiltRecord { id, digest_item, before, rows, dropped_pending, has_pending, after, missing }))
+        Ok(Some(RebuiltRecord {
+            id,
+            digest_item,
+            before,
+            rows,
+            dropped_pending,
+            has_pending,
+            after,
+            missing,
+        }))
     }
 
     /// Deletes the notices of removed records. Returns the position to resume after, or `None` when done.
@@ -376,26 +516,40 @@ impl Projector {
     /// A row of a dropped change remains only if its entry could not be read or decrypted. The store is then flagged
     /// for a rebuild.
     fn sweep(&self, work: &mut ErasureRound<'_>, after: Position) -> Result<Option<Position>> {
-        let Round { snapshot, out, ledger, .. } = &mut work.round;
+        let Round {
+            snapshot,
+            out,
+            ledger,
+            ..
+        } = &mut work.round;
         let page = snapshot.stream_after(after, SWEEP_ROWS)?;
         for row in &page.rows {
             let member = self.views.origins.get(&row.log).map(|origin| origin.member);
             let is_deleted = match member {
-                Some(member) => ledger.deleted(member).pruned.has_change(row.log, row.seq, row.change_index),
+                Some(member) => {
+                    ledger
+                        .deleted(member)
+                        .pruned
+                        .has_change(row.log, row.seq, row.change_index)
+                }
                 None => {
-                    ledger.iter().any(|(_, any)| any.pruned.has_entry(row.log, row.seq.0))
+                    ledger
+                        .iter()
+                        .any(|(_, any)| any.pruned.has_entry(row.log, row.seq.0))
                         && matches!(snapshot.entry(row.log, row.seq), Ok(None))
                 }
             };
             let is_hidden = || {
                 let hidden = member.map(|member| ledger.for_member(member));
-                hidden.filter(|hidden| hidden.touches(row.log, row.seq)).is_some_and(|hidden| {
-                    let entry = self.views.entry(snapshot, row.log, row.seq);
-                    entry.map_or_else(
-                        |error| !error.is_io(),
-                        |entry| hidden.contains(&entry.change_ref(row.change_index)),
-                    )
-                })
+                hidden
+                    .filter(|hidden| hidden.touches(row.log, row.seq))
+                    .is_some_and(|hidden| {
+                        let entry = self.views.entry(snapshot, row.log, row.seq);
+                        entry.map_or_else(
+                            |error| !error.is_io(),
+                            |entry| hidden.contains(&entry.change_ref(row.change_index)),
+                        )
+                    })
             };
             if row.is_notice() {
                 let is_retraction = event_type(row.kind).is_some_and(EventType::is_retraction);
@@ -418,7 +572,9 @@ impl Projector {
 impl RebuiltRecord {
     fn write(self, projector: &Projector, round: &mut Round<'_>, record: RecordId) -> Result<()> {
         let view = self.after.view();
-        self.digest_item.iter().for_each(|item| round.digest.remove(item));
+        self.digest_item
+            .iter()
+            .for_each(|item| round.digest.remove(item));
         if let Some(before) = &self.before {
             round.update_expiry(Expiry::of(before), None);
             decrement_count(&mut round.out.state, before.kind());
@@ -426,10 +582,18 @@ impl RebuiltRecord {
         if view.is_none() {
             self.emit_removal(projector, round, record)?;
         }
-        let mut state =
-            RecordState::new(IdRow { created: Position(0), latest: Position(0), ..self.id }, Some(self.after));
+        let mut state = RecordState::new(
+            IdRow {
+                created: Position(0),
+                latest: Position(0),
+                ..self.id
+            },
+            Some(self.after),
+        );
         (state.is_edited, state.is_changed) = (true, true);
-        state.pending_updates.extend(self.dropped_pending.into_iter().map(|key| (key, None)));
+        state
+            .pending_updates
+            .extend(self.dropped_pending.into_iter().map(|key| (key, None)));
         let (deleted, mut latest) = (&mut round.out.commit.deleted, None);
         for (row, entry, change) in self.rows {
             let (index, id) = (row.change_index, entry.change_id(row.change_index));
@@ -440,7 +604,11 @@ impl RebuiltRecord {
             }
             if is_kept {
                 state.id.latest = row.position;
-                state.id.created = if state.id.created == Position(0) { row.position } else { state.id.created };
+                state.id.created = if state.id.created == Position(0) {
+                    row.position
+                } else {
+                    state.id.created
+                };
                 latest = Some((row, entry));
                 continue;
             }
@@ -449,7 +617,12 @@ impl RebuiltRecord {
                 state.add_pending(
                     record,
                     *dependency,
-                    PendingChange { entry, index, section: section_of(&change), id },
+                    PendingChange {
+                        entry,
+                        index,
+                        section: section_of(&change),
+                        id,
+                    },
                 );
             }
         }
@@ -457,12 +630,25 @@ impl RebuiltRecord {
             let payload = state.set_view(round, record, view);
             increment_count(&mut round.out.state, view.kind());
             if let Some((row, entry)) = latest.filter(|_| state.digest_item != self.digest_item) {
-                let before = self.before.as_ref().map(|before| expiry::summary(before, round.watermark));
+                let before = self
+                    .before
+                    .as_ref()
+                    .map(|before| expiry::summary(before, round.watermark));
                 let before = before.filter(|before| Some(*before) != payload.now);
-                emit_notice(round, &entry, &row, updated_type(view), EventPayload { before, ..payload })?;
+                emit_notice(
+                    round,
+                    &entry,
+                    &row,
+                    updated_type(view),
+                    EventPayload { before, ..payload },
+                )?;
             }
         } else if !self.has_pending && state.pending_updates.values().all(Option::is_none) {
-            round.out.commit.index.extend(state.pending_updates.into_keys().map(|key| (key, None)));
+            round
+                .out
+                .commit
+                .index
+                .extend(state.pending_updates.into_keys().map(|key| (key, None)));
             round.out.commit.ids.push((record, IdRow::DELETED));
             return Ok(());
         }
@@ -472,15 +658,26 @@ impl RebuiltRecord {
 
     /// Reports a record that is no longer visible, unless it is an alert that ended long ago and is pruned. Suspends the
     /// deletion if a checkpoint hides an active record.
-    fn emit_removal(&self, projector: &Projector, round: &mut Round<'_>, record: RecordId) -> Result<()> {
-        let Some(before) = &self.before else { return Ok(()) };
-        let Some((first, entry, _)) = self.rows.iter().find(|(_, _, change)| change.is_none()) else { return Ok(()) };
+    fn emit_removal(
+        &self,
+        projector: &Projector,
+        round: &mut Round<'_>,
+        record: RecordId,
+    ) -> Result<()> {
+        let Some(before) = &self.before else {
+            return Ok(());
+        };
+        let Some((first, entry, _)) = self.rows.iter().find(|(_, _, change)| change.is_none())
+        else {
+            return Ok(());
+        };
         let (change, member) = (entry.change_ref(first.change_index), entry.origin.member);
         let hidden = round.ledger.for_member(member).clone();
         let mut summary = expiry::summary(before, round.watermark);
         let (is_open, is_active) = match before {
             View::Alert(alert) => {
-                let is_open = (alert.status == AlertStatus::Active || alert.cancel_disputed) && !summary.is_expired;
+                let is_open = (alert.status == AlertStatus::Active || alert.cancel_disputed)
+                    && !summary.is_expired;
                 (is_open, is_open && !alert.expired_at(round.now))
             }
             View::Contact(_) => (true, true),
@@ -493,13 +690,22 @@ impl RebuiltRecord {
         let is_erased = hidden.erased.contains_key(&change);
         if is_active && !is_erased && !round.ledger.deleted(member).contains(&change) {
             let (checkpoints, mut signers) = (hidden.checkpoints.iter(), BTreeSet::new());
-            for (by, _) in checkpoints.filter(|(_, pruned)| pruned.has_change(change.log, change.seq, change.index)) {
+            for (by, _) in checkpoints
+                .filter(|(_, pruned)| pruned.has_change(change.log, change.seq, change.index))
+            {
                 // A later checkpoint may repeat an earlier one.
                 let is_first = signers.insert(round.ledger.signer_of(member, by));
-                *projector.progress_mut(round).suspended.entry(by.id).or_default() += u64::from(is_first);
+                *projector
+                    .progress_mut(round)
+                    .suspended
+                    .entry(by.id)
+                    .or_default() += u64::from(is_first);
             }
         }
-        let is_recent = self.rows.last().is_some_and(|(row, _, _)| row.received.plus(RECENT_EVENT_MS) > round.now);
+        let is_recent = self
+            .rows
+            .last()
+            .is_some_and(|(row, _, _)| row.received.plus(RECENT_EVENT_MS) > round.now);
         if !(is_erased || is_open || is_recent) {
             round.out.pruned.push(record);
             return Ok(());
@@ -507,7 +713,12 @@ impl RebuiltRecord {
         summary.text_hash = 0;
         let view = tombstone_json(record, before.kind());
         round.out.hidden.push(record);
-        let payload = EventPayload { now: None, before: None, retracted: Some(summary), view };
+        let payload = EventPayload {
+            now: None,
+            before: None,
+            retracted: Some(summary),
+            view,
+        };
         emit_notice(round, entry, first, retraction_of(&summary), payload)
     }
 }
@@ -521,7 +732,9 @@ fn emit_notice(
     payload: EventPayload,
 ) -> Result<()> {
     let summary = payload.retracted.or(payload.now);
-    let Some(summary) = summary.filter(|summary| summary.record_kind != RecordKind::Part) else { return Ok(()) };
+    let Some(summary) = summary.filter(|summary| summary.record_kind != RecordKind::Part) else {
+        return Ok(());
+    };
     let row = StreamRow {
         position: round.next,
         kind: event_kind(event_type) | StreamRow::NOTICE,
@@ -531,8 +744,14 @@ fn emit_notice(
         ..*about
     };
     round.next.0 += 1;
-    round.out.events.push(entry.event(&row, payload.now, payload.view)?);
-    round.out.list_updates.extend(payload.now.map(|now| (row.record, row.position, now)));
+    round
+        .out
+        .events
+        .push(entry.event(&row, payload.now, payload.view)?);
+    round
+        .out
+        .list_updates
+        .extend(payload.now.map(|now| (row.record, row.position, now)));
     round.out.commit.stream.push(row);
     Ok(())
 }

@@ -58,12 +58,19 @@ impl Projector {
             watermark: self.expiry.watermark,
             next: None,
         };
-        let is_full =
-            |notices: &Notices| notices.events.iter().map(|event| event.view.len()).sum::<usize>() >= BYTES_MAX;
+        let is_full = |notices: &Notices| {
+            notices
+                .events
+                .iter()
+                .map(|event| event.view.len())
+                .sum::<usize>()
+                >= BYTES_MAX
+        };
         if has_stepped_back {
             let expiries = expiry::up_to(&snapshot, self.expiry.watermark, RECORDS_MAX)?;
             let count = expiries.len();
-            let (unexpired, passed): (Vec<_>, Vec<_>) = expiries.into_iter().partition(|expiry| expiry.at > now);
+            let (unexpired, passed): (Vec<_>, Vec<_>) =
+                expiries.into_iter().partition(|expiry| expiry.at > now);
             if !unexpired.is_empty() {
                 tracing::warn!("clock stepped back; reverting the expiry of affected records");
             }
@@ -83,7 +90,10 @@ impl Projector {
         } else {
             let expiries = expiry::after(&snapshot, self.expiry.watermark, RECORDS_MAX)?;
             // After a full page, more records may be due immediately.
-            notices.next = expiries.last().copied().filter(|_| expiries.len() == RECORDS_MAX);
+            notices.next = expiries
+                .last()
+                .copied()
+                .filter(|_| expiries.len() == RECORDS_MAX);
             for expiry in expiries {
                 if expiry.at > now || is_full(&notices) {
                     notices.next = Some(expiry);
@@ -102,7 +112,11 @@ impl Projector {
 
     /// Returns the time at which the next known notice is due, which is never earlier than `now`.
     pub fn notices_due_at(&self, now: WallMs) -> Option<WallMs> {
-        if self.has_clock_stepped_back(now) { Some(now) } else { self.expiry.next.map(|next| next.at.max(now)) }
+        if self.has_clock_stepped_back(now) {
+            Some(now)
+        } else {
+            self.expiry.next.map(|next| next.at.max(now))
+        }
     }
 
     fn has_clock_stepped_back(&self, now: WallMs) -> bool {
@@ -115,18 +129,38 @@ impl Projector {
     }
 
     /// Adds the notice for a record that expires, or is no longer expired, according to the watermark in `notices`.
-    fn push_notice(&self, snapshot: &Snapshot, expiry: Expiry, notices: &mut Notices) -> Result<()> {
-        let Some(id) = snapshot.id(expiry.record)? else { return Ok(()) };
-        let Some(latest) = snapshot.stream_row(id.latest)? else { return Ok(()) };
+    fn push_notice(
+        &self,
+        snapshot: &Snapshot,
+        expiry: Expiry,
+        notices: &mut Notices,
+    ) -> Result<()> {
+        let Some(id) = snapshot.id(expiry.record)? else {
+            return Ok(());
+        };
+        let Some(latest) = snapshot.stream_row(id.latest)? else {
+            return Ok(());
+        };
         let summary = match self.views.view(snapshot, expiry.record) {
             Ok(view) => view.map(|view| view.summary()),
             Err(error) if error.is_io() => return Err(error),
             Err(_) => Summary::from_bytes(&self.views.origins.unmasked(latest).summary),
         };
         // Only active records expire.
-        let Some(summary) = summary.filter(|summary| summary.status == AlertStatus::Active) else { return Ok(()) };
+        let Some(summary) = summary.filter(|summary| summary.status == AlertStatus::Active) else {
+            return Ok(());
+        };
         let is_expired = expiry <= notices.watermark;
-        let (before, now) = (Summary { is_expired: !is_expired, ..summary }, Summary { is_expired, ..summary });
+        let (before, now) = (
+            Summary {
+                is_expired: !is_expired,
+                ..summary
+            },
+            Summary {
+                is_expired,
+                ..summary
+            },
+        );
         let event_type = match (summary.record_kind, is_expired) {
             (RecordKind::Contact, true) => EventType::ContactExpired,
             (RecordKind::Contact, false) => EventType::ContactUpdated,
@@ -147,7 +181,9 @@ impl Projector {
             // The event is emitted once its entry is repaired.
             Err(_) => {}
         }
-        notices.list_updates.push((expiry.record, row.position, now));
+        notices
+            .list_updates
+            .push((expiry.record, row.position, now));
         notices.commit.stream.push(row);
         Ok(())
     }

@@ -28,7 +28,8 @@ impl Projector {
         if round.parts.is_empty() {
             return Ok(());
         }
-        let with_event: HashSet<RecordId> = round.out.events.iter().map(|event| event.record).collect();
+        let with_event: HashSet<RecordId> =
+            round.out.events.iter().map(|event| event.record).collect();
         for (alert, part) in std::mem::take(&mut round.parts) {
             if with_event.contains(&alert) {
                 continue;
@@ -44,12 +45,33 @@ impl Projector {
         Ok(())
     }
 
-    fn emit_part_notice(&self, round: &mut Round<'_>, alert: RecordId, part: RecordId) -> Result<()> {
-        let Some(id) = round.snapshot.id(alert)?.filter(|id| id.latest > Position(0)) else { return Ok(()) };
-        let Some(view) = self.views.view(&round.snapshot, alert)? else { return Ok(()) };
-        let references =
-            |part| view.as_alert().is_some_and(|alert| alert.active_parts().iter().any(|named| named.id == part));
-        let Some(latest) = round.snapshot.stream_row(id.latest)?.filter(|_| references(part)) else { return Ok(()) };
+    fn emit_part_notice(
+        &self,
+        round: &mut Round<'_>,
+        alert: RecordId,
+        part: RecordId,
+    ) -> Result<()> {
+        let Some(id) = round
+            .snapshot
+            .id(alert)?
+            .filter(|id| id.latest > Position(0))
+        else {
+            return Ok(());
+        };
+        let Some(view) = self.views.view(&round.snapshot, alert)? else {
+            return Ok(());
+        };
+        let references = |part| {
+            view.as_alert()
+                .is_some_and(|alert| alert.active_parts().iter().any(|named| named.id == part))
+        };
+        let Some(latest) = round
+            .snapshot
+            .stream_row(id.latest)?
+            .filter(|_| references(part))
+        else {
+            return Ok(());
+        };
         let summary = expiry::summary(&view, round.watermark);
         let row = StreamRow {
             position: round.next,
@@ -59,9 +81,15 @@ impl Projector {
             received: round.now,
             ..latest
         };
-        let Some(event) = self.views.event(&round.snapshot, &row, round.watermark)? else { return Ok(()) };
+        let Some(event) = self.views.event(&round.snapshot, &row, round.watermark)? else {
+            return Ok(());
+        };
         round.next = Position(round.next.0 + 1);
-        round.recounts.extend(view.as_alert().filter(|alert| alert.needs_recount).map(|alert| alert.id));
+        round.recounts.extend(
+            view.as_alert()
+                .filter(|alert| alert.needs_recount)
+                .map(|alert| alert.id),
+        );
         round.out.events.push(event);
         round.out.list_updates.push((alert, row.position, summary));
         round.out.commit.stream.push(row);
@@ -78,7 +106,12 @@ impl Projector {
             };
             let summary = expiry::summary(&view, round.watermark);
             let json: Arc<[u8]> = expiry::with_expired_flag(view.canonical_bytes(), &summary);
-            for event in round.out.events.iter_mut().filter(|event| event.record == alert && event.summary.is_some()) {
+            for event in round
+                .out
+                .events
+                .iter_mut()
+                .filter(|event| event.record == alert && event.summary.is_some())
+            {
                 (event.summary, event.view) = (Some(summary), Arc::clone(&json));
             }
         }
@@ -87,16 +120,25 @@ impl Projector {
 
     fn recounted_view(&self, round: &Round<'_>, alert: RecordId) -> Result<Option<View>> {
         let shown = |loaded: &Record| -> Result<Option<View>> {
-            let Some(view) = loaded.view() else { return Ok(None) };
-            let view = round.ended_by_tombstone(&view, Some(loaded))?.unwrap_or(view);
+            let Some(view) = loaded.view() else {
+                return Ok(None);
+            };
+            let view = round
+                .ended_by_tombstone(&view, Some(loaded))?
+                .unwrap_or(view);
             Ok(Some(round.with_charter(&view).unwrap_or(view)))
         };
         let read = |record| match round.records.get(&record) {
-            Some(RecordState { record: Some(loaded), .. }) => shown(loaded),
+            Some(RecordState {
+                record: Some(loaded),
+                ..
+            }) => shown(loaded),
             Some(state) => shown(&round.materialize(&self.views, state.fresh, record)?),
             None => self.views.view(&round.snapshot, record),
         };
-        let Some(mut view) = read(alert)? else { return Ok(None) };
+        let Some(mut view) = read(alert)? else {
+            return Ok(None);
+        };
         recount(&mut view, read)?;
         if self.views.is_forked(&round.snapshot, alert)? {
             view.mark_forked();

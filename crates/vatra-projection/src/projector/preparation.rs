@@ -67,7 +67,11 @@ impl RenderedView {
             json: expiry::with_expired_flag(bytes, &summary),
             summary,
             expiry: Expiry::of(view),
-            part_of: if let View::Part(part) = view { Some(part.alert) } else { None },
+            part_of: if let View::Part(part) = view {
+                Some(part.alert)
+            } else {
+                None
+            },
             needs_recount: view.as_alert().is_some_and(|alert| alert.needs_recount),
         }
     }
@@ -80,7 +84,10 @@ impl Round<'_> {
         let (record, owner) = (create.record, create.view.summary.owner);
         let has_no_tombstone = || {
             !self.tombstones.contains_key(&(record, owner))
-                && self.views.tombstones(&self.snapshot, record, owner).is_ok_and(|stored| stored.is_empty())
+                && self
+                    .views
+                    .tombstones(&self.snapshot, record, owner)
+                    .is_ok_and(|stored| stored.is_empty())
         };
         !self.records.contains_key(&record)
             && matches!(self.snapshot.id(record), Ok(None))
@@ -90,7 +97,11 @@ impl Round<'_> {
 
 impl Projector {
     /// Prepares a window at the start of `entries`. The result is empty only if `entries` is.
-    pub(super) fn prepare(&mut self, round: &Round<'_>, entries: &[Arc<CheckedEntry>]) -> Result<Vec<PreparedEntry>> {
+    pub(super) fn prepare(
+        &mut self,
+        round: &Round<'_>,
+        entries: &[Arc<CheckedEntry>],
+    ) -> Result<Vec<PreparedEntry>> {
         let (mut window, mut changes, mut bytes) = (Vec::new(), 0, 0);
         for checked in entries {
             if changes >= WINDOW_CHANGES || bytes >= WINDOW_BYTES {
@@ -101,8 +112,17 @@ impl Projector {
             bytes += header.changes_len as usize;
             let origin = self.views.origins.get(&header.log);
             let origin = origin.context("accepted entry belongs to a log without a descriptor")?;
-            let stored = if round.batch.strays.contains(&hash) { stray_log(header.log, hash) } else { header.log };
-            let decoded = Arc::new(DecodedEntry { entry: checked.entry().clone(), hash, stored, origin });
+            let stored = if round.batch.strays.contains(&hash) {
+                stray_log(header.log, hash)
+            } else {
+                header.log
+            };
+            let decoded = Arc::new(DecodedEntry {
+                entry: checked.entry().clone(),
+                hash,
+                stored,
+                origin,
+            });
             let indexes = self.preparable_changes(round, &decoded);
             window.push((checked, decoded, indexes));
         }
@@ -112,23 +132,35 @@ impl Projector {
             self.crash_marker.begin(first.hash);
             self.crash_marker.begin_group(window.len());
         }
-        let (workers, watermark, rendered_bytes) =
-            (self.workers.for_changes(changes), round.watermark, AtomicUsize::new(0));
+        let (workers, watermark, rendered_bytes) = (
+            self.workers.for_changes(changes),
+            round.watermark,
+            AtomicUsize::new(0),
+        );
         let prepare = |decoded: &DecodedEntry, index| {
             // A small sealed change may decompress to a large view, so the size of the window does not bound memory.
             if rendered_bytes.load(Ordering::Relaxed) >= CHUNK_BYTES {
                 return None;
             }
             // After a panic, the sequential stage repeats the work and quarantines the change.
-            let create = catch_unwind(AssertUnwindSafe(|| prepare_create(decoded, index, watermark))).ok()??;
+            let create = catch_unwind(AssertUnwindSafe(|| {
+                prepare_create(decoded, index, watermark)
+            }))
+            .ok()??;
             rendered_bytes.fetch_add(create.view.json.len(), Ordering::Relaxed);
             Some(create)
         };
-        Ok(workers.map(window, |(checked, decoded, indexes)| PreparedEntry {
-            creates: workers.map(indexes, |index| prepare(&decoded, index)).into_iter().flatten().collect(),
-            packed: pack_entry(checked.entry(), checked.compressed_changes()),
-            decoded,
-        }))
+        Ok(
+            workers.map(window, |(checked, decoded, indexes)| PreparedEntry {
+                creates: workers
+                    .map(indexes, |index| prepare(&decoded, index))
+                    .into_iter()
+                    .flatten()
+                    .collect(),
+                packed: pack_entry(checked.entry(), checked.compressed_changes()),
+                decoded,
+            }),
+        )
     }
 
     /// Returns the indexes of the changes that are worth decoding and may be decoded.
@@ -144,19 +176,26 @@ impl Projector {
             return Vec::new();
         }
         let is_skipped = |index| round.skipped.contains(&(decoded.stored, header.seq, index));
-        (0..header.change_count).filter(|index| !round.is_hidden(decoded, *index) && !is_skipped(*index)).collect()
+        (0..header.change_count)
+            .filter(|index| !round.is_hidden(decoded, *index) && !is_skipped(*index))
+            .collect()
     }
 }
 
 /// Prepares change `index` of `decoded`. Returns `None` unless it is a valid create that needs no CRDT document.
 fn prepare_create(decoded: &DecodedEntry, index: u16, watermark: Expiry) -> Option<PreparedCreate> {
     let change = decoded.change(index).ok()?;
-    let Change::Create(create) = &change else { return None };
+    let Change::Create(create) = &change else {
+        return None;
+    };
     if create.is_republished() {
         return None;
     }
     inject_faults(&change);
-    let (record, authored) = (record_id(decoded.origin.member, create), decoded.authored(index, &change));
+    let (record, authored) = (
+        record_id(decoded.origin.member, create),
+        decoded.authored(index, &change),
+    );
     let view = view_of_create(record, authored.id, authored.author, authored.hlc, create)?;
     Some(PreparedCreate {
         index,

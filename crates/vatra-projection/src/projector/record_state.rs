@@ -47,7 +47,11 @@ pub(super) struct UnblockedChange {
 
 impl Projector {
     /// Removes the state of `record` from the round and returns it, with its CRDT state loaded.
-    pub(super) fn take_record_state(&self, round: &mut Round<'_>, record: RecordId) -> Result<RecordState> {
+    pub(super) fn take_record_state(
+        &self,
+        round: &mut Round<'_>,
+        record: RecordId,
+    ) -> Result<RecordState> {
         if !round.records.contains_key(&record) {
             let state = self.load(round, record)?;
             round.records.insert(record, state);
@@ -55,14 +59,25 @@ impl Projector {
         let cached = &round.records[&record];
         if cached.record.is_none() {
             let loaded = round.materialize(&self.views, cached.fresh, record)?;
-            round.records.get_mut(&record).expect("record state was inserted above").record = Some(loaded);
+            round
+                .records
+                .get_mut(&record)
+                .expect("record state was inserted above")
+                .record = Some(loaded);
         }
-        Ok(round.records.remove(&record).expect("record state was inserted above"))
+        Ok(round
+            .records
+            .remove(&record)
+            .expect("record state was inserted above"))
     }
 
     fn load(&self, round: &mut Round<'_>, record: RecordId) -> Result<RecordState> {
         let Some(id) = round.snapshot.id(record)? else {
-            let id = IdRow { created: Position(0), latest: Position(0), flags: [0; 8] };
+            let id = IdRow {
+                created: Position(0),
+                latest: Position(0),
+                flags: [0; 8],
+            };
             return Ok(RecordState::new(id, Some(Record::new(record))));
         };
         let mut state = RecordState::new(id, None);
@@ -71,7 +86,9 @@ impl Projector {
             round.bytes += loaded.weight();
             state.digest_item = item;
             let view = item.and_then(|_| loaded.view());
-            let view = view.map(|view| self.views.with_tombstone(&round.snapshot, view)).transpose()?;
+            let view = view
+                .map(|view| self.views.with_tombstone(&round.snapshot, view))
+                .transpose()?;
             state.record = Some(loaded);
             view
         } else {
@@ -80,7 +97,8 @@ impl Projector {
             state.record = self.views.record(&round.snapshot, record)?;
             view
         };
-        state.visible = view.map(|view| (expiry::summary(&view, round.watermark), Expiry::of(&view)));
+        state.visible =
+            view.map(|view| (expiry::summary(&view, round.watermark), Expiry::of(&view)));
         Ok(state)
     }
 }
@@ -102,9 +120,17 @@ impl RecordState {
     }
 
     /// Makes a change pending on `dependency`.
-    pub(super) fn add_pending(&mut self, record: RecordId, dependency: MissingDependency, pending: PendingChange) {
+    pub(super) fn add_pending(
+        &mut self,
+        record: RecordId,
+        dependency: MissingDependency,
+        pending: PendingChange,
+    ) {
         (self.is_edited, self.is_changed) = (true, true);
-        self.pending_updates.insert(pending::key(record, dependency, pending.location()), Some(pending));
+        self.pending_updates.insert(
+            pending::key(record, dependency, pending.location()),
+            Some(pending),
+        );
     }
 
     /// Returns whether the record may have pending changes.
@@ -123,7 +149,12 @@ impl RecordState {
     }
 
     /// Sets the record's view, and updates the digest and the expiry index. Returns the payload for its event.
-    pub(super) fn set_view(&mut self, round: &mut Round<'_>, record: RecordId, view: &View) -> EventPayload {
+    pub(super) fn set_view(
+        &mut self,
+        round: &mut Round<'_>,
+        record: RecordId,
+        view: &View,
+    ) -> EventPayload {
         let with_tombstone = round.with_tombstone(view, self.record.as_ref());
         let view = with_tombstone.as_ref().unwrap_or(view);
         let with_charter = round.with_charter(view);
@@ -142,7 +173,9 @@ impl RecordState {
             round.digest.remove(&item);
         }
         round.digest.add(&view.digest_item);
-        round.parts.extend(view.part_of.map(|alert| (alert, record)));
+        round
+            .parts
+            .extend(view.part_of.map(|alert| (alert, record)));
         round.recounts.extend(view.needs_recount.then_some(record));
         if view.summary.is_sealed || self.record.is_some() {
             // The size of a compressed sealed change or of an edit does not reflect the size of the event's view.
@@ -151,7 +184,12 @@ impl RecordState {
         let (before, expiry) = self.visible.replace((view.summary, view.expiry)).unzip();
         round.update_expiry(expiry.flatten(), view.expiry);
         let before = before.filter(|before| *before != view.summary);
-        EventPayload { now: Some(view.summary), before, retracted: None, view: view.json }
+        EventPayload {
+            now: Some(view.summary),
+            before,
+            retracted: None,
+            view: view.json,
+        }
     }
 
     /// Assigns stream positions to the unblocked changes and emits their events.
@@ -178,7 +216,11 @@ impl RecordState {
     }
 
     /// Returns whether the record still has pending changes after this chunk is committed.
-    pub(super) fn has_pending_after_commit(&self, round: &Round<'_>, record: RecordId) -> Result<bool> {
+    pub(super) fn has_pending_after_commit(
+        &self,
+        round: &Round<'_>,
+        record: RecordId,
+    ) -> Result<bool> {
         if self.has_deferred || self.pending_updates.values().any(Option::is_some) {
             return Ok(true);
         }
@@ -187,6 +229,8 @@ impl RecordState {
         }
         let deleted = self.pending_updates.len();
         let keys = pending::keys(&round.snapshot, record, deleted.saturating_add(1))?;
-        Ok(keys.iter().any(|key| !self.pending_updates.contains_key(key)))
+        Ok(keys
+            .iter()
+            .any(|key| !self.pending_updates.contains_key(key)))
     }
 }

@@ -37,11 +37,19 @@ pub fn is_in_grace_period(snapshot: &Snapshot, record: RecordId) -> Result<bool,
 
 impl Round<'_> {
     /// Sets or clears the mark that [`is_in_grace_period`] reads, if change `index` of `decoded` creates a record.
-    pub(super) fn mark_grace_period(&mut self, decoded: &DecodedEntry, index: u16, is_marked: bool) -> Result<()> {
+    pub(super) fn mark_grace_period(
+        &mut self,
+        decoded: &DecodedEntry,
+        index: u16,
+        is_marked: bool,
+    ) -> Result<()> {
         if let Ok(Change::Create(create)) = decoded.change(index) {
             let record = record_id(decoded.origin.member, &create);
             if is_in_grace_period(&self.snapshot, record)? != is_marked {
-                self.out.commit.index.push(([GRACE_PREFIX, &record.0].concat(), is_marked.then(Vec::new)));
+                self.out
+                    .commit
+                    .index
+                    .push(([GRACE_PREFIX, &record.0].concat(), is_marked.then(Vec::new)));
             }
         }
         Ok(())
@@ -51,12 +59,17 @@ impl Round<'_> {
 impl Projector {
     /// Returns the deletion progress for modification. The round's commit then stores it.
     pub(super) fn progress_mut<'r>(&self, round: &'r mut Round<'_>) -> &'r mut DeletionProgress {
-        round.out.deletion_progress.get_or_insert_with(|| (*self.views.origins.deletion_progress()).clone())
+        round
+            .out
+            .deletion_progress
+            .get_or_insert_with(|| (*self.views.origins.deletion_progress()).clone())
     }
 
     /// Records the entries with changes that the ledger of this batch no longer hides.
     pub(super) fn plan_restoration(&self, round: &mut Round<'_>) {
-        let Some(ledger) = &round.batch.removals else { return };
+        let Some(ledger) = &round.batch.removals else {
+            return;
+        };
         let (origins, before) = (&self.views.origins, self.views.origins.erasure_ledger());
         let mut progress = (*origins.deletion_progress()).clone();
         for (member, previous) in before.iter() {
@@ -65,10 +78,17 @@ impl Projector {
                 continue;
             }
             let unpruned = previous.pruned.without(&current.pruned);
-            let unerased = previous.erased.keys().filter(|change| !current.contains(change));
-            let unerased = unerased.map(|change| (change.log, change.seq.0, change.seq.0.saturating_add(1)));
+            let unerased = previous
+                .erased
+                .keys()
+                .filter(|change| !current.contains(change));
+            let unerased =
+                unerased.map(|change| (change.log, change.seq.0, change.seq.0.saturating_add(1)));
             for (log, from, to) in unpruned.entry_ranges().chain(unerased) {
-                if origins.get(&log).is_some_and(|origin| origin.member == member) {
+                if origins
+                    .get(&log)
+                    .is_some_and(|origin| origin.member == member)
+                {
                     progress.restoring.insert_entries(log, from, to);
                 }
             }
@@ -91,23 +111,39 @@ impl Projector {
         }
         for _ in 0..ENTRIES_MAX.min(self.crash_marker.chunk_entries_max()) {
             let next = self.progress_mut(round).restoring.entry_ranges().next();
-            let Some((log, from, to)) = next.filter(|_| !round.is_full()) else { break };
+            let Some((log, from, to)) = next.filter(|_| !round.is_full()) else {
+                break;
+            };
             let stored = self.first_stored(&round.snapshot, log, from, to)?;
             let done = stored.map_or(to, |seq| seq.0.saturating_add(1));
             let origins = self.views.origins.clone();
             let progress = self.progress_mut(round);
             progress.restoring.remove_entries(log, from, done);
             progress.missing.remove_entries(log, from, done);
-            let Some(origin) = origins.get(&log) else { continue };
-            let entries = stored.map(|seq| self.views.branches(&round.snapshot, log, seq)).transpose()?;
+            let Some(origin) = origins.get(&log) else {
+                continue;
+            };
+            let entries = stored
+                .map(|seq| self.views.branches(&round.snapshot, log, seq))
+                .transpose()?;
             let entries = entries.unwrap_or_default();
 
-            let ends =
-                origins.end_of(&log).map(|end| end.height()).into_iter().chain(origins.forks().get(&log).copied());
+            let ends = origins
+                .end_of(&log)
+                .map(|end| end.height())
+                .into_iter()
+                .chain(origins.forks().get(&log).copied());
             let absent_to = ends.fold(if entries.is_empty() { done } else { done - 1 }, u64::min);
             let absent = SeqRange::new(from, absent_to);
-            for SeqRange { from, to } in round.ledger.for_member(origin.member).pruned.kept(log, absent) {
-                self.progress_mut(round).missing.insert_entries(log, from, to);
+            for SeqRange { from, to } in round
+                .ledger
+                .for_member(origin.member)
+                .pruned
+                .kept(log, absent)
+            {
+                self.progress_mut(round)
+                    .missing
+                    .insert_entries(log, from, to);
             }
             for entry in entries {
                 self.restore_entry(round, entry)?;
@@ -117,11 +153,28 @@ impl Projector {
     }
 
     /// Returns the lowest sequence number in `from..to` at which any branch of `log` has an entry.
-    fn first_stored(&self, snapshot: &Snapshot, log: LogId, from: u64, to: u64) -> Result<Option<Seq>> {
-        let in_place = snapshot.entries(log, Seq(from), Seq(to), PageLimits::rows(1))?.last;
+    fn first_stored(
+        &self,
+        snapshot: &Snapshot,
+        log: LogId,
+        from: u64,
+        to: u64,
+    ) -> Result<Option<Seq>> {
+        let in_place = snapshot
+            .entries(log, Seq(from), Seq(to), PageLimits::rows(1))?
+            .last;
         let is_forked = self.views.origins.forks().contains_key(&log);
-        let strays = if is_forked { snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows } else { Vec::new() };
-        Ok(strays.iter().map(|stray| stray.seq).filter(|seq| (from..to).contains(&seq.0)).chain(in_place).min())
+        let strays = if is_forked {
+            snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows
+        } else {
+            Vec::new()
+        };
+        Ok(strays
+            .iter()
+            .map(|stray| stray.seq)
+            .filter(|seq| (from..to).contains(&seq.0))
+            .chain(in_place)
+            .min())
     }
 
     fn restore_entry(&mut self, round: &mut Round<'_>, entry: Arc<DecodedEntry>) -> Result<()> {
@@ -133,13 +186,21 @@ impl Projector {
             match (round.is_hidden(&entry, index), entry.is_dropped(index)) {
                 (true, _) => {}
                 (false, true) => {
-                    self.progress_mut(round).missing.insert_entries(header.log, header.seq.0, header.seq.0 + 1);
+                    self.progress_mut(round).missing.insert_entries(
+                        header.log,
+                        header.seq.0,
+                        header.seq.0 + 1,
+                    );
                 }
                 (false, false) => round.mark_grace_period(&entry, index, false)?,
             }
         }
         // An entry that cannot be decrypted is applied when its key arrives.
-        if header.is_announcement() || header.key.is_some_and(|key| self.views.origins.keys.get(key.id).is_none()) {
+        if header.is_announcement()
+            || header
+                .key
+                .is_some_and(|key| self.views.origins.keys.get(key.id).is_none())
+        {
             return Ok(());
         }
         let skip_reason = self.begin_entry(round, &entry);
@@ -151,34 +212,70 @@ impl Projector {
     /// Applies the round's last entry again, and adds a notice for each record that it restores.
     ///
     /// A subscriber that discards duplicate event IDs ignores the repeated events, but not the notice.
-    pub(super) fn restore_changes(&mut self, round: &mut Round<'_>, skip_reason: Option<Reason>) -> Result<()> {
+    pub(super) fn restore_changes(
+        &mut self,
+        round: &mut Round<'_>,
+        skip_reason: Option<Reason>,
+    ) -> Result<()> {
         let count = round.out.events.len();
         self.project_changes(round, skip_reason, Vec::new())?;
-        let latest = BTreeMap::from_iter(round.out.events[count..].iter().map(|event| (event.record, event.clone())));
+        let latest = BTreeMap::from_iter(
+            round.out.events[count..]
+                .iter()
+                .map(|event| (event.record, event.clone())),
+        );
         for event in latest.into_values() {
-            let row = round.out.commit.stream.iter().rfind(|row| row.position == event.position).copied();
-            let (Some(row), Some(summary)) = (row, event.summary) else { continue };
+            let row = round
+                .out
+                .commit
+                .stream
+                .iter()
+                .rfind(|row| row.position == event.position)
+                .copied();
+            let (Some(row), Some(summary)) = (row, event.summary) else {
+                continue;
+            };
             let (event_type, kind) = match summary.record_kind {
                 RecordKind::Contact => (EventType::ContactUpdated, CONTACT_RESTORED),
                 _ => (EventType::AlertUpdated, ALERT_RESTORED),
             };
             let (position, kind) = (round.next, kind | StreamRow::NOTICE);
             round.next.0 += 1;
-            round.out.commit.stream.push(StreamRow { position, kind, before: None, ..row });
+            round.out.commit.stream.push(StreamRow {
+                position,
+                kind,
+                before: None,
+                ..row
+            });
             round.out.list_updates.push((row.record, position, summary));
-            round.out.events.push(StoredEvent { position, event_type, is_notice: true, earlier: [None; 2], ..event });
+            round.out.events.push(StoredEvent {
+                position,
+                event_type,
+                is_notice: true,
+                earlier: [None; 2],
+                ..event
+            });
         }
         Ok(())
     }
 
     /// Records that an entry of the batch is no longer missing. Returns `false` if it is a refetched entry that must be
     /// skipped, because it is not missing or conflicts with the stored hash chain.
-    pub(super) fn accept_missing_entry(&self, round: &mut Round<'_>, entry: &CheckedEntry) -> Result<bool> {
+    pub(super) fn accept_missing_entry(
+        &self,
+        round: &mut Round<'_>,
+        entry: &CheckedEntry,
+    ) -> Result<bool> {
         let (log, seq, hash) = (entry.header().log, entry.header().seq.0, entry.hash());
         let is_refetched = round.batch.refetched.contains(&hash);
         let is_missing = match &round.out.deletion_progress {
             Some(progress) => progress.missing.has_entry(log, seq),
-            None => self.views.origins.deletion_progress().missing.has_entry(log, seq),
+            None => self
+                .views
+                .origins
+                .deletion_progress()
+                .missing
+                .has_entry(log, seq),
         };
         // A repair only rewrites the row and applies nothing.
         if !is_missing || round.batch.repaired.contains(&hash) {
@@ -187,7 +284,9 @@ impl Projector {
         if is_refetched && !self.fits_chain(round, entry)? {
             return Ok(false);
         }
-        self.progress_mut(round).missing.remove_entries(log, seq, seq.saturating_add(1));
+        self.progress_mut(round)
+            .missing
+            .remove_entries(log, seq, seq.saturating_add(1));
         Ok(true)
     }
 
@@ -197,8 +296,17 @@ impl Projector {
         let stored = |seq: Option<u64>| -> Result<Option<Arc<DecodedEntry>>> {
             // Past a fork point, the entry in place may belong to another branch.
             let fork = self.views.origins.forks().get(&header.log).copied();
-            let Some(seq) = seq.filter(|seq| fork.is_none_or(|fork| *seq < fork)).map(Seq) else { return Ok(None) };
-            match round.entries.iter().find(|fresh| (fresh.stored, fresh.entry.header.seq) == (header.log, seq)) {
+            let Some(seq) = seq
+                .filter(|seq| fork.is_none_or(|fork| *seq < fork))
+                .map(Seq)
+            else {
+                return Ok(None);
+            };
+            match round
+                .entries
+                .iter()
+                .find(|fresh| (fresh.stored, fresh.entry.header.seq) == (header.log, seq))
+            {
                 Some(fresh) => Ok(Some(fresh.clone())),
                 None => Ok(self.views.branches(&round.snapshot, header.log, seq)?.pop()),
             }
@@ -206,7 +314,10 @@ impl Projector {
         if let Some(copy) = stored(Some(header.seq.0))? {
             return Ok(copy.hash == entry.hash());
         }
-        Ok(stored(header.seq.0.checked_sub(1))?.is_none_or(|before| before.hash == header.prev)
-            && stored(header.seq.0.checked_add(1))?.is_none_or(|after| after.entry.header.prev == entry.hash()))
+        Ok(
+            stored(header.seq.0.checked_sub(1))?.is_none_or(|before| before.hash == header.prev)
+                && stored(header.seq.0.checked_add(1))?
+                    .is_none_or(|after| after.entry.header.prev == entry.hash()),
+        )
     }
 }

@@ -24,7 +24,9 @@ use super::round::{EventPayload, Round, decrement_count, increment_count, record
 use crate::error::Context;
 use crate::key_ring::KeyState;
 use crate::pending::{ChangeLocation, PendingChange, section_of};
-use crate::views::{AppliedRetraction, DecodedEntry, RETRACT_PREFIX, all_positions, event_type, tombstone_json};
+use crate::views::{
+    AppliedRetraction, DecodedEntry, RETRACT_PREFIX, all_positions, event_type, tombstone_json,
+};
 use crate::{ProjectionError, Result};
 
 /// Key prefix of the rows that record the scan progress of a revoked log. The log ID follows.
@@ -55,7 +57,9 @@ pub(super) struct LogScan {
 }
 
 /// The end of a log whose cut has lapsed.
-const NO_END: LogEnd = LogEnd { last: Some((Seq(u64::MAX), EntryHash::ZERO)) };
+const NO_END: LogEnd = LogEnd {
+    last: Some((Seq(u64::MAX), EntryHash::ZERO)),
+};
 
 impl LogScan {
     /// Returns the scan that brings the views in line with `end`, given the `saved` progress of an earlier scan.
@@ -63,11 +67,24 @@ impl LogScan {
         if let Some(saved) = saved.filter(|saved| saved.end == end && !saved.has_locked) {
             return saved;
         }
-        let lowest = saved
-            .map(|saved| saved.raised_from.filter(|_| saved.is_unfinished() || saved.has_locked).unwrap_or(saved.end));
+        let lowest = saved.map(|saved| {
+            saved
+                .raised_from
+                .filter(|_| saved.is_unfinished() || saved.has_locked)
+                .unwrap_or(saved.end)
+        });
         let raised_from = lowest.filter(|lowest| lowest.is_raised_by(Some(end)));
-        let first = raised_from.unwrap_or(end).last.map_or(0, |(last, _)| last.0);
-        LogScan { end, next: Some(first), next_stray: Some(0), raised_from, has_locked: false }
+        let first = raised_from
+            .unwrap_or(end)
+            .last
+            .map_or(0, |(last, _)| last.0);
+        LogScan {
+            end,
+            next: Some(first),
+            next_stray: Some(0),
+            raised_from,
+            has_locked: false,
+        }
     }
 
     fn is_unfinished(&self) -> bool {
@@ -84,7 +101,10 @@ pub fn revoked_log_ends(snapshot: &Snapshot) -> Result<BTreeMap<LogId, u64>> {
     loop {
         let page = snapshot.index_with_prefix(SCAN_PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
         for (key, row) in &page.rows {
-            let log = key.strip_prefix(SCAN_PREFIX).and_then(|log| log.try_into().ok()).map(LogId);
+            let log = key
+                .strip_prefix(SCAN_PREFIX)
+                .and_then(|log| log.try_into().ok())
+                .map(LogId);
             // Ignore a corrupt row. The log is then scanned again.
             let scan = codec::decode::<LogScan>(row, "the scan progress of a revoked log").ok();
             ends.extend(log.zip(scan.map(|scan| scan.end.height())));
@@ -126,19 +146,25 @@ impl Projector {
     /// Fails if the store cannot be read.
     pub fn apply_charter(&mut self, charter: &Charter, snapshot: &Snapshot) -> Result<()> {
         self.views.origins.apply_charter(charter);
-        self.unsealing.current_keys =
-            charter.current().members.iter().filter_map(|member| charter.sealing_key(member.code)).collect();
+        self.unsealing.current_keys = charter
+            .current()
+            .members
+            .iter()
+            .filter_map(|member| charter.sealing_key(member.code))
+            .collect();
         self.removal_work.departures = DepartureScan::of(charter, snapshot)?;
-        let scanned = revoked_log_ends(snapshot)?.into_keys().chain(self.removal_work.retraction.scans.keys().copied());
+        let scanned = revoked_log_ends(snapshot)?
+            .into_keys()
+            .chain(self.removal_work.retraction.scans.keys().copied());
         let mut ends: BTreeMap<LogId, LogEnd> = scanned.map(|log| (log, NO_END)).collect();
         ends.extend(self.views.origins.revoked_logs());
         self.removal_work.retraction.scans.clear();
         for (log, end) in ends {
             // Ignore a corrupt row. The log is then scanned again.
             let saved = match snapshot.index(&[SCAN_PREFIX, &log.0].concat()) {
-                Ok(saved) => {
-                    saved.and_then(|row| codec::decode::<LogScan>(&row, "the scan progress of a revoked log").ok())
-                }
+                Ok(saved) => saved.and_then(|row| {
+                    codec::decode::<LogScan>(&row, "the scan progress of a revoked log").ok()
+                }),
                 Err(ReadError::Corrupt(_)) => None,
                 Err(error) => return Err(error.into()),
             };
@@ -164,25 +190,36 @@ impl Projector {
         }
         let mut remaining = self.removal_work.retraction.clone();
         if remaining.has_records {
-            let page = round.snapshot.index_with_prefix(RETRACT_PREFIX, remaining.after.as_deref(), RECORDS_MAX)?;
+            let page = round.snapshot.index_with_prefix(
+                RETRACT_PREFIX,
+                remaining.after.as_deref(),
+                RECORDS_MAX,
+            )?;
             remaining.has_records = page.has_more;
             remaining.after = page.last.filter(|_| page.has_more);
             // Include rows with a checksum mismatch: the key alone identifies the record.
-            let corrupt = page.corrupt.iter().map(|corruption| corruption.key.to_vec());
+            let corrupt = page
+                .corrupt
+                .iter()
+                .map(|corruption| corruption.key.to_vec());
             for key in page.rows.into_iter().map(|(key, _)| key).chain(corrupt) {
                 if round.retracted >= RETRACTED_MAX {
                     remaining.retry_records();
                     break;
                 }
-                let Some(record) = key.strip_prefix(RETRACT_PREFIX).and_then(RecordId::from_slice) else { continue };
+                let Some(record) = key
+                    .strip_prefix(RETRACT_PREFIX)
+                    .and_then(RecordId::from_slice)
+                else {
+                    continue;
+                };
                 match self.retract_from(round, record)? {
                     RetractionOutcome::Done => round.out.commit.index.push((key, None)),
                     RetractionOutcome::Unfinished => {
-                        round
-                            .out
-                            .commit
-                            .index
-                            .push((key, Some(AppliedRetraction::row(self.views.origins.revoked_logs()))));
+                        round.out.commit.index.push((
+                            key,
+                            Some(AppliedRetraction::row(self.views.origins.revoked_logs())),
+                        ));
                         remaining.retry_records();
                     }
                     // Retried after the next repair, and at the next start.
@@ -191,7 +228,9 @@ impl Projector {
             }
         }
         for _ in 0..SCAN_LOGS_MAX {
-            let Some((log, scan)) = remaining.scans.pop_first() else { break };
+            let Some((log, scan)) = remaining.scans.pop_first() else {
+                break;
+            };
             let (scan, affected) = self.scan_log(round, log, scan)?;
             let is_idle = affected.is_empty() && scan.raised_from.is_none() && scan.next.is_none();
             if !affected.is_empty() {
@@ -201,16 +240,29 @@ impl Projector {
                 let key = [RETRACT_PREFIX, &record.0].concat();
                 // Queue a record again even if it was just rebuilt, because that rebuild did not cover this scan's
                 // results. A record that is still queued keeps the value of its row.
-                let staged = round.out.commit.index.iter().rev().find(|(changed, _)| *changed == key);
+                let staged = round
+                    .out
+                    .commit
+                    .index
+                    .iter()
+                    .rev()
+                    .find(|(changed, _)| *changed == key);
                 let is_queued = match staged {
                     Some((_, row)) => row.is_some(),
-                    None => matches!(round.snapshot.index(&key), Ok(Some(_)) | Err(ReadError::Corrupt(_))),
+                    None => matches!(
+                        round.snapshot.index(&key),
+                        Ok(Some(_)) | Err(ReadError::Corrupt(_))
+                    ),
                 };
                 if !is_queued {
                     round.out.commit.index.push((key, Some(Vec::new())));
                 }
             }
-            round.out.commit.index.push(([SCAN_PREFIX, &log.0].concat(), Some(codec::encode(&scan))));
+            round
+                .out
+                .commit
+                .index
+                .push(([SCAN_PREFIX, &log.0].concat(), Some(codec::encode(&scan))));
             if scan.is_unfinished() {
                 remaining.scans.insert(log, scan);
             }
@@ -231,25 +283,45 @@ impl Projector {
     ) -> Result<(LogScan, BTreeSet<RecordId>)> {
         let (mut scanned, snapshot) = (Vec::new(), &round.snapshot);
         // One entry per commit bounds the events of the changes that are applied again.
-        let entries_max = if scan.raised_from.is_some() { 1 } else { SCAN_ENTRIES_MAX };
+        let entries_max = if scan.raised_from.is_some() {
+            1
+        } else {
+            SCAN_ENTRIES_MAX
+        };
         if let Some(from) = scan.next {
-            let limits = PageLimits { rows_max: entries_max, bytes_max: SCAN_BYTES_MAX };
+            let limits = PageLimits {
+                rows_max: entries_max,
+                bytes_max: SCAN_BYTES_MAX,
+            };
             let page = snapshot.entries(log, Seq(from), Seq(u64::MAX), limits)?;
             for corruption in &page.corrupt {
                 tracing::error!(%log, %corruption, "corrupt entry past the end of a revoked log; its changes cannot be retracted");
             }
             scanned.extend(page.rows.iter().map(|row| (log, row.seq)));
-            scan.next = page.last.and_then(Seq::next).filter(|_| page.has_more).map(|next| next.0);
+            scan.next = page
+                .last
+                .and_then(Seq::next)
+                .filter(|_| page.has_more)
+                .map(|next| next.0);
         } else if let Some(number) = scan.next_stray {
-            let limits = PageLimits { rows_max: STRAYS_MAX, bytes_max: SCAN_BYTES_MAX };
+            let limits = PageLimits {
+                rows_max: STRAYS_MAX,
+                bytes_max: SCAN_BYTES_MAX,
+            };
             let strays = snapshot.strays(log, limits)?.rows;
             let next = number as usize + entries_max;
             for stray in strays.iter().take(next).skip(number as usize) {
-                if !scan.raised_from.unwrap_or(scan.end).covers(stray.seq, stray.hash) {
+                if !scan
+                    .raised_from
+                    .unwrap_or(scan.end)
+                    .covers(stray.seq, stray.hash)
+                {
                     scanned.push((stray_log(log, stray.hash), stray.seq));
                 }
             }
-            scan.next_stray = u32::try_from(next).ok().filter(|next| (*next as usize) < strays.len());
+            scan.next_stray = u32::try_from(next)
+                .ok()
+                .filter(|next| (*next as usize) < strays.len());
         }
         let mut affected = BTreeSet::new();
         for (stored, seq) in scanned {
@@ -279,7 +351,11 @@ impl Projector {
             }
         };
         let header = &decoded.entry.header;
-        match header.key.map(|key| self.views.origins.keys.state_of(key.id)).transpose()? {
+        match header
+            .key
+            .map(|key| self.views.origins.keys.state_of(key.id))
+            .transpose()?
+        {
             _ if header.is_announcement() => return Ok(false),
             Some(KeyState::Locked) => return Ok(true),
             // The entry has had no effect, and is applied when its key is unwrapped.
@@ -287,14 +363,18 @@ impl Projector {
             Some(KeyState::Open(_)) | None => {}
         }
         if self.views.is_past_end(&decoded) {
-            let changes = (0..decoded.entry.header.change_count).filter_map(|index| decoded.change(index).ok());
+            let changes = (0..decoded.entry.header.change_count)
+                .filter_map(|index| decoded.change(index).ok());
             for change in changes {
                 if let Change::Tombstone(tombstone) = &change {
                     round.review_tombstones(tombstone.record);
                 }
                 affected.extend(record_of(&change, &decoded));
             }
-        } else if scan.raised_from.is_some_and(|earlier| !earlier.covers(seq, decoded.hash)) {
+        } else if scan
+            .raised_from
+            .is_some_and(|earlier| !earlier.covers(seq, decoded.hash))
+        {
             let skip_reason = self.begin_entry(round, &decoded);
             round.entries.push(decoded);
             self.restore_changes(round, skip_reason)?;
@@ -303,12 +383,20 @@ impl Projector {
     }
 
     /// Rebuilds `record` without the changes past the ends of their logs, and emits their retractions.
-    fn retract_from(&mut self, round: &mut Round<'_>, record: RecordId) -> Result<RetractionOutcome> {
+    fn retract_from(
+        &mut self,
+        round: &mut Round<'_>,
+        record: RecordId,
+    ) -> Result<RetractionOutcome> {
         // Complete every fallible step before modifying the round.
-        let rebuild = catch_unwind(AssertUnwindSafe(|| self.rebuild_without_revoked(&round.snapshot, record)));
+        let rebuild = catch_unwind(AssertUnwindSafe(|| {
+            self.rebuild_without_revoked(&round.snapshot, record)
+        }));
         let rebuild = rebuild.unwrap_or_else(|_| {
             self.metrics.panics.inc();
-            Err(ProjectionError::corrupt("panic while rebuilding the record"))
+            Err(ProjectionError::corrupt(
+                "panic while rebuilding the record",
+            ))
         });
         let (emitted, rebuilt, kind) = match rebuild {
             Ok(rebuild) => rebuild,
@@ -319,7 +407,8 @@ impl Projector {
             return Ok(RetractionOutcome::Done);
         }
         let loaded = catch_unwind(AssertUnwindSafe(|| self.take_record_state(round, record)));
-        let mut state = match loaded.unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while loading the record")))
+        let mut state = match loaded
+            .unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while loading the record")))
         {
             Ok(state) => state,
             Err(error) if error.is_io() => return Err(error),
@@ -333,15 +422,40 @@ impl Projector {
             Some(view) => state.set_view(round, record, view),
             None => {
                 let view = tombstone_json(record, kind.unwrap_or(RecordKind::Alert));
-                EventPayload { now: None, before: state.hide(round), retracted: None, view }
+                EventPayload {
+                    now: None,
+                    before: state.hide(round),
+                    retracted: None,
+                    view,
+                }
             }
         };
         let mut outcome = RetractionOutcome::Done;
-        for EmittedChange { decoded, change, row, is_retracted, dependency } in &emitted {
+        for EmittedChange {
+            decoded,
+            change,
+            row,
+            is_retracted,
+            dependency,
+        } in &emitted
+        {
             if let Some(dependency) = *dependency {
                 // The change depends on a retracted one. It becomes pending, as on a node that never received that one.
-                let (entry, index, id) = (decoded.clone(), row.change_index, decoded.change_id(row.change_index));
-                state.add_pending(record, dependency, PendingChange { entry, index, section: section_of(change), id });
+                let (entry, index, id) = (
+                    decoded.clone(),
+                    row.change_index,
+                    decoded.change_id(row.change_index),
+                );
+                state.add_pending(
+                    record,
+                    dependency,
+                    PendingChange {
+                        entry,
+                        index,
+                        section: section_of(change),
+                        id,
+                    },
+                );
             }
             if *is_retracted || (dependency.is_none() && !self.views.is_past_end(decoded)) {
                 continue;
@@ -353,11 +467,23 @@ impl Projector {
             // Match the retraction against the original summary, so that it reaches the same subscribers even if the
             // remaining record no longer passes their filters.
             let emitted = summary_of(row)?;
-            let payload = EventPayload { retracted: Some(emitted), ..payload.clone() };
-            state.id.latest = round.emit(decoded, row.change_index, record, retraction_of(&emitted), payload);
+            let payload = EventPayload {
+                retracted: Some(emitted),
+                ..payload.clone()
+            };
+            state.id.latest = round.emit(
+                decoded,
+                row.change_index,
+                record,
+                retraction_of(&emitted),
+                payload,
+            );
             round.retracted += 1;
         }
-        if let (None, Some(alert)) = (&view, alert_of(emitted.iter().map(|emitted| &emitted.change))) {
+        if let (None, Some(alert)) = (
+            &view,
+            alert_of(emitted.iter().map(|emitted| &emitted.change)),
+        ) {
             round.parts.insert(alert, record);
         }
         if let (true, None, Some(kind)) = (was_visible, &view, kind) {
@@ -391,14 +517,21 @@ impl Projector {
         record: RecordId,
     ) -> Result<(Vec<EmittedChange>, Record, Option<RecordKind>)> {
         let mut emitted = self.emitted_changes(snapshot, record)?;
-        let changes = emitted.iter().map(|emitted| (&*emitted.decoded, emitted.row.change_index, &emitted.change));
+        let changes = emitted
+            .iter()
+            .map(|emitted| (&*emitted.decoded, emitted.row.change_index, &emitted.change));
         let (rebuilt, missing) = self.rebuild_record(record, changes);
         for emitted in &mut emitted {
-            emitted.dependency = missing.get(&emitted.decoded.change_id(emitted.row.change_index)).copied();
+            emitted.dependency = missing
+                .get(&emitted.decoded.change_id(emitted.row.change_index))
+                .copied();
             summary_of(&emitted.row)?;
         }
         let last = all_positions(snapshot, record)?.last().copied();
-        let last = last.map(|position| snapshot.stream_row(position)).transpose()?.flatten();
+        let last = last
+            .map(|position| snapshot.stream_row(position))
+            .transpose()?
+            .flatten();
         let kind = last
             .map(|row| summary_of(&self.views.origins.unmasked(row)))
             .transpose()?
@@ -416,9 +549,17 @@ impl Projector {
         changes: impl Iterator<Item = (&'c DecodedEntry, u16, &'c Change)>,
     ) -> (Record, BTreeMap<ChangeId, MissingDependency>) {
         let valid = changes.filter(|(entry, _, _)| !self.views.is_past_end(entry));
-        let (rebuilt, missing) =
-            Record::from_applicable(record, valid.map(|(entry, index, change)| entry.authored(index, change)));
-        (rebuilt, missing.into_iter().map(|(change, dependency)| (change.id, dependency)).collect())
+        let (rebuilt, missing) = Record::from_applicable(
+            record,
+            valid.map(|(entry, index, change)| entry.authored(index, change)),
+        );
+        (
+            rebuilt,
+            missing
+                .into_iter()
+                .map(|(change, dependency)| (change.id, dependency))
+                .collect(),
+        )
     }
 
     /// Returns the changes of `record` that had events, without duplicates, in order of their first event.
@@ -426,17 +567,24 @@ impl Projector {
         let mut emitted: Vec<EmittedChange> = Vec::new();
         let mut indexes: BTreeMap<ChangeLocation, usize> = BTreeMap::new();
         for position in all_positions(snapshot, record)? {
-            let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
+            let row = snapshot
+                .stream_row(position)?
+                .with_context(|| format!("stream row {position} is missing"))?;
             let row = self.views.origins.unmasked(row);
             let is_retracted = event_type(row.kind).is_some_and(EventType::is_retraction);
             let location = ChangeLocation::of(&row);
             match indexes.get(&location) {
                 // The latest row wins: a change may be retracted and applied again, in either order.
-                Some(known) => (emitted[*known].row, emitted[*known].is_retracted) = (row, is_retracted),
+                Some(known) => {
+                    (emitted[*known].row, emitted[*known].is_retracted) = (row, is_retracted)
+                }
                 None => {
                     let decoded = match self.views.entry(snapshot, row.log, row.seq) {
                         // The rebuild drops the change anyway, but no retraction event can be emitted for it.
-                        Err(error) if !error.is_io() && self.views.is_unreadable_past_end(snapshot, &row)? => {
+                        Err(error)
+                            if !error.is_io()
+                                && self.views.is_unreadable_past_end(snapshot, &row)? =>
+                        {
                             tracing::error!(log = %row.log, seq = row.seq.0, error = format!("{error:#}"),
                                 "unreadable entry past the end of a revoked log; no retraction event emitted");
                             continue;
@@ -445,7 +593,13 @@ impl Projector {
                     };
                     let change = decoded.change(row.change_index)?;
                     indexes.insert(location, emitted.len());
-                    emitted.push(EmittedChange { decoded, change, row, is_retracted, dependency: None });
+                    emitted.push(EmittedChange {
+                        decoded,
+                        change,
+                        row,
+                        is_retracted,
+                        dependency: None,
+                    });
                 }
             }
         }
@@ -458,7 +612,11 @@ fn summary_of(row: &StreamRow) -> Result<Summary> {
 }
 
 pub(super) fn retraction_of(summary: &Summary) -> EventType {
-    if summary.record_kind == RecordKind::Contact { EventType::ContactRetracted } else { EventType::AlertRetracted }
+    if summary.record_kind == RecordKind::Contact {
+        EventType::ContactRetracted
+    } else {
+        EventType::AlertRetracted
+    }
 }
 
 /// The outcome of retracting changes from one record.

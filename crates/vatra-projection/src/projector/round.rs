@@ -7,7 +7,9 @@ use std::sync::Arc;
 use vatra_model::change::{Tombstone, record_id};
 use vatra_model::erasure::ErasureLedger;
 use vatra_model::view::{Digest, Summary, View};
-use vatra_model::{Change, MemberCode, NodeKey, Op, Position, RecordId, RecordKind, SectionId, Value, WallMs};
+use vatra_model::{
+    Change, MemberCode, NodeKey, Op, Position, RecordId, RecordKind, SectionId, Value, WallMs,
+};
 use vatra_record::{MissingDependency, Record};
 use vatra_replica::Batch;
 use vatra_store::{Commit, ReadError, Snapshot, StreamRow};
@@ -73,7 +75,10 @@ pub(super) struct Round<'b> {
 }
 
 impl<'b> Round<'b> {
-    #[expect(clippy::too_many_arguments, reason = "the arguments are unrelated inputs of the round")]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "the arguments are unrelated inputs of the round"
+    )]
     pub(super) fn new(
         views: Arc<Views>,
         snapshot: Snapshot,
@@ -84,9 +89,15 @@ impl<'b> Round<'b> {
         state: &StateRow,
         skipped: &'b BTreeSet<ChangeAddress>,
     ) -> Round<'b> {
-        let changes = batch.entries[from..].iter().map(|entry| usize::from(entry.header().change_count));
+        let changes = batch.entries[from..]
+            .iter()
+            .map(|entry| usize::from(entry.header().change_count));
         // A new incarnation may restart the HLC at a lower value.
-        let hlc = if batch.incarnation.is_some() { batch.hlc } else { batch.hlc.max(state.hlc) };
+        let hlc = if batch.incarnation.is_some() {
+            batch.hlc
+        } else {
+            batch.hlc.max(state.hlc)
+        };
         Round {
             now: WallMs(0),
             views,
@@ -136,7 +147,12 @@ impl<'b> Round<'b> {
     /// Returns `view` with the endings and marks that the charter causes, or `None` if it cannot cause any.
     pub(super) fn with_charter(&self, view: &View) -> Option<View> {
         let charter = self.views.origins.charter_if_left(view.owner())?;
-        let term = self.views.first_term(&self.snapshot, view.id(), view.owner(), &self.out.commit.stream);
+        let term = self.views.first_term(
+            &self.snapshot,
+            view.id(),
+            view.owner(),
+            &self.out.commit.stream,
+        );
         // A record without a valid stream row is being created by the entry that is being projected.
         let term = term.or_else(|| Some(self.entries.last()?.origin.writer().term));
         let mut view = view.clone();
@@ -152,7 +168,10 @@ impl<'b> Round<'b> {
 
     /// Returns whether a valid statement hides change `index` of `decoded`.
     pub(super) fn is_hidden(&self, decoded: &DecodedEntry, index: u16) -> bool {
-        let (hidden, header) = (self.ledger.for_member(decoded.origin.member), &decoded.entry.header);
+        let (hidden, header) = (
+            self.ledger.for_member(decoded.origin.member),
+            &decoded.entry.header,
+        );
         hidden.touches(header.log, header.seq) && hidden.contains(&decoded.change_ref(index))
     }
 
@@ -161,17 +180,39 @@ impl<'b> Round<'b> {
         let header = &decoded.entry.header;
         let (log, seq) = (decoded.stored, header.seq);
         let (member, node) = (decoded.origin.member, decoded.origin.node);
-        self.out.quarantined.push(QuarantinedChange { log, seq, index, member, node, reason, at: self.now });
+        self.out.quarantined.push(QuarantinedChange {
+            log,
+            seq,
+            index,
+            member,
+            node,
+            reason,
+            at: self.now,
+        });
     }
 
     /// Makes a change pending because its record is currently unreadable.
-    pub(super) fn defer(&mut self, record: RecordId, decoded: &DecodedEntry, index: u16) -> Result<()> {
+    pub(super) fn defer(
+        &mut self,
+        record: RecordId,
+        decoded: &DecodedEntry,
+        index: u16,
+    ) -> Result<()> {
         let header = &decoded.entry.header;
-        let location = ChangeLocation { log: decoded.stored, seq: header.seq, index };
-        self.out.commit.index.push((pending::key(record, MissingDependency::Create, location), Some(Vec::new())));
+        let location = ChangeLocation {
+            log: decoded.stored,
+            seq: header.seq,
+            index,
+        };
+        self.out.commit.index.push((
+            pending::key(record, MissingDependency::Create, location),
+            Some(Vec::new()),
+        ));
         if self.repaired_records.contains(&record) {
             // The record is repaired by this same commit, so schedule the change immediately.
-            self.out.backlog.insert((record, MissingDependency::Create), true);
+            self.out
+                .backlog
+                .insert((record, MissingDependency::Create), true);
         }
         let state = match self.records.entry(record) {
             Entry::Occupied(known) => known.into_mut(),
@@ -193,10 +234,18 @@ impl<'b> Round<'b> {
         self.out.has_repairs = true;
         let decoded = self.entries[entry_index].clone();
         for index in 0..decoded.entry.header.change_count {
-            let Ok(change) = decoded.change(index) else { continue };
-            let Some(record) = record_of(&change, &decoded) else { continue };
+            let Ok(change) = decoded.change(index) else {
+                continue;
+            };
+            let Some(record) = record_of(&change, &decoded) else {
+                continue;
+            };
             self.repaired_records.insert(record);
-            let location = ChangeLocation { log: decoded.stored, seq: decoded.entry.header.seq, index };
+            let location = ChangeLocation {
+                log: decoded.stored,
+                seq: decoded.entry.header.seq,
+                index,
+            };
             let is_same_change = |position: &Position| {
                 // A corrupt stream row is only restored by rebuilding the store.
                 self.snapshot
@@ -206,13 +255,25 @@ impl<'b> Round<'b> {
                     .is_some_and(|row| ChangeLocation::of(&row) == location)
             };
             // Re-emit the change's latest event: it may have been retracted or re-emitted before.
-            if let Some(last) = all_positions(&self.snapshot, record)?.into_iter().rev().find(is_same_change) {
-                self.out.commit.index.push((reemit::key(last), Some(Vec::new())));
+            if let Some(last) = all_positions(&self.snapshot, record)?
+                .into_iter()
+                .rev()
+                .find(is_same_change)
+            {
+                self.out
+                    .commit
+                    .index
+                    .push((reemit::key(last), Some(Vec::new())));
             }
-            let has_pending = self.records.get(&record).is_some_and(|state| state.has_deferred)
+            let has_pending = self
+                .records
+                .get(&record)
+                .is_some_and(|state| state.has_deferred)
                 || !pending::keys(&self.snapshot, record, 1)?.is_empty();
             if has_pending {
-                self.out.backlog.insert((record, MissingDependency::Create), true);
+                self.out
+                    .backlog
+                    .insert((record, MissingDependency::Create), true);
             }
         }
         Ok(())
@@ -227,7 +288,10 @@ impl<'b> Round<'b> {
         event_type: EventType,
         payload: EventPayload,
     ) -> Position {
-        let summary = payload.retracted.or(payload.now).expect("event should have a current or a retracted summary");
+        let summary = payload
+            .retracted
+            .or(payload.now)
+            .expect("event should have a current or a retracted summary");
         let position = self.next;
         self.next = Position(position.0 + 1);
         let header = &decoded.entry.header;
@@ -244,16 +308,27 @@ impl<'b> Round<'b> {
             key: header.key.map(|key| key.id),
         };
         if summary.record_kind != RecordKind::Part {
-            let event = decoded.event(&row, payload.now, payload.view).expect("event kind should be known");
+            let event = decoded
+                .event(&row, payload.now, payload.view)
+                .expect("event kind should be known");
             self.out.events.push(event);
         }
         self.out.list_updates.push((record, position, summary));
         self.out.commit.stream.push(row);
         if decoded.origin.node == self.me {
-            let is_new = matches!(event_type, EventType::AlertCreated | EventType::ContactCreated);
-            self.out
-                .positions
-                .insert((decoded.stored, header.seq, index), StoredChange { record, position, is_new, key: row.key });
+            let is_new = matches!(
+                event_type,
+                EventType::AlertCreated | EventType::ContactCreated
+            );
+            self.out.positions.insert(
+                (decoded.stored, header.seq, index),
+                StoredChange {
+                    record,
+                    position,
+                    is_new,
+                    key: row.key,
+                },
+            );
         }
         position
     }
@@ -263,17 +338,35 @@ impl<'b> Round<'b> {
         if before == now {
             return;
         }
-        self.out.commit.index.extend(before.map(|expiry| (expiry.key(), None)));
-        self.out.commit.index.extend(now.map(|expiry| (expiry.key(), Some(Vec::new()))));
+        self.out
+            .commit
+            .index
+            .extend(before.map(|expiry| (expiry.key(), None)));
+        self.out
+            .commit
+            .index
+            .extend(now.map(|expiry| (expiry.key(), Some(Vec::new()))));
         let is_ahead = |expiry: &Expiry| *expiry > self.watermark;
-        self.out.next_expiry = self.out.next_expiry.into_iter().chain(now.filter(is_ahead)).min();
+        self.out.next_expiry = self
+            .out
+            .next_expiry
+            .into_iter()
+            .chain(now.filter(is_ahead))
+            .min();
     }
 
     /// Loads the CRDT state of `record` from the store or, if `fresh` is set, from a `Create` change that is not yet
     /// committed. `fresh` holds the entry index and change index of that change.
-    pub(super) fn materialize(&self, views: &Views, fresh: Option<(usize, u16)>, record: RecordId) -> Result<Record> {
+    pub(super) fn materialize(
+        &self,
+        views: &Views,
+        fresh: Option<(usize, u16)>,
+        record: RecordId,
+    ) -> Result<Record> {
         let Some((entry_index, index)) = fresh else {
-            return Ok(views.record(&self.snapshot, record)?.unwrap_or_else(|| Record::new(record)));
+            return Ok(views
+                .record(&self.snapshot, record)?
+                .unwrap_or_else(|| Record::new(record)));
         };
         let decoded = &self.entries[entry_index];
         let change = decoded.change(index)?;
@@ -309,15 +402,18 @@ pub(super) fn updated_type(view: &View) -> EventType {
 
 pub(super) fn edited_type(change: &Change, view: &View) -> EventType {
     let set_status = |word: &str| {
-        let Change::Edit(edit) = change else { return false };
-        let sets =
-            |op: &Op| matches!(op, Op::Set { field, value: Value::Text(text) } if field == "status" && text == word);
+        let Change::Edit(edit) = change else {
+            return false;
+        };
+        let sets = |op: &Op| matches!(op, Op::Set { field, value: Value::Text(text) } if field == "status" && text == word);
         edit.section == SectionId::Core && edit.ops.iter().any(sets)
     };
     match view.kind() {
         RecordKind::Contact if set_status("left") => EventType::ContactRemoved,
         RecordKind::Contact => EventType::ContactUpdated,
-        _ if matches!(change, Change::Edit(edit) if edit.section != SectionId::Core) => EventType::AlertResponded,
+        _ if matches!(change, Change::Edit(edit) if edit.section != SectionId::Core) => {
+            EventType::AlertResponded
+        }
         _ if set_status("cancelled") => EventType::AlertCancelled,
         _ if set_status("resolved") => EventType::AlertResolved,
         _ => EventType::AlertUpdated,

@@ -30,17 +30,31 @@ impl Projector {
         let mut document_bytes = 0;
         for (record, mut state) in std::mem::take(&mut round.records) {
             let has_pending = state.is_changed && state.has_pending_after_commit(&round, record)?;
-            let is_sealed = state.record.as_ref().is_some_and(|record| record.audience().is_some());
-            let key = is_sealed.then(|| self.key_at(&round, state.id.latest)).flatten();
+            let is_sealed = state
+                .record
+                .as_ref()
+                .is_some_and(|record| record.audience().is_some());
+            let key = is_sealed
+                .then(|| self.key_at(&round, state.id.latest))
+                .flatten();
             let out = &mut round.out;
             let waiting = std::mem::take(&mut state.pending_updates);
-            out.commit.index.extend(waiting.into_iter().map(|(key, row)| (key, row.map(|_| Vec::new()))));
+            out.commit.index.extend(
+                waiting
+                    .into_iter()
+                    .map(|(key, row)| (key, row.map(|_| Vec::new()))),
+            );
             if state.is_edited {
                 state.id.flags[0] |= FLAG_EDITED;
-                let loaded = state.record.as_ref().expect("edited record should be loaded");
+                let loaded = state
+                    .record
+                    .as_ref()
+                    .expect("edited record should be loaded");
                 near_limit::update(&round.snapshot, &mut out.commit, loaded);
                 let mut row = DocumentRow::encode(state.digest_item, loaded);
-                if document_bytes + row.len() > CHUNK_DOCUMENT_BYTES_MAX || (is_sealed && key.is_none()) {
+                if document_bytes + row.len() > CHUNK_DOCUMENT_BYTES_MAX
+                    || (is_sealed && key.is_none())
+                {
                     row = DocumentRow::without_record(state.digest_item);
                 } else if let Some(key) = &key {
                     row = seal_document(key, &row);
@@ -55,11 +69,19 @@ impl Projector {
             }
         }
         let out = &mut round.out;
-        let quarantined = out.quarantined.iter().filter_map(|change| self.quarantine.row(change));
-        out.commit.index.extend(quarantined.map(|(key, row)| (key, Some(row))));
+        let quarantined = out
+            .quarantined
+            .iter()
+            .filter_map(|change| self.quarantine.row(change));
+        out.commit
+            .index
+            .extend(quarantined.map(|(key, row)| (key, Some(row))));
         let backlog = out.backlog.iter();
         let backlog = backlog.map(|((record, dependency), is_pending)| {
-            (pending::backlog_key(*record, *dependency), is_pending.then(Vec::new))
+            (
+                pending::backlog_key(*record, *dependency),
+                is_pending.then(Vec::new),
+            )
         });
         out.commit.index.extend(backlog);
         out.usage = crate::usage::account(&round.snapshot, &self.views.origins, &mut out.commit)?;
@@ -69,7 +91,10 @@ impl Projector {
             // which can only be found if their log has a row.
             for (log, row) in &round.batch.logs {
                 if round.snapshot.log_row(*log)?.is_none() {
-                    let row = LogRow { descriptor: row.descriptor.clone(), head: Head::EMPTY };
+                    let row = LogRow {
+                        descriptor: row.descriptor.clone(),
+                        head: Head::EMPTY,
+                    };
                     out.commit.logs.push((*log, codec::encode(&row)));
                 }
             }
@@ -77,39 +102,65 @@ impl Projector {
             for (log, row) in &round.batch.logs {
                 let written = match self.heights.get(log) {
                     Some(height) => Some(*height),
-                    None => round.snapshot.log_row(*log)?.map(|row| written_height(&row)).transpose()?,
+                    None => round
+                        .snapshot
+                        .log_row(*log)?
+                        .map(|row| written_height(&row))
+                        .transpose()?,
                 };
-                if written.is_none_or(|height| row.head.height >= height.saturating_add(LOG_ROW_INTERVAL)) {
+                if written
+                    .is_none_or(|height| row.head.height >= height.saturating_add(LOG_ROW_INTERVAL))
+                {
                     out.commit.logs.push((*log, codec::encode(row)));
                     out.heights.push((*log, row.head.height));
                 } else {
                     out.heights.extend(written.map(|height| (*log, height)));
                 }
             }
-            out.commit.index.extend(round.batch.forks.iter().map(fork_row));
+            out.commit
+                .index
+                .extend(round.batch.forks.iter().map(fork_row));
         }
         // Write the charter with the first chunk, because the entries were validated against it.
         if let Some(charter) = &round.batch.charter {
             out.commit.meta.push((MetaKey::CHARTER, charter.clone()));
         }
+        out.commit.meta.extend(
+            out.erasure_ledger
+                .as_ref()
+                .map(|ledger| (crate::rows::ERASURE_LEDGER, ledger.encode())),
+        );
+        let progress = out.deletion_progress.as_ref();
         out.commit
             .meta
-            .extend(out.erasure_ledger.as_ref().map(|ledger| (crate::rows::ERASURE_LEDGER, ledger.encode())));
-        let progress = out.deletion_progress.as_ref();
-        out.commit.meta.extend(progress.map(|progress| (crate::rows::DELETION_PROGRESS, progress.encode())));
+            .extend(progress.map(|progress| (crate::rows::DELETION_PROGRESS, progress.encode())));
         if let Some((incarnation, opened, cause)) = round.batch.incarnation {
-            let row = IncarnationRow { number: incarnation, opened, boot: self.incarnation.boot };
-            out.commit.meta.push((MetaKey::INCARNATION, codec::encode(&row)));
+            let row = IncarnationRow {
+                number: incarnation,
+                opened,
+                boot: self.incarnation.boot,
+            };
+            out.commit
+                .meta
+                .push((MetaKey::INCARNATION, codec::encode(&row)));
             let info = IncarnationInfo {
                 number: incarnation,
                 opened,
                 reason: Some(incarnations::describe_reason(cause).to_owned()),
             };
-            incarnations::append(&mut out.commit, incarnations::read(&self.views.reader)?, info);
+            incarnations::append(
+                &mut out.commit,
+                incarnations::read(&self.views.reader)?,
+                info,
+            );
         }
         out.commit.meta.push((STATE, codec::encode(&out.state)));
         // A record that is already expired when emitted needs no later notice, so persist the watermark.
-        if out.list_updates.iter().any(|(_, _, summary)| summary.is_expired) {
+        if out
+            .list_updates
+            .iter()
+            .any(|(_, _, summary)| summary.is_expired)
+        {
             expiry::save_watermark(&mut out.commit, round.watermark);
         }
         self.views.origins.mask(&mut out.commit);
@@ -126,7 +177,10 @@ impl Projector {
             Err(_) => round.snapshot.stream_row(position).ok()??.key,
         };
         let key = self.views.origins.keys.get(id?)?;
-        let is_current = key.readers().keys().all(|public| self.unsealing.current_keys.contains(public));
+        let is_current = key
+            .readers()
+            .keys()
+            .all(|public| self.unsealing.current_keys.contains(public));
         is_current.then_some(key)
     }
 }

@@ -20,26 +20,53 @@ impl Round<'_> {
     pub(super) fn add_tombstone(&mut self, entry: &DecodedEntry, index: u16, tombstone: Tombstone) {
         let record = tombstone.record;
         let received = self.now.0.to_be_bytes().to_vec();
-        self.out.commit.index.push((self.views.add_tombstone(record, entry, index), Some(received)));
-        self.tombstones.entry((record, entry.origin.member)).or_default().push(tombstone);
+        self.out.commit.index.push((
+            self.views.add_tombstone(record, entry, index),
+            Some(received),
+        ));
+        self.tombstones
+            .entry((record, entry.origin.member))
+            .or_default()
+            .push(tombstone);
         self.review_tombstones(record);
     }
 
     /// Schedules a comparison of the view of `record` with its latest event, because its tombstones have changed.
     pub(super) fn review_tombstones(&mut self, record: RecordId) {
-        if self.records.contains_key(&record) || !matches!(has_position(&self.snapshot, record), Ok(false)) {
-            self.out.commit.index.push((FollowUp::Tombstone { record }.key(), Some(Vec::new())));
+        if self.records.contains_key(&record)
+            || !matches!(has_position(&self.snapshot, record), Ok(false))
+        {
+            self.out
+                .commit
+                .index
+                .push((FollowUp::Tombstone { record }.key(), Some(Vec::new())));
         }
     }
 
     /// Returns `view` as ended by a tombstone, or `None` if none applies. See [`defeating`] for `record`.
-    pub(super) fn ended_by_tombstone(&self, view: &View, record: Option<&Record>) -> Result<Option<View>> {
-        let Some(alert) = view.as_alert().filter(|_| is_active_import(view)) else { return Ok(None) };
-        let stored = self.views.tombstones(&self.snapshot, alert.id, alert.owner)?;
-        let new = self.tombstones.get(&(alert.id, alert.owner)).into_iter().flatten();
+    pub(super) fn ended_by_tombstone(
+        &self,
+        view: &View,
+        record: Option<&Record>,
+    ) -> Result<Option<View>> {
+        let Some(alert) = view.as_alert().filter(|_| is_active_import(view)) else {
+            return Ok(None);
+        };
+        let stored = self
+            .views
+            .tombstones(&self.snapshot, alert.id, alert.owner)?;
+        let new = self
+            .tombstones
+            .get(&(alert.id, alert.owner))
+            .into_iter()
+            .flatten();
         let all = stored.iter().map(|(tombstone, _)| tombstone).chain(new);
         // The create of a new record may be the one whose erasure has been undone.
-        let all = all.filter(|tombstone| tombstone.erased.is_none_or(|create| !alert.version.contains(&create)));
+        let all = all.filter(|tombstone| {
+            tombstone
+                .erased
+                .is_none_or(|create| !alert.version.contains(&create))
+        });
         Ok(defeating(all, record).map(|tombstone| {
             let mut view = view.clone();
             apply(&mut view, tombstone);
@@ -53,7 +80,10 @@ impl Round<'_> {
     pub(super) fn with_tombstone(&mut self, view: &View, record: Option<&Record>) -> Option<View> {
         let ended = self.ended_by_tombstone(view, record);
         if !matches!(ended, Ok(None)) {
-            self.out.commit.index.push((FollowUp::Tombstone { record: view.id() }.key(), Some(Vec::new())));
+            self.out.commit.index.push((
+                FollowUp::Tombstone { record: view.id() }.key(),
+                Some(Vec::new()),
+            ));
         }
         ended.ok().flatten()
     }
@@ -72,13 +102,34 @@ impl Projector {
         next: Position,
         now: WallMs,
     ) -> Result<Option<ProjectedChunk>> {
-        let (snapshot, batch, skipped) = (self.views.reader.snapshot()?, Batch::default(), BTreeSet::new());
-        let created = snapshot.id(record)?.map(|id| snapshot.stream_row(id.created)).transpose()?.flatten();
-        let Some(created) = created.map(|row| self.views.origins.unmasked(row)) else { return Ok(None) };
-        let mut round = Round::new(self.views.clone(), snapshot, &batch, 0, me, next, &self.state, &skipped);
+        let (snapshot, batch, skipped) = (
+            self.views.reader.snapshot()?,
+            Batch::default(),
+            BTreeSet::new(),
+        );
+        let created = snapshot
+            .id(record)?
+            .map(|id| snapshot.stream_row(id.created))
+            .transpose()?
+            .flatten();
+        let Some(created) = created.map(|row| self.views.origins.unmasked(row)) else {
+            return Ok(None);
+        };
+        let mut round = Round::new(
+            self.views.clone(),
+            snapshot,
+            &batch,
+            0,
+            me,
+            next,
+            &self.state,
+            &skipped,
+        );
         (round.now, round.watermark) = (now, self.expiry.watermark);
         round.ledger = self.views.origins.erasure_ledger();
         self.emit_departure_notice(&mut round, &created)?;
-        (!round.out.commit.stream.is_empty()).then(|| self.finish(round)).transpose()
+        (!round.out.commit.stream.is_empty())
+            .then(|| self.finish(round))
+            .transpose()
     }
 }

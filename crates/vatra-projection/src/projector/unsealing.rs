@@ -79,7 +79,11 @@ impl UnsealState {
 
     /// Returns the time from which the rate limit allows a trial for `origin`.
     fn allowed_at(&self, origin: &NodeKey) -> MonoMs {
-        MonoMs(self.refilled_at.get(origin).map_or(0, |at| at.0.saturating_sub(BURST_OPERATIONS)))
+        MonoMs(
+            self.refilled_at
+                .get(origin)
+                .map_or(0, |at| at.0.saturating_sub(BURST_OPERATIONS)),
+        )
     }
 
     fn charge(&mut self, origin: NodeKey, operations: u64) {
@@ -90,9 +94,13 @@ impl UnsealState {
     }
 
     fn next_log(&self) -> Option<(LogId, NodeKey)> {
-        let allowed =
-            self.untried.iter().filter(|(_, origin)| self.clock.is_none_or(|now| self.allowed_at(origin) <= now));
-        allowed.min_by_key(|(log, _)| Some(**log) <= self.last.0).map(|(log, origin)| (*log, *origin))
+        let allowed = self
+            .untried
+            .iter()
+            .filter(|(_, origin)| self.clock.is_none_or(|now| self.allowed_at(origin) <= now));
+        allowed
+            .min_by_key(|(log, _)| Some(**log) <= self.last.0)
+            .map(|(log, origin)| (*log, *origin))
     }
 
     fn tried_prefix(&self) -> Vec<u8> {
@@ -117,20 +125,36 @@ impl Projector {
     /// Fails if the store cannot be read.
     pub fn set_keys(&mut self, keys: SealingKeys) -> Result<bool> {
         let (snapshot, state) = (self.views.reader.snapshot()?, &mut self.unsealing);
-        let has_rows = |prefix: &[u8]| snapshot.index_with_prefix(prefix, None, 1).map(|page| page.last.is_some());
-        let has_reopened = self.views.origins.keys.unlock(&self.views.reader, &keys) && has_rows(key_ring::PREFIX)?;
+        let has_rows = |prefix: &[u8]| {
+            snapshot
+                .index_with_prefix(prefix, None, 1)
+                .map(|page| page.last.is_some())
+        };
+        let has_reopened = self.views.origins.keys.unlock(&self.views.reader, &keys)
+            && has_rows(key_ring::PREFIX)?;
         state.keys = keys;
-        state.has_stale_trials = !state.keys.is_empty() && !state.stale_trials(&snapshot)?.is_empty();
+        state.has_stale_trials =
+            !state.keys.is_empty() && !state.stale_trials(&snapshot)?.is_empty();
         state.untried.clear();
-        for (log, origin) in self.views.origins.all().iter().filter(|_| !state.keys.is_empty()) {
+        for (log, origin) in self
+            .views
+            .origins
+            .all()
+            .iter()
+            .filter(|_| !state.keys.is_empty())
+        {
             if has_rows(&[UNTRIED, &log.0].concat())? {
                 state.untried.insert(*log, origin.node);
             }
         }
         if has_reopened {
             let (rows, _) = row_keys(&snapshot, OPENING, None, PAGE_ROWS_MAX)?;
-            state.opening.extend(rows.iter().filter_map(|row| Some((KeyId(*row.last_chunk()?), None))));
-            self.backlog.extend(crate::pending::awaited_dependencies(&snapshot)?);
+            state.opening.extend(
+                rows.iter()
+                    .filter_map(|row| Some((KeyId(*row.last_chunk()?), None))),
+            );
+            self.backlog
+                .extend(crate::pending::awaited_dependencies(&snapshot)?);
         }
         Ok(has_reopened)
     }
@@ -149,7 +173,11 @@ impl Projector {
     /// Returns the earliest time at which the rate limit allows the next trial, if any announcement is untried.
     #[must_use]
     pub fn next_trial_at(&self) -> Option<MonoMs> {
-        self.unsealing.untried.values().map(|origin| self.unsealing.allowed_at(origin)).min()
+        self.unsealing
+            .untried
+            .values()
+            .map(|origin| self.unsealing.allowed_at(origin))
+            .min()
     }
 
     /// Returns whether some stored entries may be readable with the sealing keys, but have not been decrypted yet.
@@ -159,15 +187,25 @@ impl Projector {
     }
 
     /// Indexes a key announcement, or a sealed entry that cannot be applied now. Returns whether it did.
-    pub(super) fn defer_if_closed(&self, round: &mut Round<'_>, entry: &DecodedEntry, is_repair: bool) -> Result<bool> {
+    pub(super) fn defer_if_closed(
+        &self,
+        round: &mut Round<'_>,
+        entry: &DecodedEntry,
+        is_repair: bool,
+    ) -> Result<bool> {
         let header = &entry.entry.header;
-        let Some(key) = header.key else { return Ok(false) };
+        let Some(key) = header.key else {
+            return Ok(false);
+        };
         if header.is_announcement() {
             if entry.origin.node == round.me && !self.unsealing.keys.is_empty() {
                 // Unwrap this node's own key immediately, because a client is waiting for the write to complete.
                 self.try_announcement(round, entry)?;
             } else {
-                self.queue_trial(round, &announcement_suffix(header.log, header.seq, entry.stored));
+                self.queue_trial(
+                    round,
+                    &announcement_suffix(header.log, header.seq, entry.stored),
+                );
             }
             return Ok(true);
         }
@@ -180,7 +218,11 @@ impl Projector {
         match self.views.origins.keys.state_of(key.id)? {
             KeyState::Open(_) if !was_never_applied => return Ok(false),
             KeyState::Open(_) => queue_opening(round, key.id),
-            KeyState::Locked => round.out.commit.index.push(([OPENING, &key.id.0].concat(), Some(Vec::new()))),
+            KeyState::Locked => round
+                .out
+                .commit
+                .index
+                .push(([OPENING, &key.id.0].concat(), Some(Vec::new()))),
             KeyState::Unknown => {}
         }
         round.out.commit.index.push((row, Some(Vec::new())));
@@ -196,10 +238,15 @@ impl Projector {
             return index.push((closed_key(key.id, header.seq, entry.stored), None));
         }
         let suffix = announcement_suffix(header.log, header.seq, entry.stored);
-        index.extend([UNTRIED, &self.unsealing.tried_prefix()].map(|prefix| ([prefix, &suffix].concat(), None)));
+        index.extend(
+            [UNTRIED, &self.unsealing.tried_prefix()]
+                .map(|prefix| ([prefix, &suffix].concat(), None)),
+        );
         // Any origin can put another's key ID in a header.
         if entry.key().is_some() {
-            index.extend([key_ring::PREFIX, OPENING].map(|prefix| ([prefix, &key.id.0].concat(), None)));
+            index.extend(
+                [key_ring::PREFIX, OPENING].map(|prefix| ([prefix, &key.id.0].concat(), None)),
+            );
         }
     }
 
@@ -218,8 +265,17 @@ impl Projector {
             self.try_announcements(round, log, origin)?;
         }
         let UnsealState { opening, last, .. } = &self.unsealing;
-        let unwrapped = round.out.unsealed.opening.keys().next().map(|id| (*id, None));
-        let waiting = opening.iter().min_by_key(|(id, _)| Some(**id) <= last.1).map(|(id, after)| (*id, after.clone()));
+        let unwrapped = round
+            .out
+            .unsealed
+            .opening
+            .keys()
+            .next()
+            .map(|id| (*id, None));
+        let waiting = opening
+            .iter()
+            .min_by_key(|(id, _)| Some(**id) <= last.1)
+            .map(|(id, after)| (*id, after.clone()));
         match unwrapped.or(waiting) {
             Some((id, after)) => self.apply_closed(round, id, after),
             None => Ok(()),
@@ -227,16 +283,34 @@ impl Projector {
     }
 
     fn queue_trial(&self, round: &mut Round<'_>, suffix: &[u8]) {
-        let Some(log) = suffix.first_chunk().copied().map(LogId) else { return };
-        let Some(origin) = self.views.origins.get(&log) else { return };
-        round.out.commit.index.push(([UNTRIED, suffix].concat(), Some(Vec::new())));
+        let Some(log) = suffix.first_chunk().copied().map(LogId) else {
+            return;
+        };
+        let Some(origin) = self.views.origins.get(&log) else {
+            return;
+        };
+        round
+            .out
+            .commit
+            .index
+            .push(([UNTRIED, suffix].concat(), Some(Vec::new())));
         if !self.unsealing.keys.is_empty() {
             round.out.unsealed.untried.insert(log, Some(origin.node));
         }
     }
 
-    fn try_announcements(&mut self, round: &mut Round<'_>, log: LogId, origin: NodeKey) -> Result<()> {
-        let (rows, mut has_more) = row_keys(&round.snapshot, &[UNTRIED, &log.0].concat(), None, ENTRIES_MAX)?;
+    fn try_announcements(
+        &mut self,
+        round: &mut Round<'_>,
+        log: LogId,
+        origin: NodeKey,
+    ) -> Result<()> {
+        let (rows, mut has_more) = row_keys(
+            &round.snapshot,
+            &[UNTRIED, &log.0].concat(),
+            None,
+            ENTRIES_MAX,
+        )?;
         let mut operations = 0;
         for row in rows {
             if operations >= STEP_OPERATIONS {
@@ -254,7 +328,11 @@ impl Projector {
         }
         self.unsealing.charge(origin, operations);
         self.unsealing.last.0 = Some(log);
-        round.out.unsealed.untried.insert(log, has_more.then_some(origin));
+        round
+            .out
+            .unsealed
+            .untried
+            .insert(log, has_more.then_some(origin));
         Ok(())
     }
 
@@ -264,25 +342,46 @@ impl Projector {
         match ContentKey::unwrap(&self.unsealing.keys, &entry.entry, writer) {
             Ok(key) => {
                 let (id, index) = (key.reference().id, &mut round.out.commit.index);
-                index.push((key_ring::row_key(id), self.views.origins.keys.stage(key, writer)));
+                index.push((
+                    key_ring::row_key(id),
+                    self.views.origins.keys.stage(key, writer),
+                ));
                 let closed = [CLOSED, &id.0].concat();
                 if index.iter().any(|(row, _)| row.starts_with(&closed))
-                    || round.snapshot.index_with_prefix(&closed, None, 1)?.last.is_some()
+                    || round
+                        .snapshot
+                        .index_with_prefix(&closed, None, 1)?
+                        .last
+                        .is_some()
                 {
                     queue_opening(round, id);
                 }
             }
             Err(UnwrapError::NoMatchingKey) => {
-                let row = [self.unsealing.tried_prefix(), announcement_suffix(header.log, header.seq, entry.stored)];
-                round.out.commit.index.push((row.concat(), Some(Vec::new())));
+                let row = [
+                    self.unsealing.tried_prefix(),
+                    announcement_suffix(header.log, header.seq, entry.stored),
+                ];
+                round
+                    .out
+                    .commit
+                    .index
+                    .push((row.concat(), Some(Vec::new())));
             }
-            Err(UnwrapError::Inconsistent) => round.quarantine(entry, WHOLE_ENTRY, Reason::SealingMismatch),
+            Err(UnwrapError::Inconsistent) => {
+                round.quarantine(entry, WHOLE_ENTRY, Reason::SealingMismatch)
+            }
         }
         Ok(())
     }
 
     /// Applies the next closed entries of the key `id`.
-    fn apply_closed(&mut self, round: &mut Round<'_>, id: KeyId, mut after: ResumeKey) -> Result<()> {
+    fn apply_closed(
+        &mut self,
+        round: &mut Round<'_>,
+        id: KeyId,
+        mut after: ResumeKey,
+    ) -> Result<()> {
         self.unsealing.last.1 = Some(id);
         if !matches!(self.views.origins.keys.state_of(id)?, KeyState::Open(_)) {
             // The row remains, so the work resumes when the sealing key is added again.
@@ -290,27 +389,49 @@ impl Projector {
             return Ok(());
         }
         let count = ENTRIES_MAX.min(self.crash_marker.chunk_entries_max());
-        let (rows, mut has_more) = row_keys(&round.snapshot, &[CLOSED, &id.0].concat(), after.as_deref(), count)?;
+        let (rows, mut has_more) = row_keys(
+            &round.snapshot,
+            &[CLOSED, &id.0].concat(),
+            after.as_deref(),
+            count,
+        )?;
         for row in rows {
             if round.is_full() {
                 has_more = true;
                 break;
             }
             after = Some(row.clone());
-            let Some((seq, stored)) = parse(&row) else { continue };
+            let Some((seq, stored)) = parse(&row) else {
+                continue;
+            };
             // The key is queued again when an unreadable entry is repaired.
-            let Some(entry) = self.readable_entry(round, stored, Seq(seq))? else { continue };
+            let Some(entry) = self.readable_entry(round, stored, Seq(seq))? else {
+                continue;
+            };
             round.out.commit.index.push((row, None));
             let skip_reason = self.begin_entry(round, &entry);
             round.entries.push(entry);
             self.project_changes(round, skip_reason, Vec::new())?;
         }
-        round.out.commit.index.extend((!has_more).then(|| ([OPENING, &id.0].concat(), None)));
-        round.out.unsealed.opening.insert(id, has_more.then_some(after));
+        round
+            .out
+            .commit
+            .index
+            .extend((!has_more).then(|| ([OPENING, &id.0].concat(), None)));
+        round
+            .out
+            .unsealed
+            .opening
+            .insert(id, has_more.then_some(after));
         Ok(())
     }
 
-    fn readable_entry(&self, round: &Round<'_>, stored: LogId, seq: Seq) -> Result<Option<Arc<DecodedEntry>>> {
+    fn readable_entry(
+        &self,
+        round: &Round<'_>,
+        stored: LogId,
+        seq: Seq,
+    ) -> Result<Option<Arc<DecodedEntry>>> {
         match self.views.entry(&round.snapshot, stored, seq) {
             Err(error) if error.is_io() => Err(error),
             entry => Ok(entry.ok()),
@@ -319,7 +440,11 @@ impl Projector {
 }
 
 fn queue_opening(round: &mut Round<'_>, id: KeyId) {
-    round.out.commit.index.push(([OPENING, &id.0].concat(), Some(Vec::new())));
+    round
+        .out
+        .commit
+        .index
+        .push(([OPENING, &id.0].concat(), Some(Vec::new())));
     round.out.unsealed.opening.insert(id, Some(None));
 }
 
@@ -334,9 +459,17 @@ fn apply<K: Ord + Copy, V: Clone>(map: &mut BTreeMap<K, V>, updates: &BTreeMap<K
 
 /// Returns the sorted keys of up to `count` index rows, and whether more follow. Corrupt rows are included, because
 /// these rows have no value.
-fn row_keys(snapshot: &Snapshot, prefix: &[u8], after: Option<&[u8]>, count: usize) -> Result<(Vec<Vec<u8>>, bool)> {
+fn row_keys(
+    snapshot: &Snapshot,
+    prefix: &[u8],
+    after: Option<&[u8]>,
+    count: usize,
+) -> Result<(Vec<Vec<u8>>, bool)> {
     let page = snapshot.index_with_prefix(prefix, after, count)?;
-    let corrupt = page.corrupt.iter().map(|corruption| corruption.key.to_vec());
+    let corrupt = page
+        .corrupt
+        .iter()
+        .map(|corruption| corruption.key.to_vec());
     let mut keys = Vec::from_iter(page.rows.into_iter().map(|(key, _)| key).chain(corrupt));
     keys.sort_unstable();
     Ok((keys, page.has_more))

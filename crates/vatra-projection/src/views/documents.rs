@@ -32,9 +32,9 @@ impl AppliedRetraction {
     /// Fails if the store cannot be read.
     pub fn of(snapshot: &Snapshot, record: RecordId) -> Result<AppliedRetraction, ReadError> {
         match snapshot.index(&[RETRACT_PREFIX, &record.0].concat()) {
-            Ok(Some(row)) if !row.is_empty() => {
-                Ok(AppliedRetraction(codec::decode(&row, "a retraction row").unwrap_or_default()))
-            }
+            Ok(Some(row)) if !row.is_empty() => Ok(AppliedRetraction(
+                codec::decode(&row, "a retraction row").unwrap_or_default(),
+            )),
             Ok(_) | Err(ReadError::Corrupt(_)) => Ok(AppliedRetraction::default()),
             Err(error) => Err(error),
         }
@@ -43,7 +43,9 @@ impl AppliedRetraction {
     /// Returns whether the changes of `decoded` are already excluded from the digest.
     pub fn covers(&self, decoded: &DecodedEntry) -> bool {
         let header = &decoded.entry.header;
-        let is_past = |(log, end): &(LogId, LogEnd)| *log == header.log && !end.covers(header.seq, decoded.hash);
+        let is_past = |(log, end): &(LogId, LogEnd)| {
+            *log == header.log && !end.covers(header.seq, decoded.hash)
+        };
         self.0.iter().any(is_past)
     }
 }
@@ -53,15 +55,27 @@ impl Views {
     ///
     /// The record is rebuilt from its changes if its document row is from another version, omits the record or is
     /// corrupt.
-    pub fn load_edited(&self, snapshot: &Snapshot, record: RecordId) -> Result<(Option<[u8; 32]>, Record)> {
+    pub fn load_edited(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<(Option<[u8; 32]>, Record)> {
         let problem = match snapshot.document(record) {
-            Ok(Some(row)) => match DocumentRow::decode(&self.origins.open_document(&row)?.context(NO_KEY)?) {
-                Ok(DocumentRow { digest_item: item, record: Ok(loaded) }) => return Ok((item, loaded)),
-                Ok(DocumentRow { digest_item: item, record: Err(_) }) => {
-                    return Ok((item, self.rebuild(snapshot, record)?));
+            Ok(Some(row)) => {
+                match DocumentRow::decode(&self.origins.open_document(&row)?.context(NO_KEY)?) {
+                    Ok(DocumentRow {
+                        digest_item: item,
+                        record: Ok(loaded),
+                    }) => return Ok((item, loaded)),
+                    Ok(DocumentRow {
+                        digest_item: item,
+                        record: Err(_),
+                    }) => {
+                        return Ok((item, self.rebuild(snapshot, record)?));
+                    }
+                    Err(error) => error,
                 }
-                Err(error) => error,
-            },
+            }
             Ok(None) => ProjectionError::corrupt("document row is missing"),
             Err(ReadError::Corrupt(corruption)) => ProjectionError::corrupt(corruption.to_string()),
             Err(error) => return Err(error.into()),
@@ -81,7 +95,11 @@ impl Views {
     }
 
     /// Returns the changes of `record` that are revoked but not yet retracted, which the digest still includes.
-    fn unretracted_changes(&self, snapshot: &Snapshot, record: RecordId) -> Result<BTreeSet<ChangeLocation>> {
+    fn unretracted_changes(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<BTreeSet<ChangeLocation>> {
         let mut unretracted = BTreeSet::new();
         if !self.origins.has_revocations() {
             return Ok(unretracted);
@@ -89,11 +107,15 @@ impl Views {
         // Changes that only await their retraction event are already excluded from the digest.
         let applied = AppliedRetraction::of(snapshot, record)?;
         for position in all_positions(snapshot, record)? {
-            let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
+            let row = snapshot
+                .stream_row(position)?
+                .with_context(|| format!("stream row {position} is missing"))?;
             let location = ChangeLocation::of(&row);
             if event_type(row.kind).is_some_and(EventType::is_retraction) {
                 unretracted.remove(&location);
-            } else if self.is_revoked(snapshot, &row)? && !applied.covers(&*self.entry(snapshot, row.log, row.seq)?) {
+            } else if self.is_revoked(snapshot, &row)?
+                && !applied.covers(&*self.entry(snapshot, row.log, row.seq)?)
+            {
                 unretracted.insert(location);
             }
         }
@@ -113,7 +135,9 @@ impl Views {
     ) -> Result<Record> {
         let mut locations: Vec<ChangeLocation> = Vec::new();
         for position in all_positions(snapshot, record)? {
-            let row = snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))?;
+            let row = snapshot
+                .stream_row(position)?
+                .with_context(|| format!("stream row {position} is missing"))?;
             locations.push(ChangeLocation::of(&row));
         }
         locations.extend(pending::locations(snapshot, record)?);
@@ -127,7 +151,9 @@ impl Views {
         }
         Ok(Record::from_changes(
             record,
-            changes.iter().map(|(decoded, index, change)| decoded.authored(*index, change)),
+            changes
+                .iter()
+                .map(|(decoded, index, change)| decoded.authored(*index, change)),
         ))
     }
 }
@@ -161,8 +187,13 @@ impl DocumentRow {
 
     /// Decodes a document row.
     pub fn decode(bytes: &[u8]) -> Result<DocumentRow> {
-        let (head, saved) = bytes.split_first_chunk::<DOCUMENT_HEAD_BYTES>().context("document row is truncated")?;
+        let (head, saved) = bytes
+            .split_first_chunk::<DOCUMENT_HEAD_BYTES>()
+            .context("document row is truncated")?;
         let [visible, item @ ..] = *head;
-        Ok(DocumentRow { digest_item: (visible == 1).then_some(item), record: Record::load(saved) })
+        Ok(DocumentRow {
+            digest_item: (visible == 1).then_some(item),
+            record: Record::load(saved),
+        })
     }
 }

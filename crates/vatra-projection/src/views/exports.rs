@@ -72,26 +72,52 @@ impl Residue {
 
     fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RESIDUE_FORMAT];
-        bytes.extend([self.first.0, self.last.0, self.created.0, self.next_revision.0].map(u64::to_be_bytes).concat());
+        bytes.extend(
+            [
+                self.first.0,
+                self.last.0,
+                self.created.0,
+                self.next_revision.0,
+            ]
+            .map(u64::to_be_bytes)
+            .concat(),
+        );
         bytes.push(self.lowest_tlp.map_or(u8::MAX, |tlp| tlp as u8));
         bytes.extend(self.source.unwrap_or_default().into_bytes());
         let mut elements = Vec::from_iter(&self.elements);
         elements.sort_by_key(|(_, element)| (element.is_held, element.revision));
         for (uuid, element) in elements.into_iter().rev().take(RESIDUE_ELEMENTS_MAX) {
-            bytes.extend(uuid.into_bytes().into_iter().chain([element.kind as u8, element.label as u8]));
+            bytes.extend(
+                uuid.into_bytes()
+                    .into_iter()
+                    .chain([element.kind as u8, element.label as u8]),
+            );
         }
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Option<Residue> {
-        let (numbers, rest) = bytes.strip_prefix(&[RESIDUE_FORMAT])?.split_first_chunk::<32>()?;
+        let (numbers, rest) = bytes
+            .strip_prefix(&[RESIDUE_FORMAT])?
+            .split_first_chunk::<32>()?;
         let [first, last, created, next_revision] =
             std::array::from_fn(|index| u64::from_be_bytes(numbers.as_chunks().0[index]));
         let (lowest_tlp, rest) = rest.split_first()?;
         let (source, elements) = rest.split_first_chunk()?;
         let element = |&[uuid @ .., kind, label]: &[u8; 18]| {
-            let (kind, label) = (*ElementKind::ALL.get(usize::from(kind))?, *Tlp::ALL.get(usize::from(label))?);
-            Some((Uuid::from_bytes(uuid), Element { kind, label, revision: 0, is_held: true }))
+            let (kind, label) = (
+                *ElementKind::ALL.get(usize::from(kind))?,
+                *Tlp::ALL.get(usize::from(label))?,
+            );
+            Some((
+                Uuid::from_bytes(uuid),
+                Element {
+                    kind,
+                    label,
+                    revision: 0,
+                    is_held: true,
+                },
+            ))
         };
         Some(Residue {
             first: Position(first),
@@ -100,7 +126,12 @@ impl Residue {
             next_revision: WallMs(next_revision),
             lowest_tlp: Tlp::ALL.get(usize::from(*lowest_tlp)).copied(),
             source: Some(Uuid::from_bytes(*source)).filter(|uuid| !uuid.is_nil()),
-            elements: elements.as_chunks().0.iter().map(element).collect::<Option<_>>()?,
+            elements: elements
+                .as_chunks()
+                .0
+                .iter()
+                .map(element)
+                .collect::<Option<_>>()?,
         })
     }
 }
@@ -108,18 +139,27 @@ impl Residue {
 impl ContentRows {
     /// Returns the creation time of the record's exported objects, given its view.
     pub fn created(&self, view: Option<&View>) -> WallMs {
-        view.and_then(View::as_alert).map_or(self.create.received, |alert| alert.issued_at.min(self.create.received))
+        view.and_then(View::as_alert)
+            .map_or(self.create.received, |alert| {
+                alert.issued_at.min(self.create.received)
+            })
     }
 }
 
 fn stream_row(snapshot: &Snapshot, position: Position) -> Result<StreamRow> {
-    snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))
+    snapshot
+        .stream_row(position)?
+        .with_context(|| format!("stream row {position} is missing"))
 }
 
 /// Returns the index of the revision that made the change of `row` visible.
 fn revision_of(revisions: &[RevisionRow], row: &StreamRow, is_part: bool) -> usize {
     let next = revisions.partition_point(|revision| revision.position < row.position);
-    let is_same_commit = |index: usize| revisions.get(index).is_some_and(|revision| revision.received == row.received);
+    let is_same_commit = |index: usize| {
+        revisions
+            .get(index)
+            .is_some_and(|revision| revision.received == row.received)
+    };
     // A part that follows an event of its alert in the same commit gets no notice of its own.
     let is_covered = is_part && next > 0 && is_same_commit(next - 1) && !is_same_commit(next);
     (next - usize::from(is_covered)).min(revisions.len() - 1)
@@ -137,18 +177,32 @@ impl Views {
         view: Option<&View>,
     ) -> Result<Option<ContentRows>> {
         let mut positions = all_positions(snapshot, record)?;
-        let Some(first) = positions.first() else { return Ok(None) };
+        let Some(first) = positions.first() else {
+            return Ok(None);
+        };
         let create = stream_row(snapshot, *first)?;
-        let listed = view.and_then(View::as_alert).map(AlertView::all_parts).unwrap_or_default();
-        let mut parts = BTreeMap::from_iter(listed.iter().map(|part| (part.id, (part.owner, part.number))));
+        let listed = view
+            .and_then(View::as_alert)
+            .map(AlertView::all_parts)
+            .unwrap_or_default();
+        let mut parts = BTreeMap::from_iter(
+            listed
+                .iter()
+                .map(|part| (part.id, (part.owner, part.number))),
+        );
         // A revocation can remove parts from the view.
         if positions.len() > 1
-            && let Change::Create(created) =
-                self.entry(snapshot, create.log, create.seq)?.change(create.change_index)?
+            && let Change::Create(created) = self
+                .entry(snapshot, create.log, create.seq)?
+                .change(create.change_index)?
         {
             for writer in &created.writers {
                 for number in 1..=u16::MAX {
-                    let name = PartName { alert: record, file: None, number };
+                    let name = PartName {
+                        alert: record,
+                        file: None,
+                        number,
+                    };
                     let part = part_id(name, &created.writers, *writer, created.audience.clone());
                     if snapshot.id(part)?.is_none() {
                         break;
@@ -162,12 +216,19 @@ impl Views {
         }
         positions.sort_unstable();
         let mut rows = vec![create];
-        for position in positions.into_iter().filter(|position| *position != create.position) {
+        for position in positions
+            .into_iter()
+            .filter(|position| *position != create.position)
+        {
             rows.push(stream_row(snapshot, position)?);
         }
         rows.retain(|row| event_type(row.kind) != Some(EventType::AlertResponded));
         rows.sort_by_key(|row| row.position);
-        Ok(Some(ContentRows { create, rows, parts }))
+        Ok(Some(ContentRows {
+            create,
+            rows,
+            parts,
+        }))
     }
 
     /// Returns the secret from which the UUIDs of a record's elements are derived.
@@ -176,8 +237,14 @@ impl Views {
     /// Fails if the record's create cannot be read.
     pub fn salt(&self, snapshot: &Snapshot, content: &ContentRows) -> Result<Salt> {
         let entry = self.entry(snapshot, content.create.log, content.create.seq)?;
-        let slot = entry.entry.changes.get(usize::from(content.create.change_index));
-        Ok(Salt::of(slot.and_then(|slot| slot.bytes()).context("the change was erased")?))
+        let slot = entry
+            .entry
+            .changes
+            .get(usize::from(content.create.change_index));
+        Ok(Salt::of(
+            slot.and_then(|slot| slot.bytes())
+                .context("the change was erased")?,
+        ))
     }
 
     /// Returns what a consumer with `clearance` may have received from the given revisions of a record.
@@ -191,12 +258,18 @@ impl Views {
         revisions: &[RevisionRow],
         clearance: Tlp,
     ) -> Result<Inventory> {
-        let Some(first) = revisions.first() else { return Ok(Inventory::default()) };
+        let Some(first) = revisions.first() else {
+            return Ok(Inventory::default());
+        };
         let mut groups = vec![Vec::new(); revisions.len()];
         for row in &content.rows {
             groups[revision_of(revisions, row, row.record != content.create.record)].push(row);
         }
-        let mut replay = Replay::new(content.create.record, self.salt(snapshot, content)?, first.summary);
+        let mut replay = Replay::new(
+            content.create.record,
+            self.salt(snapshot, content)?,
+            first.summary,
+        );
         let (mut heads, mut applied) = (BTreeMap::new(), BTreeSet::new());
         for (index, (revision, rows)) in revisions.iter().zip(groups).enumerate() {
             if index > 0 {
@@ -220,7 +293,11 @@ impl Views {
                     Change::Edit(edit) if edit.section == SectionId::Core => (edit.deps, edit.ops),
                     _ => continue,
                 };
-                if heads.insert(row.record, entry.change_id(row.change_index)).as_slice() != deps {
+                if heads
+                    .insert(row.record, entry.change_id(row.change_index))
+                    .as_slice()
+                    != deps
+                {
                     replay.mark_concurrent();
                     // A second create can change the creation time, which every object has.
                     if deps.is_empty() {
@@ -237,16 +314,27 @@ impl Views {
     ///
     /// # Errors
     /// Fails if the store or the record's create cannot be read.
-    pub fn source_event(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<(Position, Uuid)>> {
+    pub fn source_event(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<Option<(Position, Uuid)>> {
         if let Some(residue) = self.residue(snapshot, record)? {
             return Ok(residue.source.map(|uuid| (residue.first, uuid)));
         }
-        let Some(id) = snapshot.id(record)?.filter(|id| id.created > Position(0)) else { return Ok(None) };
-        let row = stream_row(snapshot, id.created)?;
-        let Change::Create(create) = self.entry(snapshot, row.log, row.seq)?.change(row.change_index)? else {
+        let Some(id) = snapshot.id(record)?.filter(|id| id.created > Position(0)) else {
             return Ok(None);
         };
-        let IdSource::External(external_id) = &create.id_source else { return Ok(None) };
+        let row = stream_row(snapshot, id.created)?;
+        let Change::Create(create) = self
+            .entry(snapshot, row.log, row.seq)?
+            .change(row.change_index)?
+        else {
+            return Ok(None);
+        };
+        let IdSource::External(external_id) = &create.id_source else {
+            return Ok(None);
+        };
         Ok(misp::source_uuid(external_id).map(|uuid| (id.created, uuid)))
     }
 
@@ -264,15 +352,33 @@ impl Views {
 
     /// Builds the row of the residue of `alert`, which is about to lose changes. Returns `None` if the stored row is
     /// up to date, or if the record is not an alert.
-    pub(crate) fn residue_row(&self, snapshot: &Snapshot, alert: RecordId) -> Result<Option<Vec<u8>>> {
+    pub(crate) fn residue_row(
+        &self,
+        snapshot: &Snapshot,
+        alert: RecordId,
+    ) -> Result<Option<Vec<u8>>> {
         let view = self.view(snapshot, alert)?;
-        let Some(content) = self.content_rows(snapshot, alert, view.as_ref())? else { return Ok(None) };
-        let revisions = content.rows.iter().filter(|row| row.record == alert).filter_map(|row| {
-            let summary = Summary::from_bytes(&self.origins.unmasked(*row).summary)?;
-            Some(RevisionRow { position: row.position, received: row.received, summary })
-        });
-        let revisions = Vec::from_iter(revisions.filter(|row| row.summary.record_kind == RecordKind::Alert));
-        let (earlier, last) = (self.residue(snapshot, alert)?, content.rows.last().unwrap_or(&content.create).position);
+        let Some(content) = self.content_rows(snapshot, alert, view.as_ref())? else {
+            return Ok(None);
+        };
+        let revisions = content
+            .rows
+            .iter()
+            .filter(|row| row.record == alert)
+            .filter_map(|row| {
+                let summary = Summary::from_bytes(&self.origins.unmasked(*row).summary)?;
+                Some(RevisionRow {
+                    position: row.position,
+                    received: row.received,
+                    summary,
+                })
+            });
+        let revisions =
+            Vec::from_iter(revisions.filter(|row| row.summary.record_kind == RecordKind::Alert));
+        let (earlier, last) = (
+            self.residue(snapshot, alert)?,
+            content.rows.last().unwrap_or(&content.create).position,
+        );
         if revisions.is_empty() || earlier.as_ref().is_some_and(|earlier| earlier.last >= last) {
             return Ok(None);
         }
@@ -285,15 +391,32 @@ impl Views {
                 ..Residue::default()
             },
         };
-        let times = content.rows.iter().map(|row| WallMs(row.received.0 / 1_000 * 1_000));
-        let latest = times.fold(residue.next_revision, |previous, at| at.max(previous.plus(1_000)));
+        let times = content
+            .rows
+            .iter()
+            .map(|row| WallMs(row.received.0 / 1_000 * 1_000));
+        let latest = times.fold(residue.next_revision, |previous, at| {
+            at.max(previous.plus(1_000))
+        });
         (residue.last, residue.next_revision) = (last, latest.plus(NOTICES_MS));
-        residue.lowest_tlp = revisions.iter().map(|row| row.summary.tlp).chain(residue.lowest_tlp).min();
-        residue.elements.extend(self.inventory(snapshot, &content, &revisions, Tlp::Red)?.elements);
-        Ok(Some(match self.entry(snapshot, content.create.log, content.create.seq)?.key() {
-            Some(key) => seal_document(&key, &residue.encode()),
-            None => residue.encode(),
-        }))
+        residue.lowest_tlp = revisions
+            .iter()
+            .map(|row| row.summary.tlp)
+            .chain(residue.lowest_tlp)
+            .min();
+        residue.elements.extend(
+            self.inventory(snapshot, &content, &revisions, Tlp::Red)?
+                .elements,
+        );
+        Ok(Some(
+            match self
+                .entry(snapshot, content.create.log, content.create.seq)?
+                .key()
+            {
+                Some(key) => seal_document(&key, &residue.encode()),
+                None => residue.encode(),
+            },
+        ))
     }
 }
 
@@ -305,7 +428,12 @@ mod tests {
     fn residue_round_trips_and_keeps_current_elements_at_its_limit() {
         let element = |number: usize| {
             let is_held = number > 0;
-            let element = Element { kind: ElementKind::Note, label: Tlp::Amber, revision: 0, is_held };
+            let element = Element {
+                kind: ElementKind::Note,
+                label: Tlp::Amber,
+                revision: 0,
+                is_held,
+            };
             (Uuid::from_u128(!(number as u128)), element)
         };
         let mut residue = Residue {

@@ -94,9 +94,15 @@ impl ItemCache {
         latest: Position,
     ) -> Option<Arc<ListItem>> {
         if !Arc::ptr_eq(&self.forks, forks) {
-            *self = ItemCache { forks: Arc::clone(forks), ..ItemCache::default() };
+            *self = ItemCache {
+                forks: Arc::clone(forks),
+                ..ItemCache::default()
+            };
         }
-        self.items.get(record).filter(|(cached_at, _)| *cached_at == latest).map(|(_, item)| Arc::clone(item))
+        self.items
+            .get(record)
+            .filter(|(cached_at, _)| *cached_at == latest)
+            .map(|(_, item)| Arc::clone(item))
     }
 
     fn insert(&mut self, latest: Position, item: &Arc<ListItem>) {
@@ -107,11 +113,16 @@ impl ItemCache {
         }
         while self.bytes > BYTES_MAX && !self.records.is_empty() {
             // A linear congruential generator is sufficient: it only has to spread over all slots.
-            self.rng_state =
-                self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            self.rng_state = self
+                .rng_state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             let slot = usize::try_from(self.rng_state >> 33).unwrap_or(0) % self.records.len();
             let evicted = self.records.swap_remove(slot);
-            self.bytes -= self.items.remove(&evicted).map_or(0, |(_, item)| item.bytes());
+            self.bytes -= self
+                .items
+                .remove(&evicted)
+                .map_or(0, |(_, item)| item.bytes());
         }
     }
 }
@@ -144,8 +155,14 @@ impl From<&ResponseView> for ResponseStatus {
             is_seen: response.seen_at.is_some(),
             is_acknowledged: response.acknowledged.is_some(),
             is_outdated: response.outdated,
-            instruction: response.answered.as_ref().map(|answered| answered.instruction.clone()),
-            version: response.answered.as_ref().map(|answered| answered.version.clone()),
+            instruction: response
+                .answered
+                .as_ref()
+                .map(|answered| answered.instruction.clone()),
+            version: response
+                .answered
+                .as_ref()
+                .map(|answered| answered.version.clone()),
             assessment: response.assessment,
             at: response.modified_at,
         }
@@ -156,12 +173,19 @@ impl Views {
     /// Returns the list item of `record`, from the cache if possible, or `None` if the record is not visible.
     ///
     /// `latest` is the position of the record's latest change, and must have been read before `snapshot` was taken.
-    pub fn list_item(&self, snapshot: &Snapshot, record: RecordId, latest: Position) -> Result<Option<Arc<ListItem>>> {
+    pub fn list_item(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        latest: Position,
+    ) -> Result<Option<Arc<ListItem>>> {
         let forks = self.origins.forks();
         if let Some(item) = self.items.lock().find(&forks, &record, latest) {
             return Ok(Some(item));
         }
-        let Some(item) = self.current_item(snapshot, record)?.map(Arc::new) else { return Ok(None) };
+        let Some(item) = self.current_item(snapshot, record)?.map(Arc::new) else {
+            return Ok(None);
+        };
         self.items.lock().insert(latest, &item);
         Ok(Some(item))
     }
@@ -173,14 +197,19 @@ impl Views {
 
     /// Builds the current list item of `record` without using the cache, or returns `None` if it is not visible.
     pub fn current_item(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<ListItem>> {
-        let Some(view) = self.user_view(snapshot, record)? else { return Ok(None) };
+        let Some(view) = self.user_view(snapshot, record)? else {
+            return Ok(None);
+        };
         let mut json = view.canonical_bytes();
         let received_at = received_at(snapshot, record)?;
         if let Some(received_at) = received_at {
             json = with_field(json, "received_at", &received_at);
         }
         let (statuses, sources) = match &view {
-            View::Alert(alert) => (response_statuses(&alert.responses), self.source_entries(snapshot, record)?),
+            View::Alert(alert) => (
+                response_statuses(&alert.responses),
+                self.source_entries(snapshot, record)?,
+            ),
             _ => (BTreeMap::new(), Vec::new()),
         };
         let (summary, expires) = (view.summary(), Expiry::of(&view));
@@ -190,8 +219,14 @@ impl Views {
             expires,
             json: json.into(),
             version: view.version_tag(),
-            title: view.as_alert().map(|alert| alert.title.clone()).unwrap_or_default(),
-            instruction: view.as_alert().map(|alert| alert.instruction_tag()).unwrap_or_default(),
+            title: view
+                .as_alert()
+                .map(|alert| alert.title.clone())
+                .unwrap_or_default(),
+            instruction: view
+                .as_alert()
+                .map(|alert| alert.instruction_tag())
+                .unwrap_or_default(),
             received_at,
             audience: view.audience().cloned(),
             responses: statuses,
@@ -214,16 +249,27 @@ impl Views {
     /// Returns the entries that make up `record`.
     ///
     /// Responses are excluded: a member that is missing another member's response still has the alert's content.
-    pub fn source_entries(&self, snapshot: &Snapshot, record: RecordId) -> Result<Vec<SourceEntry>> {
+    pub fn source_entries(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<Vec<SourceEntry>> {
         let mut entries = Vec::new();
         for position in all_positions(snapshot, record)? {
-            let Some(row) = snapshot.stream_row(position)? else { continue };
+            let Some(row) = snapshot.stream_row(position)? else {
+                continue;
+            };
             let is_response = event_type(row.kind) == Some(EventType::AlertResponded);
             if is_response || self.is_revoked(snapshot, &row)? {
                 continue;
             }
             entries.push(match self.origins.get(&row.log) {
-                Some(origin) => SourceEntry { member: origin.member, log: row.log, seq: row.seq, key: row.key },
+                Some(origin) => SourceEntry {
+                    member: origin.member,
+                    log: row.log,
+                    seq: row.seq,
+                    key: row.key,
+                },
                 // A stray is stored under its own ID, so read its log ID from the header.
                 None => {
                     let decoded = self.entry(snapshot, row.log, row.seq)?;
@@ -241,12 +287,19 @@ impl Views {
 }
 
 /// Extracts the status of each member's response to an alert.
-fn response_statuses(responses: &BTreeMap<MemberCode, ResponseView>) -> BTreeMap<MemberCode, ResponseStatus> {
-    responses.iter().map(|(member, response)| (*member, response.into())).collect()
+fn response_statuses(
+    responses: &BTreeMap<MemberCode, ResponseView>,
+) -> BTreeMap<MemberCode, ResponseStatus> {
+    responses
+        .iter()
+        .map(|(member, response)| (*member, response.into()))
+        .collect()
 }
 
 /// Returns the local time at which this node first stored `record`.
 fn received_at(snapshot: &Snapshot, record: RecordId) -> Result<Option<WallMs>> {
-    let Some(id) = snapshot.id(record)? else { return Ok(None) };
+    let Some(id) = snapshot.id(record)? else {
+        return Ok(None);
+    };
     Ok(snapshot.stream_row(id.created)?.map(|row| row.received))
 }

@@ -28,13 +28,25 @@ impl Views {
         uncommitted: &[StreamRow],
     ) -> Option<u16> {
         let stored = all_positions(snapshot, record).unwrap_or_default();
-        let stored = stored.into_iter().filter_map(|position| snapshot.stream_row(position).ok().flatten());
-        let rows = stored.chain(uncommitted.iter().filter(|row| row.record == record).copied());
+        let stored = stored
+            .into_iter()
+            .filter_map(|position| snapshot.stream_row(position).ok().flatten());
+        let rows = stored.chain(
+            uncommitted
+                .iter()
+                .filter(|row| row.record == record)
+                .copied(),
+        );
         let valid = rows.filter(|row| !matches!(self.is_revoked(snapshot, row), Ok(true)));
         // A stray is stored under its own ID, so its origin is known only from the entry.
         let origins = valid.filter_map(|row| {
-            self.origins.get(&row.log).or_else(|| Some(self.entry(snapshot, row.log, row.seq).ok()?.origin.clone()))
+            self.origins
+                .get(&row.log)
+                .or_else(|| Some(self.entry(snapshot, row.log, row.seq).ok()?.origin.clone()))
         });
-        origins.filter(|origin| origin.member == owner).map(|origin| origin.writer().term).min()
+        origins
+            .filter(|origin| origin.member == owner)
+            .map(|origin| origin.writer().term)
+            .min()
     }
 }

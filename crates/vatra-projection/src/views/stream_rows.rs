@@ -11,13 +11,18 @@ pub(crate) const CONTACT_RESTORED: u8 = 13;
 
 /// Returns whether `row` is the notice that follows the repeated events of a restored record.
 pub fn is_restoration(row: &StreamRow) -> bool {
-    matches!(row.kind & !StreamRow::NOTICE, ALERT_RESTORED | CONTACT_RESTORED)
+    matches!(
+        row.kind & !StreamRow::NOTICE,
+        ALERT_RESTORED | CONTACT_RESTORED
+    )
 }
 
 /// Returns the number that represents `event_type` in stream rows.
 pub fn event_kind(event_type: EventType) -> u8 {
-    let index =
-        EventType::ALL.iter().position(|known| *known == event_type).expect("`EventType::ALL` should list every type");
+    let index = EventType::ALL
+        .iter()
+        .position(|known| *known == event_type)
+        .expect("`EventType::ALL` should list every type");
     u8::try_from(index).expect("event kinds should fit in a byte")
 }
 
@@ -32,7 +37,9 @@ pub fn event_type(kind: u8) -> Option<EventType> {
 
 /// Returns whether `record` has a stream position. It has none before its create arrives or after that is dropped.
 pub fn has_position(snapshot: &Snapshot, record: RecordId) -> Result<bool, ReadError> {
-    Ok(snapshot.id(record)?.is_some_and(|id| id.created > Position(0)))
+    Ok(snapshot
+        .id(record)?
+        .is_some_and(|id| id.created > Position(0)))
 }
 
 /// Returns the stream positions of all changes of `record`, oldest first.
@@ -41,7 +48,9 @@ pub fn all_positions(snapshot: &Snapshot, record: RecordId) -> Result<Vec<Positi
     let mut after = Position(0);
     loop {
         let positions = snapshot.history(record, after, PAGE_ROWS_MAX)?;
-        let Some(last) = positions.last() else { return Ok(all) };
+        let Some(last) = positions.last() else {
+            return Ok(all);
+        };
         after = *last;
         all.extend(positions);
     }

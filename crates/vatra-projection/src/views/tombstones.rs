@@ -27,12 +27,17 @@ fn prefix(record: RecordId, owner: MemberCode) -> Vec<u8> {
 fn parse_location(bytes: &[u8]) -> Option<(LogId, Seq, u16)> {
     let (log, rest) = bytes.split_first_chunk()?;
     let (seq, index) = rest.split_first_chunk()?;
-    Some((LogId(*log), Seq(u64::from_be_bytes(*seq)), u16::from_be_bytes(index.try_into().ok()?)))
+    Some((
+        LogId(*log),
+        Seq(u64::from_be_bytes(*seq)),
+        u16::from_be_bytes(index.try_into().ok()?),
+    ))
 }
 
 /// Returns whether a tombstone can end `view`.
 pub(crate) fn is_active_import(view: &View) -> bool {
-    view.as_alert().is_some_and(|alert| alert.external_id.is_some() && alert.status == AlertStatus::Active)
+    view.as_alert()
+        .is_some_and(|alert| alert.external_id.is_some() && alert.status == AlertStatus::Active)
 }
 
 /// Returns the tombstone that defeats the imported creates of `record`. An erasure takes precedence over an ending.
@@ -42,9 +47,15 @@ pub fn defeating<'t>(
     tombstones: impl IntoIterator<Item = &'t Tombstone>,
     record: Option<&Record>,
 ) -> Option<&'t Tombstone> {
-    let is_restored =
-        |tombstone: &Tombstone| tombstone.erased.zip(record).is_some_and(|(create, record)| record.has_change(&create));
-    let effective = tombstones.into_iter().filter(|tombstone| !is_restored(tombstone));
+    let is_restored = |tombstone: &Tombstone| {
+        tombstone
+            .erased
+            .zip(record)
+            .is_some_and(|(create, record)| record.has_change(&create))
+    };
+    let effective = tombstones
+        .into_iter()
+        .filter(|tombstone| !is_restored(tombstone));
     effective
         .max_by_key(|tombstone| (tombstone.erased, tombstone.status))
         .filter(|_| record.is_none_or(Record::is_automatic))
@@ -77,7 +88,9 @@ impl Views {
         // Include rows with a checksum mismatch, because the key holds all the data.
         let corrupt = page.corrupt.iter().map(|corruption| &corruption.key[..]);
         let keys = page.rows.iter().map(|(key, _)| &key[..]).chain(corrupt);
-        for (log, seq, index) in keys.filter_map(|key| parse_location(key.strip_prefix(&prefix[..])?)) {
+        for (log, seq, index) in
+            keys.filter_map(|key| parse_location(key.strip_prefix(&prefix[..])?))
+        {
             let entry = match self.entry(snapshot, log, seq) {
                 Ok(entry) if !self.is_past_end(&entry) => entry,
                 Err(error) if error.is_io() => return Err(error),
@@ -85,14 +98,22 @@ impl Views {
             };
             // A statement that hides a tombstone takes effect at once, and not when this node deletes the bytes.
             if let Ok(Change::Tombstone(tombstone)) = entry.change(index)
-                && !self.origins.erasure_ledger().for_member(owner).contains(&entry.change_ref(index))
+                && !self
+                    .origins
+                    .erasure_ledger()
+                    .for_member(owner)
+                    .contains(&entry.change_ref(index))
             {
                 tombstones.push((tombstone, entry));
             }
         }
         // A cut can undo an erasure and keep its tombstone, which must not apply again when the alert is pruned.
-        if tombstones.iter().any(|(tombstone, _)| tombstone.erased.is_none()) {
-            let is_cut = |entry: &DecodedEntry| self.origins.end_of(&entry.entry.header.log).is_some();
+        if tombstones
+            .iter()
+            .any(|(tombstone, _)| tombstone.erased.is_none())
+        {
+            let is_cut =
+                |entry: &DecodedEntry| self.origins.end_of(&entry.entry.header.log).is_some();
             tombstones.retain(|(tombstone, entry)| tombstone.erased.is_none() || !is_cut(entry));
         }
         Ok(tombstones)
@@ -109,7 +130,10 @@ impl Views {
         owner: MemberCode,
     ) -> Result<Option<WallMs>> {
         let page = snapshot.index_with_prefix(&prefix(record, owner), None, TOMBSTONES_MAX)?;
-        let times = page.rows.iter().filter_map(|(_, value)| <[u8; 8]>::try_from(&value[..]).ok());
+        let times = page
+            .rows
+            .iter()
+            .filter_map(|(_, value)| <[u8; 8]>::try_from(&value[..]).ok());
         Ok(times.map(|time| WallMs(u64::from_be_bytes(time))).max())
     }
 
@@ -118,27 +142,45 @@ impl Views {
     /// # Errors
     /// Fails if the store or the record cannot be read.
     pub fn with_tombstone(&self, snapshot: &Snapshot, mut view: View) -> Result<View> {
-        let tombstones =
-            if is_active_import(&view) { self.tombstones(snapshot, view.id(), view.owner())? } else { Vec::new() };
+        let tombstones = if is_active_import(&view) {
+            self.tombstones(snapshot, view.id(), view.owner())?
+        } else {
+            Vec::new()
+        };
         if !tombstones.is_empty() {
             let record = self.record(snapshot, view.id())?;
             let tombstones = tombstones.iter().map(|(tombstone, _)| tombstone);
-            defeating(tombstones, record.as_ref()).into_iter().for_each(|tombstone| apply(&mut view, tombstone));
+            defeating(tombstones, record.as_ref())
+                .into_iter()
+                .for_each(|tombstone| apply(&mut view, tombstone));
         }
         Ok(view)
     }
 
     /// Returns the key of the index row for the tombstone of `record` that is change `index` of `entry`.
-    pub(crate) fn add_tombstone(&self, record: RecordId, entry: &DecodedEntry, index: u16) -> Vec<u8> {
+    pub(crate) fn add_tombstone(
+        &self,
+        record: RecordId,
+        entry: &DecodedEntry,
+        index: u16,
+    ) -> Vec<u8> {
         self.may_have_tombstones.store(true, Ordering::Release);
-        let location = [&entry.stored.0[..], &entry.entry.header.seq.0.to_be_bytes(), &index.to_be_bytes()].concat();
+        let location = [
+            &entry.stored.0[..],
+            &entry.entry.header.seq.0.to_be_bytes(),
+            &index.to_be_bytes(),
+        ]
+        .concat();
         [prefix(record, entry.origin.member), location].concat()
     }
 
     /// Saves the lookups of tombstones until the first one is stored.
     pub(crate) fn check_for_tombstones(&self, snapshot: &Snapshot) -> Result<(), ReadError> {
         let page = snapshot.index_with_prefix(PREFIX, None, 1)?;
-        self.may_have_tombstones.store(!(page.rows.is_empty() && page.corrupt.is_empty()), Ordering::Release);
+        self.may_have_tombstones.store(
+            !(page.rows.is_empty() && page.corrupt.is_empty()),
+            Ordering::Release,
+        );
         Ok(())
     }
 }

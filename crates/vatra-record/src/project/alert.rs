@@ -6,13 +6,17 @@ use vatra_model::change::Value;
 use vatra_model::exercise::TITLE_PREFIX;
 use vatra_model::file::{FILES, FILES_LISTED_MAX, StoredFile};
 use vatra_model::schema::alert_elements::{Translation, write_element};
-use vatra_model::schema::enums::{Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Urgency};
+use vatra_model::schema::enums::{
+    Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Urgency,
+};
 use vatra_model::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
 use vatra_model::view::{AlertView, Scalar};
 use vatra_model::{Class, MemberCode, RecordId};
 
 use crate::effect::FieldKey;
-use crate::project::merger::{Merger, RemoveWins, as_text, enum_value, language, line, long_text, structured, time};
+use crate::project::merger::{
+    Merger, RemoveWins, as_text, enum_value, language, line, long_text, structured, time,
+};
 use crate::project::response::ProjectedResponse;
 use crate::project::{Cell, ViewHeader};
 
@@ -27,10 +31,14 @@ pub(super) fn view(
     let mut class = None;
     for group in cells.chunk_by(|a, b| a.field == b.field) {
         match group {
-            [cell, ..] if cell.field.element.is_some() => read_element(&mut view, &mut merger, group),
+            [cell, ..] if cell.field.element.is_some() => {
+                read_element(&mut view, &mut merger, group)
+            }
             [cell, ..] if cell.field.name == "class" => {
                 let lane = |text: &str| text.parse::<Class>().ok();
-                class = merger.highest(group, enum_value(lane), as_text, |class| std::cmp::Reverse(*class));
+                class = merger.highest(group, enum_value(lane), as_text, |class| {
+                    std::cmp::Reverse(*class)
+                });
             }
             _ => read_register(&mut view, &mut merger, group),
         }
@@ -38,28 +46,61 @@ pub(super) fn view(
     if !view.translations.is_empty() {
         let current = Translation::source_of(&view.title, view.body.as_deref());
         for translation in view.translations.values_mut() {
-            translation.outdated = translation.source.as_ref().is_some_and(|source| *source != current);
+            translation.outdated = translation
+                .source
+                .as_ref()
+                .is_some_and(|source| *source != current);
         }
     }
     if view.exercise.is_some() {
-        let titles = view.translations.values_mut().map(|translation| &mut translation.title).chain([&mut view.title]);
-        titles.filter(|title| !title.starts_with(TITLE_PREFIX)).for_each(|title| title.insert_str(0, TITLE_PREFIX));
+        let titles = view
+            .translations
+            .values_mut()
+            .map(|translation| &mut translation.title)
+            .chain([&mut view.title]);
+        titles
+            .filter(|title| !title.starts_with(TITLE_PREFIX))
+            .for_each(|title| title.insert_str(0, TITLE_PREFIX));
     }
-    let in_parts = view.parts.values().flatten().flatten().map(|count| u64::from(*count));
+    let in_parts = view
+        .parts
+        .values()
+        .flatten()
+        .flatten()
+        .map(|count| u64::from(*count));
     view.indicators_total = view.indicators.len() as u64 + in_parts.sum::<u64>();
     view.needs_recount = !view.parts.is_empty() && !header.core.is_linear;
     view.timeline.sort_by_key(|entry| entry.at);
     view.class = class.unwrap_or(view.severity.class());
     if !header.core.merged_status.claims.is_empty() {
-        let claims = header.core.merged_status.claims.iter().map(as_text).collect();
-        merger.record_conflict(FieldKey { name: "status", element: None }, claims);
+        let claims = header
+            .core
+            .merged_status
+            .claims
+            .iter()
+            .map(as_text)
+            .collect();
+        merger.record_conflict(
+            FieldKey {
+                name: "status",
+                element: None,
+            },
+            claims,
+        );
     }
     view.conflicts = merger.conflicts;
-    view.newer_than_node =
-        merger.is_newer || header.core.section.is_newer || responses.values().any(|projected| projected.is_newer);
-    view.responses = responses.into_iter().map(|(member, projected)| (member, projected.view)).collect();
+    view.newer_than_node = merger.is_newer
+        || header.core.section.is_newer
+        || responses.values().any(|projected| projected.is_newer);
+    view.responses = responses
+        .into_iter()
+        .map(|(member, projected)| (member, projected.view))
+        .collect();
     for response in view.responses.values_mut() {
-        response.outdated = response.answered.as_ref().is_some_and(|answered| answered.severity < view.severity);
+        response.outdated = response
+            .answered
+            .as_ref()
+            .is_some_and(|answered| answered.severity < view.severity);
     }
     view.version = header.core.section.heads;
     view
@@ -75,7 +116,11 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
         writers: header.identity.writers.clone(),
         audience: header.identity.audience.clone(),
         external_id: header.external_id(),
-        exercise: header.identity.audience.as_ref().and_then(|audience| audience.exercise().cloned()),
+        exercise: header
+            .identity
+            .audience
+            .as_ref()
+            .and_then(|audience| audience.exercise().cloned()),
         kind: AlertKind::Advisory,
         status: header.core.merged_status.status,
         cancel_disputed: header.core.merged_status.disputed,
@@ -135,17 +180,22 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
         "serial" => view.serial = merger.newest(group, line, as_text),
         "title" => view.title = merger.newest(group, line, as_text).unwrap_or_default(),
         "body" => view.body = merger.newest(group, long_text::<BODY_BYTES_MAX>, as_text),
-        "instruction" => view.instruction = merger.newest(group, long_text::<BODY_BYTES_MAX>, as_text),
+        "instruction" => {
+            view.instruction = merger.newest(group, long_text::<BODY_BYTES_MAX>, as_text)
+        }
         "lang" => view.lang = merger.newest(group, language, as_text),
         "severity" => {
-            let severity = merger.highest(group, enum_value(Severity::find), as_text, |severity| *severity);
+            let severity = merger.highest(group, enum_value(Severity::find), as_text, |severity| {
+                *severity
+            });
             view.severity = severity.unwrap_or(view.severity);
         }
         "urgency" => view.urgency = merger.newest(group, enum_value(Urgency::find), as_text),
         "certainty" => view.certainty = merger.newest(group, enum_value(Certainty::find), as_text),
         "confidence" => {
             let show = |percent: &u8| Scalar::Int(i64::from(*percent));
-            view.confidence = merger.highest(group, percent, show, |percent| std::cmp::Reverse(*percent));
+            view.confidence =
+                merger.highest(group, percent, show, |percent| std::cmp::Reverse(*percent));
         }
         "tlp" => merger.check_label(group),
         "effective" => view.effective = merger.newest(group, time, as_text),
@@ -159,26 +209,45 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
 }
 
 fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
-    let Some(FieldKey { name, element: Some(key) }) = group.first().map(|cell| cell.field) else { return };
+    let Some(FieldKey {
+        name,
+        element: Some(key),
+    }) = group.first().map(|cell| cell.field)
+    else {
+        return;
+    };
     let id = |key: &str| key.parse::<RecordId>().ok();
     match name {
         "sectors" => view.sectors.extend(merger.parsed_key(group, Sector::find)),
-        "countries" => view.countries.extend(owned(merger.key(group, |key| check::country("", key).is_ok()))),
+        "countries" => view.countries.extend(owned(
+            merger.key(group, |key| check::country("", key).is_ok()),
+        )),
         "areas" => view.areas.extend(merger.keyed(group, RemoveWins::No)),
         "classification" => {
-            view.classification.extend(owned(merger.key(group, |key| check::classification("", key).is_ok())));
+            view.classification.extend(owned(
+                merger.key(group, |key| check::classification("", key).is_ok()),
+            ));
         }
-        "handling" => view.handling.extend(merger.parsed_key(group, Handling::find)),
+        "handling" => view
+            .handling
+            .extend(merger.parsed_key(group, Handling::find)),
         "references" => view.references.extend(merger.keyed(group, RemoveWins::No)),
-        "vulnerabilities" => view.vulnerabilities.extend(owned(merger.key(group, |key| check::id("", key).is_ok()))),
+        "vulnerabilities" => view
+            .vulnerabilities
+            .extend(owned(merger.key(group, |key| check::id("", key).is_ok()))),
         "indicators" => view.indicators.extend(merger.keyed(group, RemoveWins::No)),
         "attachments" => view.attachments.extend(merger.keyed(group, RemoveWins::No)),
         FILES => {
             let is_listed = |file: &StoredFile| {
-                let earlier = view.files.iter().filter(|earlier| earlier.owner == file.owner);
+                let earlier = view
+                    .files
+                    .iter()
+                    .filter(|earlier| earlier.owner == file.owner);
                 view.writers.contains(&file.owner) && earlier.count() < FILES_LISTED_MAX
             };
-            let file = merger.parsed_key(group, StoredFile::from_key).filter(is_listed);
+            let file = merger
+                .parsed_key(group, StoredFile::from_key)
+                .filter(is_listed);
             view.files.extend(file);
         }
         "timeline" => view.timeline.extend(merger.keyed(group, RemoveWins::No)),
@@ -191,7 +260,9 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
         "supersedes" => view.supersedes.extend(merger.parsed_key(group, id)),
         "related" => view.related.extend(merger.parsed_key(group, id)),
         "actions" => view.actions.extend(merger.parsed_key(group, Action::find)),
-        "source_states" => view.source_states.extend(merger.keyed(group, RemoveWins::No)),
+        "source_states" => view
+            .source_states
+            .extend(merger.keyed(group, RemoveWins::No)),
         "translations" => {
             let show = |translation: &Translation| Scalar::Text(write_element(translation));
             match merger.element(group, RemoveWins::No, structured::<Translation>, show) {
@@ -218,14 +289,21 @@ fn merge_part_counts(merger: &mut Merger, group: &[Cell<'_>]) -> Vec<Option<u32>
             _ => None,
         };
         let is_bounded = |counts: &Vec<Option<u32>>| {
-            counts.len() <= PARTS_MAX && counts.iter().flatten().all(|count| *count as usize <= INDICATORS_TOTAL_MAX)
+            counts.len() <= PARTS_MAX
+                && counts
+                    .iter()
+                    .flatten()
+                    .all(|count| *count as usize <= INDICATORS_TOTAL_MAX)
         };
         let Some(counts) = read.filter(is_bounded) else {
             merger.is_newer = true;
             continue;
         };
         joined.resize(joined.len().max(counts.len()), None);
-        joined.iter_mut().zip(counts).for_each(|(merged, count)| *merged = (*merged).max(count));
+        joined
+            .iter_mut()
+            .zip(counts)
+            .for_each(|(merged, count)| *merged = (*merged).max(count));
     }
     joined
 }

@@ -18,7 +18,9 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> ContactView {
     let mut merger = Merger::default();
     for group in cells.chunk_by(|a, b| a.field == b.field) {
         match group {
-            [cell, ..] if cell.field.element.is_some() => read_element(&mut view, &mut merger, group),
+            [cell, ..] if cell.field.element.is_some() => {
+                read_element(&mut view, &mut merger, group)
+            }
             _ => read_register(&mut view, &mut merger, group),
         }
     }
@@ -78,7 +80,10 @@ fn read_register(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]
     let Some(cell) = group.first() else { return };
     match cell.field.name {
         "status" => {
-            let status = merger.highest(group, enum_value(ContactStatus::find), as_text, |status| *status);
+            let status =
+                merger.highest(group, enum_value(ContactStatus::find), as_text, |status| {
+                    *status
+                });
             view.status = status.unwrap_or(view.status);
         }
         "party" => view.party = merger.newest(group, enum_value(Party::find), as_text),
@@ -88,13 +93,19 @@ fn read_register(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]
         "team" => view.team = merger.newest(group, line, as_text),
         "team_type" => view.team_type = merger.newest(group, line, as_text),
         "ti_status" => view.ti_status = merger.newest(group, line, as_text),
-        "constituency" => view.constituency = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
-        "hours" => view.hours = merger.newest(group, hours, |hours| Scalar::Text(write_element(hours))),
+        "constituency" => {
+            view.constituency = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text)
+        }
+        "hours" => {
+            view.hours = merger.newest(group, hours, |hours| Scalar::Text(write_element(hours)))
+        }
         "tz" => view.tz = merger.newest(group, line, as_text),
         "holidays" => view.holidays = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
         "tlp" => merger.check_label(group),
         "tlp_clearance" => {
-            view.tlp_clearance = merger.highest(group, enum_value(Tlp::find), as_text, |tlp| std::cmp::Reverse(*tlp));
+            view.tlp_clearance = merger.highest(group, enum_value(Tlp::find), as_text, |tlp| {
+                std::cmp::Reverse(*tlp)
+            });
         }
         "valid_from" => view.valid_from = merger.newest(group, time, as_text),
         "valid_until" => view.valid_until = merger.highest(group, time, as_text, |at| *at),
@@ -111,18 +122,26 @@ fn read_element(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>])
     let Some(cell) = group.first() else { return };
     let key = |key: Option<&str>| key.map(str::to_owned);
     match cell.field.name {
-        "languages" => view.languages.extend(key(merger.key(group, |key| check::language("", key).is_ok()))),
+        "languages" => view.languages.extend(key(
+            merger.key(group, |key| check::language("", key).is_ok())
+        )),
         "phones" => view.phones.extend(merger.keyed(group, RemoveWins::Yes)),
         "emails" => view.emails.extend(merger.keyed(group, RemoveWins::Yes)),
         "chat" => view.chat.extend(merger.keyed(group, RemoveWins::Yes)),
         "keys" => view.keys.extend(merger.keyed(group, RemoveWins::Yes)),
         "shifts" => view.shifts.extend(merger.keyed(group, RemoveWins::No)),
-        "groups" => view.groups.extend(key(merger.key(group, |key| check::line("", key).is_ok()))),
+        "groups" => view
+            .groups
+            .extend(key(merger.key(group, |key| check::line("", key).is_ok()))),
         _ => merger.is_newer = true,
     }
 }
 
 fn hours(_: &mut Merger, value: &Value) -> Option<WeekHours> {
-    let Value::Text(json) = value else { return None };
-    serde_json::from_str::<WeekHours>(json).ok().filter(|hours| hours.check().is_ok())
+    let Value::Text(json) = value else {
+        return None;
+    };
+    serde_json::from_str::<WeekHours>(json)
+        .ok()
+        .filter(|hours| hours.check().is_ok())
 }

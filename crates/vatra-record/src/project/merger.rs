@@ -31,7 +31,10 @@ impl Merger {
         parse: impl Fn(&mut Merger, &Value) -> Option<T>,
         show: impl Fn(&T) -> Scalar,
     ) -> Option<T> {
-        self.candidates(group, parse, show).into_iter().next().flatten()
+        self.candidates(group, parse, show)
+            .into_iter()
+            .next()
+            .flatten()
     }
 
     /// Returns the oldest concurrent value (first-writer-wins).
@@ -41,7 +44,10 @@ impl Merger {
         parse: impl Fn(&mut Merger, &Value) -> Option<T>,
         show: impl Fn(&T) -> Scalar,
     ) -> Option<T> {
-        self.candidates(group, parse, show).into_iter().next_back().flatten()
+        self.candidates(group, parse, show)
+            .into_iter()
+            .next_back()
+            .flatten()
     }
 
     /// Returns the maximum concurrent value by `key`. Any value wins over a concurrent clear.
@@ -52,7 +58,10 @@ impl Merger {
         show: impl Fn(&T) -> Scalar,
         key: impl Fn(&T) -> K,
     ) -> Option<T> {
-        self.candidates(group, parse, show).into_iter().flatten().max_by_key(key)
+        self.candidates(group, parse, show)
+            .into_iter()
+            .flatten()
+            .max_by_key(key)
     }
 
     /// Returns the newest payload of a set element, or `None` if the element is absent.
@@ -117,9 +126,20 @@ impl Merger {
     }
 
     /// Returns the key of a key-only element if it is present and passes `check`.
-    pub(super) fn key<'a>(&mut self, group: &[Cell<'a>], check: impl Fn(&str) -> bool) -> Option<&'a str> {
+    pub(super) fn key<'a>(
+        &mut self,
+        group: &[Cell<'a>],
+        check: impl Fn(&str) -> bool,
+    ) -> Option<&'a str> {
         let key = group.first()?.field.element?;
-        let present = self.element(group, RemoveWins::No, |_, _| Some(()), |()| Scalar::Bool(true)).is_some();
+        let present = self
+            .element(
+                group,
+                RemoveWins::No,
+                |_, _| Some(()),
+                |()| Scalar::Bool(true),
+            )
+            .is_some();
         if !check(key) {
             self.is_newer = true;
             return None;
@@ -128,17 +148,28 @@ impl Merger {
     }
 
     /// Parses the key of a key-only element with `find`.
-    pub(super) fn parsed_key<T>(&mut self, group: &[Cell<'_>], find: impl Fn(&str) -> Option<T>) -> Option<T> {
+    pub(super) fn parsed_key<T>(
+        &mut self,
+        group: &[Cell<'_>],
+        find: impl Fn(&str) -> Option<T>,
+    ) -> Option<T> {
         let key = self.key(group, |key| find(key).is_some())?;
         find(key)
     }
 
     /// Returns a structured element. Values whose own key differs from the key they are stored under are ignored.
-    pub(super) fn keyed<T: Keyed + PartialEq>(&mut self, group: &[Cell<'_>], remove_wins: RemoveWins) -> Option<T> {
+    pub(super) fn keyed<T: Keyed + PartialEq>(
+        &mut self,
+        group: &[Cell<'_>],
+        remove_wins: RemoveWins,
+    ) -> Option<T> {
         let key = group.first()?.field.element?;
-        let parse =
-            |merger: &mut Merger, value: &Value| structured::<T>(merger, value).filter(|item| item.key() == key);
-        self.element(group, remove_wins, parse, |item| Scalar::Text(write_element(item)))
+        let parse = |merger: &mut Merger, value: &Value| {
+            structured::<T>(merger, value).filter(|item| item.key() == key)
+        };
+        self.element(group, remove_wins, parse, |item| {
+            Scalar::Text(write_element(item))
+        })
     }
 }
 
@@ -184,7 +215,9 @@ pub(super) fn url(_: &mut Merger, value: &Value) -> Option<String> {
 }
 
 /// Returns a parser for the values of an enum.
-pub(super) fn enum_value<T>(find: impl Fn(&str) -> Option<T>) -> impl Fn(&mut Merger, &Value) -> Option<T> {
+pub(super) fn enum_value<T>(
+    find: impl Fn(&str) -> Option<T>,
+) -> impl Fn(&mut Merger, &Value) -> Option<T> {
     move |_, value| match value {
         Value::Text(text) => find(text),
         _ => None,
@@ -194,14 +227,19 @@ pub(super) fn enum_value<T>(find: impl Fn(&str) -> Option<T>) -> impl Fn(&mut Me
 /// Parses a wall-clock time.
 pub(super) fn time(_: &mut Merger, value: &Value) -> Option<WallMs> {
     match value {
-        Value::Int(ms) => u64::try_from(*ms).ok().filter(|ms| *ms <= WALL_MS_MAX).map(WallMs),
+        Value::Int(ms) => u64::try_from(*ms)
+            .ok()
+            .filter(|ms| *ms <= WALL_MS_MAX)
+            .map(WallMs),
         _ => None,
     }
 }
 
 /// Parses a structured value from JSON text, and flags fields from a newer version.
 pub(super) fn structured<T: Element>(merger: &mut Merger, value: &Value) -> Option<T> {
-    let Value::Text(json) = value else { return None };
+    let Value::Text(json) = value else {
+        return None;
+    };
     let (element, newer) = read_element::<T>(json)?;
     merger.is_newer |= newer == IsNewer::Yes;
     Some(element)

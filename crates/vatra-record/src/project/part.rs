@@ -36,7 +36,8 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> Option<PartVie
             }
             // Two nodes of a member may upload the same file. The hash of the file detects any other difference.
             Some(field) if field.name == CONTENT && field.element.is_none() => {
-                view.content = Merger::default().oldest(group, long_text::<CHANGE_BYTES_MAX>, as_text);
+                view.content =
+                    Merger::default().oldest(group, long_text::<CHANGE_BYTES_MAX>, as_text);
             }
             // These fields are metadata and do not appear in the view.
             Some(field) if matches!(field.name, "issued_at" | "modified_at" | "source_states") => {}

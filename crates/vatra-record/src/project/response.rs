@@ -7,7 +7,9 @@ use vatra_model::schema::enums::{Agreement, Assessment, Assistance};
 use vatra_model::schema::response_elements::{Acknowledgement, Answered, Impact};
 use vatra_model::view::{ResponseView, Scalar};
 
-use crate::project::merger::{Merger, RemoveWins, as_text, enum_value, line, long_text, structured, time};
+use crate::project::merger::{
+    Merger, RemoveWins, as_text, enum_value, line, long_text, structured, time,
+};
 use crate::project::{Cell, SectionMeta};
 
 /// The view of a response, with the metadata that the alert's view needs.
@@ -26,7 +28,10 @@ pub(super) fn view(cells: &[Cell<'_>], meta: SectionMeta) -> ProjectedResponse {
     view.conflicts = merger.conflicts;
     view.modified_at = meta.newest_at;
     view.version = meta.heads;
-    ProjectedResponse { view, is_newer: merger.is_newer || meta.is_newer }
+    ProjectedResponse {
+        view,
+        is_newer: merger.is_newer || meta.is_newer,
+    }
 }
 
 fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
@@ -35,7 +40,8 @@ fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
         // Several nodes of a site may record the arrival. Use a temporary merger so that this is not reported as a
         // conflict.
         ("received_at", None) => {
-            view.received_at = Merger::default().highest(group, time, as_text, |at| std::cmp::Reverse(*at))
+            view.received_at =
+                Merger::default().highest(group, time, as_text, |at| std::cmp::Reverse(*at))
         }
         ("seen_at", None) => view.seen_at = merger.highest(group, time, as_text, |at| *at),
         ("acknowledged", None) => {
@@ -50,14 +56,22 @@ fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
             view.answered = merger.highest(group, structured::<Answered>, show, key);
         }
         ("modified_at", None) => {}
-        ("assessment", None) => view.assessment = merger.newest(group, enum_value(Assessment::find), as_text),
+        ("assessment", None) => {
+            view.assessment = merger.newest(group, enum_value(Assessment::find), as_text)
+        }
         ("impact", None) => {
             let show = |value: &Impact| Scalar::Text(write_element(value));
             view.impact = merger.newest(group, structured::<Impact>, show);
         }
-        ("assistance", None) => view.assistance = merger.newest(group, enum_value(Assistance::find), as_text),
-        ("assistance_text", None) => view.assistance_text = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
-        ("agreement", None) => view.agreement = merger.newest(group, enum_value(Agreement::find), as_text),
+        ("assistance", None) => {
+            view.assistance = merger.newest(group, enum_value(Assistance::find), as_text)
+        }
+        ("assistance_text", None) => {
+            view.assistance_text = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text)
+        }
+        ("agreement", None) => {
+            view.agreement = merger.newest(group, enum_value(Agreement::find), as_text)
+        }
         ("note", None) => view.note = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
         ("contact", None) => view.contact = merger.newest(group, line, as_text),
         ("advisories", Some(_)) => view.advisories.extend(merger.keyed(group, RemoveWins::No)),
@@ -70,7 +84,8 @@ fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
                 _ => None,
             };
             let value = Merger::default().element(group, RemoveWins::No, parse, as_text);
-            view.cleared.extend(value.map(|value| (topic.to_owned(), value)));
+            view.cleared
+                .extend(value.map(|value| (topic.to_owned(), value)));
         }
         _ => merger.is_newer = true,
     }

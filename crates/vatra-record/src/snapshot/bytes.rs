@@ -34,7 +34,10 @@ impl Writer {
 
     /// Writes up to eight flags as one byte.
     pub(super) fn flags<const N: usize>(&mut self, flags: [bool; N]) {
-        self.u8(flags.iter().rev().fold(0, |byte, flag| byte << 1 | u8::from(*flag)));
+        self.u8(flags
+            .iter()
+            .rev()
+            .fold(0, |byte, flag| byte << 1 | u8::from(*flag)));
     }
 
     pub(super) fn blob(&mut self, bytes: &[u8]) {
@@ -59,13 +62,18 @@ impl<'a> Reader<'a> {
     }
 
     fn take(&mut self, len: usize) -> Result<&'a [u8], LoadError> {
-        let (head, rest) = self.0.split_at_checked(len).ok_or(corrupt("unexpected end of data"))?;
+        let (head, rest) = self
+            .0
+            .split_at_checked(len)
+            .ok_or(corrupt("unexpected end of data"))?;
         self.0 = rest;
         Ok(head)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], LoadError> {
-        self.take(N)?.try_into().map_err(|_| corrupt("unexpected end of data"))
+        self.take(N)?
+            .try_into()
+            .map_err(|_| corrupt("unexpected end of data"))
     }
 
     pub(super) fn u8(&mut self) -> Result<u8, LoadError> {
@@ -93,11 +101,15 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn flags<const N: usize>(&mut self) -> Result<[bool; N], LoadError> {
-        self.u8().map(|byte| std::array::from_fn(|bit| byte >> bit & 1 == 1))
+        self.u8()
+            .map(|byte| std::array::from_fn(|bit| byte >> bit & 1 == 1))
     }
 
     /// Reads a count, followed by that many items.
-    pub(super) fn list<T>(&mut self, read: impl Fn(&mut Self) -> Result<T, LoadError>) -> Result<Vec<T>, LoadError> {
+    pub(super) fn list<T>(
+        &mut self,
+        read: impl Fn(&mut Self) -> Result<T, LoadError>,
+    ) -> Result<Vec<T>, LoadError> {
         let count = self.count()?;
         let mut items = Vec::with_capacity(count.min(CHANGE_OPS_MAX));
         for _ in 0..count {
@@ -116,6 +128,10 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn end(&self) -> Result<(), LoadError> {
-        if self.0.is_empty() { Ok(()) } else { Err(corrupt("trailing bytes")) }
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            Err(corrupt("trailing bytes"))
+        }
     }
 }

@@ -11,16 +11,42 @@ use crate::support::*;
 #[test]
 fn core_requires_writer_and_response_requires_its_member() {
     let pl_response_by = |author: &str| {
-        edit_in(joint_record(), SectionId::Response(member("PL")), 9, author, 1, &[], vec![set("note", "x")])
+        edit_in(
+            joint_record(),
+            SectionId::Response(member("PL")),
+            9,
+            author,
+            1,
+            &[],
+            vec![set("note", "x")],
+        )
     };
     let table = [
-        (edit(2, "UA", 1, &[1], vec![set("title", "a")]), ApplyOutcome::Applied),
-        (edit(3, "LT", 1, &[1], vec![set("title", "a")]), ApplyOutcome::Applied),
-        (edit(4, "PL", 1, &[1], vec![set("title", "a")]), ApplyOutcome::Rejected(RejectReason::NotWriter)),
-        (edit(5, "PL", 1, &[7], vec![set("title", "a")]), ApplyOutcome::Rejected(RejectReason::NotWriter)),
+        (
+            edit(2, "UA", 1, &[1], vec![set("title", "a")]),
+            ApplyOutcome::Applied,
+        ),
+        (
+            edit(3, "LT", 1, &[1], vec![set("title", "a")]),
+            ApplyOutcome::Applied,
+        ),
+        (
+            edit(4, "PL", 1, &[1], vec![set("title", "a")]),
+            ApplyOutcome::Rejected(RejectReason::NotWriter),
+        ),
+        (
+            edit(5, "PL", 1, &[7], vec![set("title", "a")]),
+            ApplyOutcome::Rejected(RejectReason::NotWriter),
+        ),
         (pl_response_by("PL"), ApplyOutcome::Applied),
-        (pl_response_by("UA"), ApplyOutcome::Rejected(RejectReason::NotOwnResponse)),
-        (edit_of(RecordId([0; 16]), 6, "UA", 1, &[1], vec![]), ApplyOutcome::Rejected(RejectReason::OtherRecord)),
+        (
+            pl_response_by("UA"),
+            ApplyOutcome::Rejected(RejectReason::NotOwnResponse),
+        ),
+        (
+            edit_of(RecordId([0; 16]), 6, "UA", 1, &[1], vec![]),
+            ApplyOutcome::Rejected(RejectReason::OtherRecord),
+        ),
     ];
     for (signed, verdict) in table {
         let mut record = built(&[create(1, 0, alert_ops())]);
@@ -33,14 +59,29 @@ fn create_by_other_author_is_rejected() {
     let mut stolen = create(1, 0, alert_ops());
     stolen.author = member("PL");
     let mut record = Record::new(joint_record());
-    assert_eq!(record.apply(stolen.authored()), ApplyOutcome::Rejected(RejectReason::OtherRecord));
+    assert_eq!(
+        record.apply(stolen.authored()),
+        ApplyOutcome::Rejected(RejectReason::OtherRecord)
+    );
     // LT is a writer, but the record id also commits to the owner.
     stolen.author = member("LT");
-    assert_eq!(record.apply(stolen.authored()), ApplyOutcome::Rejected(RejectReason::OtherRecord));
-    let unwritable = Create { writers: vec![member("LT")], ..joint_create(alert_ops()) };
+    assert_eq!(
+        record.apply(stolen.authored()),
+        ApplyOutcome::Rejected(RejectReason::OtherRecord)
+    );
+    let unwritable = Create {
+        writers: vec![member("LT")],
+        ..joint_create(alert_ops())
+    };
     let id = vatra_model::record_id(member("UA"), &unwritable);
-    let signed = TestChange { change: Change::Create(unwritable), ..create(1, 0, Vec::new()) };
-    assert_eq!(Record::new(id).apply(signed.authored()), ApplyOutcome::Rejected(RejectReason::NotWriter));
+    let signed = TestChange {
+        change: Change::Create(unwritable),
+        ..create(1, 0, Vec::new())
+    };
+    assert_eq!(
+        Record::new(id).apply(signed.authored()),
+        ApplyOutcome::Rejected(RejectReason::NotWriter)
+    );
 }
 
 #[test]
@@ -49,7 +90,10 @@ fn contact_rejects_responses() {
     let mut contact = built_of(record, &[first]);
     let section = SectionId::Response(member("PL"));
     let signed = edit_in(record, section, 2, "PL", 1, &[], vec![set("note", "x")]);
-    assert_eq!(contact.apply(signed.authored()), ApplyOutcome::Rejected(RejectReason::NoSuchSection));
+    assert_eq!(
+        contact.apply(signed.authored()),
+        ApplyOutcome::Rejected(RejectReason::NoSuchSection)
+    );
 }
 
 #[test]
@@ -62,13 +106,29 @@ fn edits_wait_for_create_and_are_then_authorised() {
         assert_eq!(record.apply(signed.authored()), ApplyOutcome::Waiting);
         assert_eq!(record.apply(signed.authored()), ApplyOutcome::Duplicate);
     }
-    assert_eq!((record.view(), record.missing(), record.waiting_count()), (None, vec![id(1)], 3));
-    assert_eq!(record.apply(create(1, 0, alert_ops()).authored()), ApplyOutcome::Applied);
+    assert_eq!(
+        (record.view(), record.missing(), record.waiting_count()),
+        (None, vec![id(1)], 3)
+    );
+    assert_eq!(
+        record.apply(create(1, 0, alert_ops()).authored()),
+        ApplyOutcome::Applied
+    );
     let view = alert(&record);
     assert_eq!(view.title, "Waited");
     assert_eq!(view.responses[&member("PL")].note.as_deref(), Some("Here"));
-    assert_eq!((record.missing(), record.waiting_count(), record.change_count()), (vec![], 0, 3));
-    assert_eq!(record.apply(bad.authored()), ApplyOutcome::Rejected(RejectReason::NotWriter));
+    assert_eq!(
+        (
+            record.missing(),
+            record.waiting_count(),
+            record.change_count()
+        ),
+        (vec![], 0, 3)
+    );
+    assert_eq!(
+        record.apply(bad.authored()),
+        ApplyOutcome::Rejected(RejectReason::NotWriter)
+    );
 }
 
 #[test]
@@ -76,7 +136,26 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
     let mut record = built(&[create(1, 0, alert_ops())]);
     let chain: Vec<TestChange> = (0..=PENDING_CHANGES_MAX)
         .map(|n| {
-            let number = |n: usize| ChangeId([2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, (n >> 8) as u8, n as u8]);
+            let number = |n: usize| {
+                ChangeId([
+                    2,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    0,
+                    (n >> 8) as u8,
+                    n as u8,
+                ])
+            };
             let deps = vec![if n == 0 { id(2) } else { number(n - 1) }];
             let edit = Edit {
                 record: joint_record(),
@@ -87,7 +166,11 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
                 seen: Seen::default(),
                 audience: None,
             };
-            TestChange { id: number(n), change: Change::Edit(edit), ..edit_template() }
+            TestChange {
+                id: number(n),
+                change: Change::Edit(edit),
+                ..edit_template()
+            }
         })
         .collect();
     for signed in &chain[..PENDING_CHANGES_MAX] {
@@ -96,9 +179,15 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
     let last = &chain[PENDING_CHANGES_MAX];
     assert_eq!(record.apply(last.authored()), ApplyOutcome::Overflow);
     assert_eq!(record.missing(), [id(2)]);
-    assert_eq!(record.apply(edit(2, "UA", 1, &[1], vec![]).authored()), ApplyOutcome::Applied);
+    assert_eq!(
+        record.apply(edit(2, "UA", 1, &[1], vec![]).authored()),
+        ApplyOutcome::Applied
+    );
     assert_eq!(record.apply(last.authored()), ApplyOutcome::Applied);
-    assert_eq!((record.heads(SectionId::Core), record.waiting_count()), (vec![last.id], 0));
+    assert_eq!(
+        (record.heads(SectionId::Core), record.waiting_count()),
+        (vec![last.id], 0)
+    );
     // Rebuilding from the changes in the worst order still applies all of them.
     let mut all: Vec<TestChange> = chain.into_iter().rev().collect();
     all.push(edit(2, "UA", 1, &[1], vec![]));
@@ -115,7 +204,16 @@ fn edit_template() -> TestChange {
 fn new_edit_depends_on_newest_heads_up_to_limit() {
     let mut record = built(&[create(1, 0, alert_ops())]);
     for number in 2..40 {
-        record.apply(edit(number, "UA", u64::from(number), &[1], vec![set("title", "x")]).authored());
+        record.apply(
+            edit(
+                number,
+                "UA",
+                u64::from(number),
+                &[1],
+                vec![set("title", "x")],
+            )
+            .authored(),
+        );
     }
     assert_eq!(record.heads(SectionId::Core).len(), 38);
     let deps = record.deps_for_edit(SectionId::Core);
@@ -127,26 +225,73 @@ fn new_edit_depends_on_newest_heads_up_to_limit() {
 #[test]
 fn oversized_and_unknown_changes_are_rejected() {
     let mut record = built(&[create(1, 0, alert_ops())]);
-    let many_ops = edit(2, "UA", 1, &[1], vec![set("title", "x"); CHANGE_OPS_MAX + 1]);
-    assert_eq!(record.apply(many_ops.authored()), ApplyOutcome::Rejected(RejectReason::TooMany));
+    let many_ops = edit(
+        2,
+        "UA",
+        1,
+        &[1],
+        vec![set("title", "x"); CHANGE_OPS_MAX + 1],
+    );
+    assert_eq!(
+        record.apply(many_ops.authored()),
+        ApplyOutcome::Rejected(RejectReason::TooMany)
+    );
     let deps: Vec<u8> = (1..=17).collect();
     let many_deps = edit(2, "UA", 1, &deps, vec![]);
-    assert_eq!(record.apply(many_deps.authored()), ApplyOutcome::Rejected(RejectReason::TooMany));
-    let unknown = TestChange { change: Change::Unknown { kind: 99 }, ..edit_template() };
-    assert_eq!(record.apply(unknown.authored()), ApplyOutcome::Rejected(RejectReason::NotRecordChange));
+    assert_eq!(
+        record.apply(many_deps.authored()),
+        ApplyOutcome::Rejected(RejectReason::TooMany)
+    );
+    let unknown = TestChange {
+        change: Change::Unknown { kind: 99 },
+        ..edit_template()
+    };
+    assert_eq!(
+        record.apply(unknown.authored()),
+        ApplyOutcome::Rejected(RejectReason::NotRecordChange)
+    );
 }
 
 #[test]
 fn part_must_identify_its_alert() {
-    let part = |id_source| Create { kind: RecordKind::Part, id_source, ..joint_create(Vec::new()) };
-    let signed = |create: Create| TestChange { change: Change::Create(create), ..create_template() };
-    let named = part(PartName { alert: joint_record(), file: None, number: 1 }.id_source());
-    let id = part_id(PartName { alert: joint_record(), file: None, number: 1 }, &named.writers, member("UA"), None);
+    let part = |id_source| Create {
+        kind: RecordKind::Part,
+        id_source,
+        ..joint_create(Vec::new())
+    };
+    let signed = |create: Create| TestChange {
+        change: Change::Create(create),
+        ..create_template()
+    };
+    let named = part(
+        PartName {
+            alert: joint_record(),
+            file: None,
+            number: 1,
+        }
+        .id_source(),
+    );
+    let id = part_id(
+        PartName {
+            alert: joint_record(),
+            file: None,
+            number: 1,
+        },
+        &named.writers,
+        member("UA"),
+        None,
+    );
     let record = built_of(id, &[signed(named)]);
-    assert_eq!(record.stored_part().map(|part| part.view.alert), Some(joint_record()));
+    assert_eq!(
+        record.stored_part().map(|part| part.view.alert),
+        Some(joint_record())
+    );
     let orphan = part(IdSource::External("vatra-test:1".into()));
     let id = vatra_model::record_id(member("UA"), &orphan);
-    assert_eq!(Record::new(id).apply(signed(orphan).authored()), ApplyOutcome::Rejected(RejectReason::NoAlert));
+    assert_eq!(
+        Record::new(id).apply(signed(orphan).authored()),
+        ApplyOutcome::Rejected(RejectReason::NoAlert)
+    );
 }
 
 fn create_template() -> TestChange {

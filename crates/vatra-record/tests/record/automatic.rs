@@ -7,11 +7,17 @@ use vatra_model::view::View;
 use crate::support::*;
 
 fn from(source: Source, change: TestChange) -> TestChange {
-    TestChange { change: change.change.with_source(source), ..change }
+    TestChange {
+        change: change.change.with_source(source),
+        ..change
+    }
 }
 
 fn imported(number: u8, at: u64, more: Vec<Op>) -> TestChange {
-    from(Source::Import, create(number, at, [alert_ops(), more].concat()))
+    from(
+        Source::Import,
+        create(number, at, [alert_ops(), more].concat()),
+    )
 }
 
 #[test]
@@ -19,7 +25,10 @@ fn source_survives_encoding() {
     for source in [Source::Person, Source::Import, Source::System] {
         for signed in [create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![])] {
             let change = signed.change.with_source(source);
-            assert_eq!(Change::decode(&change.encode_attributed(Some("desk"))), Ok(change));
+            assert_eq!(
+                Change::decode(&change.encode_attributed(Some("desk"))),
+                Ok(change)
+            );
         }
     }
 }
@@ -28,10 +37,27 @@ fn source_survives_encoding() {
 fn manual_values_win_over_a_later_import_except_for_a_stricter_label() {
     let view = alert_of(&[
         imported(1, 0, vec![]),
-        edit(2, "UA", 1, &[1], vec![set("title", "Rewritten"), set("severity", "minor"), clear("body")]),
-        imported(3, 9, vec![set("tlp", "amber"), set("body", "From the feed")]),
+        edit(
+            2,
+            "UA",
+            1,
+            &[1],
+            vec![
+                set("title", "Rewritten"),
+                set("severity", "minor"),
+                clear("body"),
+            ],
+        ),
+        imported(
+            3,
+            9,
+            vec![set("tlp", "amber"), set("body", "From the feed")],
+        ),
     ]);
-    assert_eq!((view.title.as_str(), view.severity, view.body), ("Rewritten", Severity::Minor, None));
+    assert_eq!(
+        (view.title.as_str(), view.severity, view.body),
+        ("Rewritten", Severity::Minor, None)
+    );
     assert_eq!((view.tlp, view.conflicts.len()), (Tlp::Amber, 0));
 }
 
@@ -42,16 +68,31 @@ fn automatic_changes_do_not_dispute_an_ending() {
             imported(1, 0, vec![]),
             edit(2, "UA", 1, &[1], vec![set("status", status.as_str())]),
             imported(3, 2, vec![]),
-            from(Source::Import, edit(4, "UA", 3, &[3], vec![set("body", "Corrected")])),
-            from(Source::System, edit(5, "UA", 4, &[1], vec![set("serial", "UA-2026-000001")])),
+            from(
+                Source::Import,
+                edit(4, "UA", 3, &[3], vec![set("body", "Corrected")]),
+            ),
+            from(
+                Source::System,
+                edit(5, "UA", 4, &[1], vec![set("serial", "UA-2026-000001")]),
+            ),
         ]);
-        assert_eq!((view.status, view.cancel_disputed, view.conflicts.len()), (status, false, 0));
+        assert_eq!(
+            (view.status, view.cancel_disputed, view.conflicts.len()),
+            (status, false, 0)
+        );
     }
 }
 
 #[test]
 fn independent_imports_do_not_conflict() {
-    let numbered = |number: u8| imported(number, number.into(), vec![set("serial", &format!("UA-2026-00000{number}"))]);
+    let numbered = |number: u8| {
+        imported(
+            number,
+            number.into(),
+            vec![set("serial", &format!("UA-2026-00000{number}"))],
+        )
+    };
     assert!(alert_of(&[numbered(1), numbered(2)]).conflicts.is_empty());
 }
 
@@ -68,7 +109,11 @@ fn version(day: u8) -> Op {
 #[test]
 fn import_does_not_restore_an_element_that_a_person_removed() {
     let removal = edit(2, "UA", 1, &[1], vec![remove("countries", "LT")]);
-    let changes = [imported(1, 0, vec![add("countries", "LT")]), removal, imported(3, 9, vec![add("countries", "LT")])];
+    let changes = [
+        imported(1, 0, vec![add("countries", "LT")]),
+        removal,
+        imported(3, 9, vec![add("countries", "LT")]),
+    ];
     assert!(alert_of(&changes).countries.is_empty());
     let [first, removal, second] = changes;
     assert!(alert_of(&[second, first, removal]).countries.is_empty());
@@ -76,29 +121,81 @@ fn import_does_not_restore_an_element_that_a_person_removed() {
 
 #[test]
 fn latest_source_version_wins_regardless_of_the_time_of_import() {
-    let old = || vec![version(1), set("severity", "extreme"), add("countries", "LT")];
-    let update = edit(2, "UA", 1, &[1], vec![version(2), set("severity", "minor"), remove("countries", "LT")]);
-    let changes = [imported(1, 0, old()), from(Source::Import, update), imported(3, 9, old())];
+    let old = || {
+        vec![
+            version(1),
+            set("severity", "extreme"),
+            add("countries", "LT"),
+        ]
+    };
+    let update = edit(
+        2,
+        "UA",
+        1,
+        &[1],
+        vec![
+            version(2),
+            set("severity", "minor"),
+            remove("countries", "LT"),
+        ],
+    );
+    let changes = [
+        imported(1, 0, old()),
+        from(Source::Import, update),
+        imported(3, 9, old()),
+    ];
     let view = alert_of(&changes);
-    assert_eq!((view.severity, view.countries.len(), view.conflicts.len()), (Severity::Minor, 0, 0));
+    assert_eq!(
+        (view.severity, view.countries.len(), view.conflicts.len()),
+        (Severity::Minor, 0, 0)
+    );
     // The hidden value is not mistaken for a local edit by the next import.
-    let next = built(&changes).source_changes(&[alert_ops(), vec![set("severity", "moderate")]].concat(), false);
-    assert_eq!((next.ops, next.kept.len()), (vec![set("severity", "moderate")], 0));
+    let next = built(&changes).source_changes(
+        &[alert_ops(), vec![set("severity", "moderate")]].concat(),
+        false,
+    );
+    assert_eq!(
+        (next.ops, next.kept.len()),
+        (vec![set("severity", "moderate")], 0)
+    );
 }
 
 #[test]
 fn first_serial_number_stays() {
     let serial = |number: u8| vec![set("serial", &format!("UA-2026-00000{number}"))];
     let view = alert_of(&[create(1, 0, serial(1)), create(2, 5, serial(2))]);
-    assert_eq!((view.serial.as_deref(), view.conflicts.len()), (Some("UA-2026-000001"), 0));
+    assert_eq!(
+        (view.serial.as_deref(), view.conflicts.len()),
+        (Some("UA-2026-000001"), 0)
+    );
 }
 
 #[test]
 fn second_import_of_a_contact_does_not_undo_edits() {
     let ops = || vec![set("name", "Duty desk"), add("groups", "energy")];
     let ((record, first), (_, second)) = (contact_create(1, ops()), contact_create(3, ops()));
-    let edit = edit_of(record, 2, "UA", 0, &[1], vec![set("name", "Night desk"), remove("groups", "energy")]);
-    let changes = [from(Source::Import, first), edit, from(Source::Import, second)];
-    let Some(View::Contact(contact)) = built_of(record, &changes).view() else { panic!("not a contact") };
-    assert_eq!((contact.name.as_str(), contact.groups.len(), contact.conflicts.len()), ("Night desk", 0, 0));
+    let edit = edit_of(
+        record,
+        2,
+        "UA",
+        0,
+        &[1],
+        vec![set("name", "Night desk"), remove("groups", "energy")],
+    );
+    let changes = [
+        from(Source::Import, first),
+        edit,
+        from(Source::Import, second),
+    ];
+    let Some(View::Contact(contact)) = built_of(record, &changes).view() else {
+        panic!("not a contact")
+    };
+    assert_eq!(
+        (
+            contact.name.as_str(),
+            contact.groups.len(),
+            contact.conflicts.len()
+        ),
+        ("Night desk", 0, 0)
+    );
 }

@@ -18,15 +18,32 @@ const SOURCES: &[(&str, &str)] = &[
 #[test]
 fn automerge_parses_only_local_snapshots() {
     let document = include_str!("../../src/document.rs");
-    let parsers = ["load", "load_with", "load_incremental", "load_unverified_heads", "from_bytes", "import", "rescue"];
+    let parsers = [
+        "load",
+        "load_with",
+        "load_incremental",
+        "load_unverified_heads",
+        "from_bytes",
+        "import",
+        "rescue",
+    ];
     let calls: Vec<&str> = parsers
         .iter()
-        .filter(|name| document.contains(&format!("::{name}(")) || document.contains(&format!(".{name}(")))
+        .filter(|name| {
+            document.contains(&format!("::{name}(")) || document.contains(&format!(".{name}("))
+        })
         .copied()
         .collect();
     assert_eq!(calls, ["load_unverified_heads"]);
     for (name, source) in SOURCES {
-        assert!(!source.contains("automerge::"), "{name}.rs uses automerge directly");
-        assert_eq!(source.contains("Document::load("), *name == "snapshot", "{name}.rs");
+        assert!(
+            !source.contains("automerge::"),
+            "{name}.rs uses automerge directly"
+        );
+        assert_eq!(
+            source.contains("Document::load("),
+            *name == "snapshot",
+            "{name}.rs"
+        );
     }
 }

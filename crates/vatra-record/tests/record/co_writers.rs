@@ -49,22 +49,52 @@ fn unseen_edit_of_a_co_writer_still_disputes_and_conflicts() {
     let mut owner = built(&[create(1, 0, alert_ops())]);
     let mut other = owner.clone();
     owner.apply(write(&mut other, "LT", 1, vec![set("title", "Seen")]).authored());
-    write(&mut owner, "UA", 2, vec![set("status", "cancelled"), set("title", "Mine")]);
+    write(
+        &mut owner,
+        "UA",
+        2,
+        vec![set("status", "cancelled"), set("title", "Mine")],
+    );
     owner.apply(write(&mut other, "LT", 3, vec![set("title", "Unseen")]).authored());
     let view = alert(&owner);
-    assert_eq!((view.cancel_disputed, view.conflicts["title"].len(), view.version.len()), (true, 2, 2));
+    assert_eq!(
+        (
+            view.cancel_disputed,
+            view.conflicts["title"].len(),
+            view.version.len()
+        ),
+        (true, 2, 2)
+    );
 }
 
 #[test]
 fn claim_to_have_seen_future_changes_has_no_lasting_effect() {
     let mut record = built(&[create(1, 0, alert_ops())]);
-    let mut forged = edit(2, "LT", 1, &[], vec![set("title", "Pinned"), set("status", "active")]);
-    let Change::Edit(edit) = &mut forged.change else { panic!("not an edit") };
-    edit.seen.actors = (0..100).map(|series| (ActorId::derive(&origin(member("UA")), series), u32::MAX)).collect();
+    let mut forged = edit(
+        2,
+        "LT",
+        1,
+        &[],
+        vec![set("title", "Pinned"), set("status", "active")],
+    );
+    let Change::Edit(edit) = &mut forged.change else {
+        panic!("not an edit")
+    };
+    edit.seen.actors = (0..100)
+        .map(|series| (ActorId::derive(&origin(member("UA")), series), u32::MAX))
+        .collect();
     record.apply(forged.authored());
-    write(&mut record, "UA", 1, vec![set("title", "Restored"), set("status", "cancelled")]);
+    write(
+        &mut record,
+        "UA",
+        1,
+        vec![set("title", "Restored"), set("status", "cancelled")],
+    );
     let view = alert(&record);
-    assert_eq!((view.title.as_str(), view.status, view.conflicts.len()), ("Restored", AlertStatus::Cancelled, 0));
+    assert_eq!(
+        (view.title.as_str(), view.status, view.conflicts.len()),
+        ("Restored", AlertStatus::Cancelled, 0)
+    );
 }
 
 #[test]

@@ -14,10 +14,16 @@ use crate::support::*;
 /// operations.
 fn op() -> impl Strategy<Value = Op> {
     let enum_values = prop_oneof![
-        prop_oneof![Just("minor"), Just("extreme"), Just("loud")].prop_map(|value| set("severity", value)),
+        prop_oneof![Just("minor"), Just("extreme"), Just("loud")]
+            .prop_map(|value| set("severity", value)),
         prop_oneof![Just("clear"), Just("green"), Just("red")].prop_map(|value| set("tlp", value)),
-        prop_oneof![Just("cancelled"), Just("resolved"), Just("active"), Just("gone")]
-            .prop_map(|value| set("status", value)),
+        prop_oneof![
+            Just("cancelled"),
+            Just("resolved"),
+            Just("active"),
+            Just("gone")
+        ]
+        .prop_map(|value| set("status", value)),
         prop_oneof![Just("a"), Just("b"), Just("")].prop_map(|text| set("title", text)),
         Just(set("kind", "threat")),
         Just(set("class", "bulk")),
@@ -30,9 +36,14 @@ fn op() -> impl Strategy<Value = Op> {
         Just(set_int("title", 5)),
     ];
     let sets = prop_oneof![
-        prop_oneof![Just("energy"), Just("water"), Just("magic")].prop_map(|key| add("sectors", key)),
+        prop_oneof![Just("energy"), Just("water"), Just("magic")]
+            .prop_map(|key| add("sectors", key)),
         prop_oneof![Just("energy"), Just("water")].prop_map(|key| remove("sectors", key)),
-        (0_u8..3).prop_map(|n| add_json("references", "https://a", &format!(r#"{{"url":"https://a","id":"{n}"}}"#))),
+        (0_u8..3).prop_map(|n| add_json(
+            "references",
+            "https://a",
+            &format!(r#"{{"url":"https://a","id":"{n}"}}"#)
+        )),
         Just(remove("references", "https://a")),
         Just(add_json("references", "https://b", "{")),
         Just(add("countries", "UA")),
@@ -65,7 +76,13 @@ type Step = (u8, Vec<Index>, u64, Vec<Op>, (u8, Vec<(bool, u32)>));
 fn step() -> impl Strategy<Value = Step> {
     let deps = proptest::collection::vec(any::<Index>(), 0..3);
     let seen = proptest::collection::vec((any::<bool>(), 0_u32..5), 0..2);
-    (0_u8..9, deps, 0_u64..6, proptest::collection::vec(op(), 0..5), (0_u8..4, seen))
+    (
+        0_u8..9,
+        deps,
+        0_u64..6,
+        proptest::collection::vec(op(), 0..5),
+        (0_u8..4, seen),
+    )
 }
 
 /// Builds two creates, edits by UA and LT, and responses by PL and UA.
@@ -90,7 +107,11 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
         let mut deps: Vec<ChangeId> = Vec::new();
         if !earlier.is_empty() {
             // Prefer recent changes as dependencies, as real edits do.
-            deps.extend(picks.iter().map(|pick| earlier[earlier.len() - 1 - pick.index(earlier.len().min(4))]));
+            deps.extend(
+                picks
+                    .iter()
+                    .map(|pick| earlier[earlier.len() - 1 - pick.index(earlier.len().min(4))]),
+            );
         }
         deps.sort_unstable();
         deps.dedup();
@@ -98,12 +119,32 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
         if choice < 8 {
             earlier.push(id(number));
         }
-        let actor_of = |is_owner| ActorId::derive(&origin(member(if is_owner { "UA" } else { "LT" })), 0);
-        let seen = Seen { series: 0, actors: seen.into_iter().map(|(who, depth)| (actor_of(who), depth)).collect() };
+        let actor_of =
+            |is_owner| ActorId::derive(&origin(member(if is_owner { "UA" } else { "LT" })), 0);
+        let seen = Seen {
+            series: 0,
+            actors: seen
+                .into_iter()
+                .map(|(who, depth)| (actor_of(who), depth))
+                .collect(),
+        };
         let source = Source::from_number(u64::from(source % 3));
-        let edit = Edit { record: joint_record(), section, deps, seen, ops, source, audience: None };
+        let edit = Edit {
+            record: joint_record(),
+            section,
+            deps,
+            seen,
+            ops,
+            source,
+            audience: None,
+        };
         let hlc = Hlc(hlc(at).0 + u64::from(number % 2));
-        generated.push(TestChange { id: id(number), author: member(author), hlc, change: Change::Edit(edit) });
+        generated.push(TestChange {
+            id: id(number),
+            author: member(author),
+            hlc,
+            change: Change::Edit(edit),
+        });
     }
     generated
 }
@@ -119,10 +160,20 @@ struct Outcome {
 }
 
 fn outcome(record: &Record) -> Outcome {
-    let sections = [SectionId::Core, SectionId::Response(member("PL")), SectionId::Response(member("UA"))];
+    let sections = [
+        SectionId::Core,
+        SectionId::Response(member("PL")),
+        SectionId::Response(member("UA")),
+    ];
     Outcome {
-        view: record.view().expect("the create was applied").canonical_bytes(),
-        heads: sections.iter().map(|section| record.heads(*section)).collect(),
+        view: record
+            .view()
+            .expect("the create was applied")
+            .canonical_bytes(),
+        heads: sections
+            .iter()
+            .map(|section| record.heads(*section))
+            .collect(),
         applied: record.applied_changes(),
     }
 }
@@ -181,18 +232,42 @@ proptest! {
 #[test]
 fn distinct_versions_have_distinct_modified_at() {
     let first = create(1, 0, alert_ops());
-    let one = alert(&built(&[first.clone(), edit(2, "UA", 1, &[1], vec![set("title", "a")])]));
-    let other = alert(&built(&[first.clone(), edit(3, "UA", 1, &[1], vec![set("title", "a")])]));
+    let one = alert(&built(&[
+        first.clone(),
+        edit(2, "UA", 1, &[1], vec![set("title", "a")]),
+    ]));
+    let other = alert(&built(&[
+        first.clone(),
+        edit(3, "UA", 1, &[1], vec![set("title", "a")]),
+    ]));
     assert_eq!(one.modified_at.to_ms(), other.modified_at.to_ms());
     assert_ne!(one.modified_at, other.modified_at);
-    let responded = alert(&built(&[first, respond(3, "PL", 9, &[], vec![set("note", "x")])]));
-    assert_eq!(responded.modified_at.to_ms(), hlc(0).wall(), "a response has its own time");
-    assert_eq!(responded.responses.values().map(|response| response.modified_at).max(), Some(hlc(9).wall()));
+    let responded = alert(&built(&[
+        first,
+        respond(3, "PL", 9, &[], vec![set("note", "x")]),
+    ]));
+    assert_eq!(
+        responded.modified_at.to_ms(),
+        hlc(0).wall(),
+        "a response has its own time"
+    );
+    assert_eq!(
+        responded
+            .responses
+            .values()
+            .map(|response| response.modified_at)
+            .max(),
+        Some(hlc(9).wall())
+    );
 }
 
 #[test]
 fn edit_from_clock_that_is_ahead_does_not_pin_modified_at() {
     let ahead = edit(2, "UA", 9_000, &[1], vec![set("title", "a")]);
-    let view = alert(&built(&[create(1, 0, alert_ops()), ahead, edit(3, "UA", 5, &[2], vec![set("title", "b")])]));
+    let view = alert(&built(&[
+        create(1, 0, alert_ops()),
+        ahead,
+        edit(3, "UA", 5, &[2], vec![set("title", "b")]),
+    ]));
     assert_eq!(view.modified_at.to_ms(), hlc(5).wall());
 }

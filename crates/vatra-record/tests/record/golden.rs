@@ -13,7 +13,12 @@ use crate::support::*;
 /// Compares bytes with a golden file, and prints both as text and hexadecimal if they differ.
 fn check(expected: &[u8], actual: &[u8]) {
     let dump = |bytes: &[u8]| format!("{}\n{}", String::from_utf8_lossy(bytes), hex::encode(bytes));
-    assert!(expected == actual, "expected:\n{}\nactual:\n{}", dump(expected), dump(actual));
+    assert!(
+        expected == actual,
+        "expected:\n{}\nactual:\n{}",
+        dump(expected),
+        dump(actual)
+    );
 }
 
 #[test]
@@ -22,18 +27,47 @@ fn full_alert_matches_golden_files() {
     let create = draft.into_create(member("UA"), [7; 16]).expect("fits");
     let record = record_id(member("UA"), &create);
     let view = view_of_create(record, id(5), member("UA"), hlc(7), &create).expect("an alert");
-    check(include_bytes!("../golden/full-alert.view.json"), &view.canonical_bytes());
-    check(include_bytes!("../golden/full-alert.change.cbor"), &Change::Create(create).encode());
+    check(
+        include_bytes!("../golden/full-alert.view.json"),
+        &view.canonical_bytes(),
+    );
+    check(
+        include_bytes!("../golden/full-alert.change.cbor"),
+        &Change::Create(create).encode(),
+    );
     let digest = Digest(view.digest_item()).to_string();
-    check(include_bytes!("../golden/full-alert.digest"), digest.as_bytes());
+    check(
+        include_bytes!("../golden/full-alert.digest"),
+        digest.as_bytes(),
+    );
 }
 
 #[test]
 fn alert_with_conflicts_and_response_matches_golden_files() {
     let changes = [
         create(1, 0, alert_ops()),
-        edit(2, "UA", 10, &[1], vec![set("title", "Mine"), set("severity", "extreme"), set("status", "cancelled")]),
-        edit(3, "LT", 20, &[1], vec![set("title", "Theirs"), set_int("confidence", 40), add("countries", "LT")]),
+        edit(
+            2,
+            "UA",
+            10,
+            &[1],
+            vec![
+                set("title", "Mine"),
+                set("severity", "extreme"),
+                set("status", "cancelled"),
+            ],
+        ),
+        edit(
+            3,
+            "LT",
+            20,
+            &[1],
+            vec![
+                set("title", "Theirs"),
+                set_int("confidence", 40),
+                add("countries", "LT"),
+            ],
+        ),
         respond(
             4,
             "PL",
@@ -41,13 +75,22 @@ fn alert_with_conflicts_and_response_matches_golden_files() {
             &[],
             vec![
                 set("assessment", "not-affected"),
-                set("acknowledged", r#"{"by":"duty desk","at":"2026-11-24T02:30:00.000Z"}"#),
+                set(
+                    "acknowledged",
+                    r#"{"by":"duty desk","at":"2026-11-24T02:30:00.000Z"}"#,
+                ),
             ],
         ),
     ];
     let record = Record::from_changes(joint_record(), changes.iter().map(TestChange::authored));
-    check(include_bytes!("../golden/conflicts.view.json"), &record.view().expect("an alert").canonical_bytes());
-    check(include_bytes!("../golden/conflicts.edit.cbor"), &changes[2].change.encode());
+    check(
+        include_bytes!("../golden/conflicts.view.json"),
+        &record.view().expect("an alert").canonical_bytes(),
+    );
+    check(
+        include_bytes!("../golden/conflicts.edit.cbor"),
+        &changes[2].change.encode(),
+    );
     assert_eq!(record.heads(SectionId::Core), [id(2), id(3)]);
 }
 

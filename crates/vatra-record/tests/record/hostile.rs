@@ -2,7 +2,9 @@
 
 use proptest::prelude::*;
 use vatra_model::change::{Change, Edit, Op, Seen, Source, Value};
-use vatra_model::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
+use vatra_model::limits::{
+    CHANGE_BYTES_MAX, CHANGE_OPS_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX,
+};
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 use vatra_model::{ChangeId, SectionId};
 use vatra_record::{ApplyOutcome, LoadError, QuarantineReason, Record};
@@ -20,7 +22,11 @@ fn chained(n: usize, deps: Vec<ChangeId>, ops: Vec<Op>) -> TestChange {
         seen: Seen::default(),
         audience: None,
     });
-    TestChange { id: link(n), change, ..edit(0, "UA", n as u64, &[], vec![]) }
+    TestChange {
+        id: link(n),
+        change,
+        ..edit(0, "UA", n as u64, &[], vec![])
+    }
 }
 
 #[test]
@@ -34,17 +40,35 @@ fn section_at_size_limit_can_still_be_cancelled_and_shrunk() {
     let mut record = built(&changes[..=fitting]);
     assert!(record.members_near_limit()[&member("UA")] >= 97);
     for excess in &changes[fitting + 1..] {
-        assert_eq!(record.apply(excess.authored()), ApplyOutcome::Quarantined(QuarantineReason::SectionFull));
+        assert_eq!(
+            record.apply(excess.authored()),
+            ApplyOutcome::Quarantined(QuarantineReason::SectionFull)
+        );
     }
     // A replica that receives the changes in reverse order reaches the same verdicts.
     let mut reversed = Record::new(joint_record());
-    changes.iter().rev().for_each(|change| _ = reversed.apply(change.authored()));
+    changes
+        .iter()
+        .rev()
+        .for_each(|change| _ = reversed.apply(change.authored()));
     assert_eq!(reversed.applied_changes(), record.applied_changes());
 
     write(&mut record, "LT", 100, vec![set("body", &text)]);
-    write(&mut record, "UA", 101, vec![set("status", "cancelled"), set("instruction", &text)]);
+    write(
+        &mut record,
+        "UA",
+        101,
+        vec![set("status", "cancelled"), set("instruction", &text)],
+    );
     assert_eq!(alert(&record).status, AlertStatus::Cancelled);
-    write(&mut record, "UA", 102, (0..10).map(|n| remove("translations", &format!("l{n}"))).collect());
+    write(
+        &mut record,
+        "UA",
+        102,
+        (0..10)
+            .map(|n| remove("translations", &format!("l{n}")))
+            .collect(),
+    );
     assert!(record.members_near_limit().is_empty());
     write(&mut record, "UA", 103, vec![set("body", &text)]);
 }
@@ -56,17 +80,29 @@ fn section_at_history_limit_can_still_be_cancelled() {
     let (mut left, mut tip, mut n) = (SECTION_HISTORY_MAX - 1 - alert_ops().len(), id(1), 0);
     while left > 0 {
         let count = (left - 1).min(CHANGE_OPS_MAX);
-        let signed = chained(n, vec![tip], (0..count).map(|key| remove("related", &key.to_string())).collect());
+        let signed = chained(
+            n,
+            vec![tip],
+            (0..count)
+                .map(|key| remove("related", &key.to_string()))
+                .collect(),
+        );
         assert_eq!(record.apply(signed.authored()), ApplyOutcome::Applied);
         (left, tip, n) = (left - 1 - count, signed.id, n + 1);
     }
     assert_eq!(record.members_near_limit()[&member("UA")], 100);
     let more = chained(n, vec![tip], vec![]);
-    assert_eq!(record.apply(more.authored()), ApplyOutcome::Quarantined(QuarantineReason::SectionFull));
+    assert_eq!(
+        record.apply(more.authored()),
+        ApplyOutcome::Quarantined(QuarantineReason::SectionFull)
+    );
     let cancel = chained(n + 1, vec![more.id], vec![set("status", "cancelled")]);
     assert_eq!(record.apply(cancel.authored()), ApplyOutcome::Applied);
     let view = alert(&record);
-    assert_eq!((view.status, view.version), (AlertStatus::Cancelled, vec![cancel.id]));
+    assert_eq!(
+        (view.status, view.version),
+        (AlertStatus::Cancelled, vec![cancel.id])
+    );
     // A concurrent change still fits, because its causal history is small.
     let aside = chained(n + 2, vec![id(1)], vec![set("title", "Aside")]);
     assert_eq!(record.apply(aside.authored()), ApplyOutcome::Applied);
@@ -76,28 +112,59 @@ fn section_at_history_limit_can_still_be_cancelled() {
 
 #[test]
 fn largest_changes_are_applied() {
-    let ops: Vec<Op> = (0..CHANGE_OPS_MAX).map(|n| add_json("indicators", &format!("{n}"), "[[[[")).collect();
+    let ops: Vec<Op> = (0..CHANGE_OPS_MAX)
+        .map(|n| add_json("indicators", &format!("{n}"), "[[[["))
+        .collect();
     let text = "ї".repeat(CHANGE_BYTES_MAX / 2 - 100);
     let view = alert_of(&[
         create(1, 0, alert_ops()),
         edit(2, "UA", 1, &[1], ops),
-        edit(3, "UA", 2, &[2], vec![set("body", &text), set("title", &text)]),
+        edit(
+            3,
+            "UA",
+            2,
+            &[2],
+            vec![set("body", &text), set("title", &text)],
+        ),
     ]);
-    assert_eq!((view.indicators.len(), view.title.as_str(), view.newer_than_node), (0, "", true));
+    assert_eq!(
+        (
+            view.indicators.len(),
+            view.title.as_str(),
+            view.newer_than_node
+        ),
+        (0, "", true)
+    );
     assert_eq!(view.body, Some(text));
 }
 
 #[test]
 fn unreadable_tlp_defaults_to_amber_strict() {
-    let view = alert_of(&[create(1, 0, vec![set("kind", "party"), set("tlp", "purple"), set_int("severity", 7)])]);
-    assert_eq!((view.tlp, view.kind, view.severity), (Tlp::AmberStrict, AlertKind::Advisory, Severity::Unknown));
+    let view = alert_of(&[create(
+        1,
+        0,
+        vec![
+            set("kind", "party"),
+            set("tlp", "purple"),
+            set_int("severity", 7),
+        ],
+    )]);
+    assert_eq!(
+        (view.tlp, view.kind, view.severity),
+        (Tlp::AmberStrict, AlertKind::Advisory, Severity::Unknown)
+    );
     assert!(view.newer_than_node);
     assert_eq!(alert_of(&[create(1, 0, vec![])]).tlp, Tlp::AmberStrict);
 }
 
 #[test]
 fn unknown_ops_and_fields_only_set_newer_flag() {
-    for op in [Op::Unknown { code: 9 }, set("mood", "good"), add("moods", "good"), remove("moods", "good")] {
+    for op in [
+        Op::Unknown { code: 9 },
+        set("mood", "good"),
+        add("moods", "good"),
+        remove("moods", "good"),
+    ] {
         let plain = alert_of(&[create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![])]);
         let mut newer = alert_of(&[create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![op])]);
         assert!(newer.newer_than_node && !plain.newer_than_node);
@@ -108,22 +175,46 @@ fn unknown_ops_and_fields_only_set_newer_flag() {
 
 #[test]
 fn dependency_on_self_or_other_section_stays_buffered() {
-    let mut record = built(&[create(1, 0, alert_ops()), respond(2, "PL", 1, &[], vec![set("note", "x")])]);
-    assert_eq!(record.apply(edit(3, "UA", 1, &[3], vec![]).authored()), ApplyOutcome::Waiting);
-    assert_eq!(record.apply(edit(4, "UA", 1, &[2], vec![]).authored()), ApplyOutcome::Waiting);
+    let mut record = built(&[
+        create(1, 0, alert_ops()),
+        respond(2, "PL", 1, &[], vec![set("note", "x")]),
+    ]);
+    assert_eq!(
+        record.apply(edit(3, "UA", 1, &[3], vec![]).authored()),
+        ApplyOutcome::Waiting
+    );
+    assert_eq!(
+        record.apply(edit(4, "UA", 1, &[2], vec![]).authored()),
+        ApplyOutcome::Waiting
+    );
     assert_eq!(record.missing(), [id(2)]);
 }
 
 #[test]
 fn truncated_or_other_version_snapshot_is_rejected() {
-    let record = built(&[create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![set("title", "a")])]);
+    let record = built(&[
+        create(1, 0, alert_ops()),
+        edit(2, "UA", 1, &[1], vec![set("title", "a")]),
+    ]);
     let saved = record.save();
-    assert_eq!(Record::load(&[]).err(), Some(LoadError::Corrupt { what: "unexpected end of data" }));
+    assert_eq!(
+        Record::load(&[]).err(),
+        Some(LoadError::Corrupt {
+            what: "unexpected end of data"
+        })
+    );
     let mut other = saved.clone();
     other[0] = 99;
-    assert_eq!(Record::load(&other).err(), Some(LoadError::OtherVersion { found: 99 }));
+    assert_eq!(
+        Record::load(&other).err(),
+        Some(LoadError::OtherVersion { found: 99 })
+    );
     for len in 0..saved.len() {
-        assert!(Record::load(&saved[..len]).is_err(), "{len} of {} bytes were accepted", saved.len());
+        assert!(
+            Record::load(&saved[..len]).is_err(),
+            "{len} of {} bytes were accepted",
+            saved.len()
+        );
     }
 }
 

@@ -22,12 +22,19 @@ fn body_can_be_updated_5000_times() {
         write(&mut record, "UA", n, vec![set("body", &text(n))]);
     }
     let saved = record.save();
-    assert!(saved.len() < CONTENT_BYTES_MAX + 5000 * METADATA_BYTES_MAX, "{} bytes", saved.len());
+    assert!(
+        saved.len() < CONTENT_BYTES_MAX + 5000 * METADATA_BYTES_MAX,
+        "{} bytes",
+        saved.len()
+    );
     let mut record = Record::load(&saved).expect("valid snapshot");
     assert!(record.members_near_limit().is_empty());
     write(&mut record, "LT", 5001, vec![set("status", "resolved")]);
     let view = alert(&record);
-    assert_eq!((view.body, view.status.as_str(), view.version), (Some(text(5000)), "resolved", vec![link(5001)]));
+    assert_eq!(
+        (view.body, view.status.as_str(), view.version),
+        (Some(text(5000)), "resolved", vec![link(5001)])
+    );
 }
 
 #[test]
@@ -36,13 +43,28 @@ fn replaced_response_text_and_removed_elements_do_not_count() {
     let (id, first) = contact_create(1, vec![set("name", "Duty desk")]);
     let mut contact = built_of(id, &[first]);
     for n in 1..=300 {
-        write_in(&mut record, SectionId::Response(member("PL")), "PL", n, vec![set("note", &text(n))]);
+        write_in(
+            &mut record,
+            SectionId::Response(member("PL")),
+            "PL",
+            n,
+            vec![set("note", &text(n))],
+        );
         let times = r#""from":"2026-01-01T08:00:00Z","to":"2026-01-01T20:00:00Z""#;
-        let shift = format!(r#"{{"id":"s{n}","person":"Olena",{times},"duty":"primary","note":"{}"}}"#, text(n));
-        let ops = vec![remove("shifts", &format!("s{}", n - 1)), add_json("shifts", &format!("s{n}"), &shift)];
+        let shift = format!(
+            r#"{{"id":"s{n}","person":"Olena",{times},"duty":"primary","note":"{}"}}"#,
+            text(n)
+        );
+        let ops = vec![
+            remove("shifts", &format!("s{}", n - 1)),
+            add_json("shifts", &format!("s{n}"), &shift),
+        ];
         write(&mut contact, "UA", n, ops);
     }
-    assert_eq!(alert(&record).responses[&member("PL")].note, Some(text(300)));
+    assert_eq!(
+        alert(&record).responses[&member("PL")].note,
+        Some(text(300))
+    );
     assert!(contact.save().len() < CONTENT_BYTES_MAX + 600 * METADATA_BYTES_MAX);
     assert!(matches!(contact.view(), Some(View::Contact(contact)) if contact.shifts.len() == 1));
 }

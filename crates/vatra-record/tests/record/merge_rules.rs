@@ -7,11 +7,18 @@ use vatra_model::{Class, Op, WallMs};
 
 /// Returns the view of an alert after two concurrent edits.
 fn concurrent(mine: Vec<Op>, theirs: Vec<Op>) -> vatra_model::view::AlertView {
-    alert_of(&[create(1, 0, alert_ops()), edit(2, "UA", 10, &[1], mine), edit(3, "LT", 20, &[1], theirs)])
+    alert_of(&[
+        create(1, 0, alert_ops()),
+        edit(2, "UA", 10, &[1], mine),
+        edit(3, "LT", 20, &[1], theirs),
+    ])
 }
 
 fn texts(values: &[&str]) -> Vec<Scalar> {
-    values.iter().map(|text| Scalar::Text((*text).into())).collect()
+    values
+        .iter()
+        .map(|text| Scalar::Text((*text).into()))
+        .collect()
 }
 
 #[test]
@@ -25,7 +32,10 @@ fn concurrent_text_uses_last_writer_and_lists_conflict() {
         edit(3, "LT", 20, &[1], vec![set("title", "Theirs")]),
         edit(4, "UA", 30, &[2, 3], vec![set("title", "Theirs")]),
     ]);
-    assert_eq!((settled.title.as_str(), settled.conflicts.len()), ("Theirs", 0));
+    assert_eq!(
+        (settled.title.as_str(), settled.conflicts.len()),
+        ("Theirs", 0)
+    );
 }
 
 #[test]
@@ -37,47 +47,89 @@ fn equal_concurrent_values_do_not_conflict() {
 #[test]
 fn concurrent_edits_of_different_fields_both_apply() {
     let view = concurrent(vec![set("title", "New")], vec![set("body", "Text")]);
-    assert_eq!((view.title.as_str(), view.body.as_deref(), view.conflicts.len()), ("New", Some("Text"), 0));
+    assert_eq!(
+        (
+            view.title.as_str(),
+            view.body.as_deref(),
+            view.conflicts.len()
+        ),
+        ("New", Some("Text"), 0)
+    );
 }
 
 #[test]
 fn ordered_fields_merge_to_safest_value() {
-    let view = concurrent(vec![set("severity", "extreme")], vec![set("severity", "minor")]);
-    assert_eq!((view.severity, view.class), (Severity::Extreme, Class::Flash));
+    let view = concurrent(
+        vec![set("severity", "extreme")],
+        vec![set("severity", "minor")],
+    );
+    assert_eq!(
+        (view.severity, view.class),
+        (Severity::Extreme, Class::Flash)
+    );
     assert_eq!(view.conflicts["severity"], texts(&["minor", "extreme"]));
     let view = concurrent(vec![set("tlp", "amber+strict")], vec![set("tlp", "clear")]);
     assert_eq!(view.tlp, Tlp::AmberStrict);
-    let view = concurrent(vec![set_int("confidence", 20)], vec![set_int("confidence", 90)]);
+    let view = concurrent(
+        vec![set_int("confidence", 20)],
+        vec![set_int("confidence", 90)],
+    );
     assert_eq!(view.confidence, Some(20));
-    assert_eq!(view.conflicts["confidence"], [Scalar::Int(90), Scalar::Int(20)]);
-    let view = concurrent(vec![set_int("expires", 2000)], vec![set_int("expires", 1000)]);
+    assert_eq!(
+        view.conflicts["confidence"],
+        [Scalar::Int(90), Scalar::Int(20)]
+    );
+    let view = concurrent(
+        vec![set_int("expires", 2000)],
+        vec![set_int("expires", 1000)],
+    );
     assert_eq!(view.expires, Some(WallMs(2000)));
     let view = concurrent(vec![set_int("expires", 2000)], vec![clear("expires")]);
     assert_eq!(view.expires, Some(WallMs(2000)));
-    let view = concurrent(vec![set("class", "routine")], vec![set("class", "priority")]);
+    let view = concurrent(
+        vec![set("class", "routine")],
+        vec![set("class", "priority")],
+    );
     assert_eq!(view.class, Class::Priority);
 }
 
 #[test]
 fn reasserted_value_competes_with_concurrent_change() {
-    let view = concurrent(vec![set("severity", "severe")], vec![set("severity", "minor")]);
+    let view = concurrent(
+        vec![set("severity", "severe")],
+        vec![set("severity", "minor")],
+    );
     assert_eq!(view.severity, Severity::Severe);
-    let view = concurrent(vec![add("sectors", "energy")], vec![remove("sectors", "energy"), add("sectors", "water")]);
+    let view = concurrent(
+        vec![add("sectors", "energy")],
+        vec![remove("sectors", "energy"), add("sectors", "water")],
+    );
     assert_eq!(view.sectors, [Sector::Energy, Sector::Water]);
 }
 
 #[test]
 fn add_wins_over_concurrent_remove() {
-    let before = vec![create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![remove("sectors", "energy")])];
+    let before = vec![
+        create(1, 0, alert_ops()),
+        edit(2, "UA", 1, &[1], vec![remove("sectors", "energy")]),
+    ];
     assert_eq!(alert_of(&before).sectors, []);
-    let view = concurrent(vec![remove("sectors", "energy")], vec![add("sectors", "energy")]);
+    let view = concurrent(
+        vec![remove("sectors", "energy")],
+        vec![add("sectors", "energy")],
+    );
     assert_eq!(view.sectors, [Sector::Energy]);
 }
 
 #[test]
 fn phone_removal_wins_over_concurrent_add() {
-    let phone =
-        |comment: &str| add_json("phones", "+38044", &format!(r#"{{"number":"+380 44","comment":"{comment}"}}"#));
+    let phone = |comment: &str| {
+        add_json(
+            "phones",
+            "+38044",
+            &format!(r#"{{"number":"+380 44","comment":"{comment}"}}"#),
+        )
+    };
     let (record, first) = contact_create(1, vec![set("name", "Duty"), phone("old")]);
     let gone = edit_of(record, 2, "UA", 1, &[1], vec![remove("phones", "+38044")]);
     let touched = edit_of(record, 3, "UA", 2, &[1], vec![phone("new")]);
@@ -97,7 +149,14 @@ fn phone_removal_wins_over_concurrent_add() {
 fn contact_status_left_wins_over_concurrent_status_active() {
     let (record, first) = contact_create(1, vec![set("name", "Duty")]);
     let left = edit_of(record, 2, "UA", 1, &[1], vec![set("status", "left")]);
-    let busy = edit_of(record, 3, "UA", 2, &[1], vec![set("status", "active"), set("role", "head")]);
+    let busy = edit_of(
+        record,
+        3,
+        "UA",
+        2,
+        &[1],
+        vec![set("status", "active"), set("role", "head")],
+    );
     match built_of(record, &[first, left, busy]).view() {
         Some(View::Contact(contact)) => assert_eq!(contact.status, ContactStatus::Left),
         other => panic!("not a contact: {other:?}"),
@@ -106,17 +165,40 @@ fn contact_status_left_wins_over_concurrent_status_active() {
 
 #[test]
 fn timeline_is_grow_only_and_sorted_by_time() {
-    let entry = |at: &str, key: &str| add_json("timeline", key, &format!(r#"{{"at":"{at}","text":"x"}}"#));
+    let entry =
+        |at: &str, key: &str| add_json("timeline", key, &format!(r#"{{"at":"{at}","text":"x"}}"#));
     let json = |at: u64| {
         use vatra_model::schema::alert_elements::{Keyed, TimelineEntry, write_element};
-        let entry = TimelineEntry { at: WallMs(at), author: None, text: "x".into() };
+        let entry = TimelineEntry {
+            at: WallMs(at),
+            author: None,
+            text: "x".into(),
+        };
         (entry.key(), write_element(&entry))
     };
     let ((late_key, late), (early_key, early)) = (json(2_000_000), json(1_000));
     let view = alert_of(&[
         create(1, 0, alert_ops()),
-        edit(2, "UA", 1, &[1], vec![add_json("timeline", &late_key, &late), add_json("timeline", &early_key, &early)]),
-        edit(3, "UA", 2, &[2], vec![remove("timeline", &late_key), entry("1970-01-01T00:00:00Z", "wrong key")]),
+        edit(
+            2,
+            "UA",
+            1,
+            &[1],
+            vec![
+                add_json("timeline", &late_key, &late),
+                add_json("timeline", &early_key, &early),
+            ],
+        ),
+        edit(
+            3,
+            "UA",
+            2,
+            &[2],
+            vec![
+                remove("timeline", &late_key),
+                entry("1970-01-01T00:00:00Z", "wrong key"),
+            ],
+        ),
     ]);
     let times: Vec<WallMs> = view.timeline.iter().map(|entry| entry.at).collect();
     assert_eq!(times, [WallMs(1_000), WallMs(2_000_000)]);
@@ -143,11 +225,17 @@ fn status_of(changes: &[TestChange]) -> (AlertStatus, bool) {
 
 #[test]
 fn cancel_without_concurrent_changes_takes_effect() {
-    let cancelled = [create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![set("status", "cancelled")])];
+    let cancelled = [
+        create(1, 0, alert_ops()),
+        edit(2, "UA", 1, &[1], vec![set("status", "cancelled")]),
+    ];
     assert_eq!(status_of(&cancelled), (AlertStatus::Cancelled, false));
     let [first, cancel] = cancelled;
     let seen = edit(3, "LT", 2, &[2], vec![set("title", "After")]);
-    assert_eq!(status_of(&[first, cancel, seen]), (AlertStatus::Cancelled, false));
+    assert_eq!(
+        status_of(&[first, cancel, seen]),
+        (AlertStatus::Cancelled, false)
+    );
 }
 
 #[test]
@@ -203,44 +291,93 @@ fn responses_do_not_dispute_cancel() {
 #[test]
 fn latest_acknowledgement_wins() {
     let ack = |by: &str, second: u32| {
-        set("acknowledged", &format!(r#"{{"by":"{by}","at":"2026-11-24T02:30:{second:02}.000Z"}}"#))
+        set(
+            "acknowledged",
+            &format!(r#"{{"by":"{by}","at":"2026-11-24T02:30:{second:02}.000Z"}}"#),
+        )
     };
     let view = alert_of(&[
         create(1, 0, alert_ops()),
-        respond(2, "PL", 2, &[], vec![ack("first", 10), set_int("seen_at", 500)]),
-        respond(3, "PL", 1, &[], vec![ack("second", 20), set_int("seen_at", 400)]),
+        respond(
+            2,
+            "PL",
+            2,
+            &[],
+            vec![ack("first", 10), set_int("seen_at", 500)],
+        ),
+        respond(
+            3,
+            "PL",
+            1,
+            &[],
+            vec![ack("second", 20), set_int("seen_at", 400)],
+        ),
     ]);
     let merged = &view.responses[&member("PL")];
-    assert_eq!(merged.acknowledged.as_ref().map(|ack| ack.by.as_str()), Some("second"));
+    assert_eq!(
+        merged.acknowledged.as_ref().map(|ack| ack.by.as_str()),
+        Some("second")
+    );
     assert_eq!(merged.seen_at, Some(WallMs(500)));
     assert_eq!(merged.version, [id(2), id(3)]);
 }
 
 #[test]
 fn no_edit_lowers_the_label() {
-    let raised = [create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![set("tlp", "red")])];
+    let raised = [
+        create(1, 0, alert_ops()),
+        edit(2, "UA", 1, &[1], vec![set("tlp", "red")]),
+    ];
     for author in ["UA", "LT"] {
-        for op in [set("tlp", "clear"), set("tlp", "green"), set("tlp", "purple"), clear("tlp")] {
+        for op in [
+            set("tlp", "clear"),
+            set("tlp", "green"),
+            set("tlp", "purple"),
+            clear("tlp"),
+        ] {
             // The edit either follows the raise or is concurrent with it.
             for dep in [2, 1] {
-                let changes = [&raised[..], &[edit(3, author, 2, &[dep], vec![op.clone()])]].concat();
+                let changes =
+                    [&raised[..], &[edit(3, author, 2, &[dep], vec![op.clone()])]].concat();
                 let view = alert_of(&changes);
-                assert_eq!((view.tlp, view.conflicts.len()), (Tlp::Red, 0), "{author} {op:?} {dep}");
-                let loaded =
-                    vatra_record::Record::load(&crate::support::built(&changes).save()).expect("valid snapshot");
+                assert_eq!(
+                    (view.tlp, view.conflicts.len()),
+                    (Tlp::Red, 0),
+                    "{author} {op:?} {dep}"
+                );
+                let loaded = vatra_record::Record::load(&crate::support::built(&changes).save())
+                    .expect("valid snapshot");
                 assert_eq!(crate::support::alert(&loaded).tlp, Tlp::Red);
             }
         }
     }
-    let unlabelled = [create(1, 0, Vec::new()), edit(2, "LT", 1, &[1], vec![set("tlp", "clear")])];
+    let unlabelled = [
+        create(1, 0, Vec::new()),
+        edit(2, "LT", 1, &[1], vec![set("tlp", "clear")]),
+    ];
     assert_eq!(alert_of(&unlabelled).tlp, Tlp::AmberStrict);
 }
 
 #[test]
 fn concurrent_areas_are_united_and_invalid_ones_are_ignored() {
-    let north = add_json("areas", "North", r#"{"description":"North","circles":["50,36 5"]}"#);
-    let south = add_json("areas", "South", r#"{"description":"South","codes":["UA-65"]}"#);
-    let invalid = add_json("areas", "West", r#"{"description":"West","circles":["500,36 5"]}"#);
+    let north = add_json(
+        "areas",
+        "North",
+        r#"{"description":"North","circles":["50,36 5"]}"#,
+    );
+    let south = add_json(
+        "areas",
+        "South",
+        r#"{"description":"South","codes":["UA-65"]}"#,
+    );
+    let invalid = add_json(
+        "areas",
+        "West",
+        r#"{"description":"West","circles":["500,36 5"]}"#,
+    );
     let view = concurrent(vec![south, invalid], vec![north, remove("areas", "South")]);
-    assert_eq!(Vec::from_iter(view.areas.iter().map(|area| area.description.as_str())), ["North", "South"]);
+    assert_eq!(
+        Vec::from_iter(view.areas.iter().map(|area| area.description.as_str())),
+        ["North", "South"]
+    );
 }

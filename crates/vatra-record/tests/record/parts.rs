@@ -26,9 +26,16 @@ impl TestNode {
             Change::Edit(edit) => edit.record,
             other => panic!("{other:?}"),
         };
-        let verdict = self.records.entry(id).or_insert_with(|| Record::new(id)).apply(signed.authored());
+        let verdict = self
+            .records
+            .entry(id)
+            .or_insert_with(|| Record::new(id))
+            .apply(signed.authored());
         assert!(
-            matches!(verdict, ApplyOutcome::Applied | ApplyOutcome::Waiting | ApplyOutcome::Duplicate),
+            matches!(
+                verdict,
+                ApplyOutcome::Applied | ApplyOutcome::Waiting | ApplyOutcome::Duplicate
+            ),
             "{verdict:?}"
         );
     }
@@ -40,19 +47,35 @@ impl TestNode {
     /// Returns all indicators of an alert: first those in the alert record, then those in its overflow records (parts).
     fn indicators(&self, id: RecordId) -> Vec<Indicator> {
         let mut alert = self.alert(id);
-        let parts = alert.active_parts().into_iter().filter_map(|part| self.records.get(&part.id)?.stored_part());
+        let parts = alert
+            .active_parts()
+            .into_iter()
+            .filter_map(|part| self.records.get(&part.id)?.stored_part());
         alert.inline_parts(parts.map(|part| part.view).collect());
         assert_eq!(alert.indicators_total, alert.indicators.len() as u64);
         alert.indicators
     }
 
     /// Returns the changes that `author` writes for a patch. Their ids and timestamps start at `from`.
-    fn patch(&self, author: &str, id: RecordId, patch: SetPatch<Indicator>, from: u64) -> Vec<TestChange> {
+    fn patch(
+        &self,
+        author: &str,
+        id: RecordId,
+        patch: SetPatch<Indicator>,
+        from: u64,
+    ) -> Vec<TestChange> {
         let alert = self.alert(id);
         let named = alert.active_parts().into_iter();
-        let stored: Vec<_> = named.filter_map(|part| self.records.get(&part.id)?.stored_part()).collect();
-        let patch = AlertPatch { indicators: patch, ..AlertPatch::default() };
-        let changes = patch.into_changes(member(author), &alert, &stored).expect("valid patch");
+        let stored: Vec<_> = named
+            .filter_map(|part| self.records.get(&part.id)?.stored_part())
+            .collect();
+        let patch = AlertPatch {
+            indicators: patch,
+            ..AlertPatch::default()
+        };
+        let changes = patch
+            .into_changes(member(author), &alert, &stored)
+            .expect("valid patch");
         let edit = |ops| {
             Change::Edit(Edit {
                 record: id,
@@ -65,7 +88,10 @@ impl TestNode {
             })
         };
         let changes = changes.core.into_iter().map(edit).chain(changes.parts);
-        changes.zip(from..).map(|(change, number)| signed_change(author, number, change)).collect()
+        changes
+            .zip(from..)
+            .map(|(change, number)| signed_change(author, number, change))
+            .collect()
     }
 }
 
@@ -73,12 +99,22 @@ fn signed_change(author: &str, number: u64, change: Change) -> TestChange {
     assert!(change.encode().len() <= CHANGE_BYTES_MAX);
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&number.to_be_bytes());
-    TestChange { id: vatra_model::ChangeId(bytes), author: member(author), hlc: hlc(number), change }
+    TestChange {
+        id: vatra_model::ChangeId(bytes),
+        author: member(author),
+        hlc: hlc(number),
+        change,
+    }
 }
 
 fn indicator(number: usize, version: usize) -> Indicator {
     let value = Some(format!("host-{number}-{version}.example.org"));
-    Indicator { iid: format!("i{number:05}"), kind: "domain".into(), value, ..Indicator::default() }
+    Indicator {
+        iid: format!("i{number:05}"),
+        kind: "domain".into(),
+        value,
+        ..Indicator::default()
+    }
 }
 
 fn sorted(mut indicators: Vec<Indicator>) -> Vec<Indicator> {
@@ -87,8 +123,7 @@ fn sorted(mut indicators: Vec<Indicator>) -> Vec<Indicator> {
 }
 
 fn draft(count: usize) -> AlertDraft {
-    let json =
-        r#"{"kind":"threat","title":"T","severity":"severe","sectors":["energy"],"tlp":"green","writers":["UA","LT"]}"#;
+    let json = r#"{"kind":"threat","title":"T","severity":"severe","sectors":["energy"],"tlp":"green","writers":["UA","LT"]}"#;
     let mut draft = AlertDraft::from_json(json.as_bytes()).expect("valid");
     draft.indicators = (0..count).map(|number| indicator(number, 0)).collect();
     draft
@@ -96,10 +131,19 @@ fn draft(count: usize) -> AlertDraft {
 
 /// Publishes an alert of UA with `count` indicators, and returns its id and changes.
 fn published(count: usize) -> (RecordId, Vec<TestChange>) {
-    let creates = draft(count).into_creates(member("UA"), [7; 16]).expect("valid draft");
+    let creates = draft(count)
+        .into_creates(member("UA"), [7; 16])
+        .expect("valid draft");
     let id = record_id(member("UA"), &creates.alert);
-    let all = std::iter::once(creates.alert).chain(creates.parts).map(Change::Create);
-    (id, all.zip(1..).map(|(change, number)| signed_change("UA", number, change)).collect())
+    let all = std::iter::once(creates.alert)
+        .chain(creates.parts)
+        .map(Change::Create);
+    (
+        id,
+        all.zip(1..)
+            .map(|(change, number)| signed_change("UA", number, change))
+            .collect(),
+    )
 }
 
 #[test]
@@ -110,8 +154,14 @@ fn large_indicator_list_arrives_complete_and_in_order() {
     changes.reverse();
     changes.iter().for_each(|change| node.apply(change));
     let alert = node.alert(id);
-    assert_eq!((alert.indicators.len(), alert.indicators_total), (INDICATORS_FIRST, 5000));
-    assert_eq!(changes.len(), 1 + (5000 - INDICATORS_FIRST).div_ceil(INDICATORS_MAX));
+    assert_eq!(
+        (alert.indicators.len(), alert.indicators_total),
+        (INDICATORS_FIRST, 5000)
+    );
+    assert_eq!(
+        changes.len(),
+        1 + (5000 - INDICATORS_FIRST).div_ceil(INDICATORS_MAX)
+    );
     assert_eq!(node.indicators(id), draft(5000).indicators);
 }
 
@@ -121,15 +171,24 @@ fn small_patch_of_large_list_produces_small_edits() {
     let mut node = TestNode::default();
     changes.iter().for_each(|signed| node.apply(signed));
     let same = SetPatch::Exactly(draft(5000).indicators);
-    assert!(node.patch("UA", id, same, 100).is_empty(), "nothing has changed");
+    assert!(
+        node.patch("UA", id, same, 100).is_empty(),
+        "nothing has changed"
+    );
 
     let mut desired = draft(5000).indicators;
     desired[4000] = indicator(4000, 1);
     desired.remove(4001);
     desired.push(indicator(6000, 0));
     let edits = node.patch("UA", id, SetPatch::Exactly(desired.clone()), 100);
-    let sizes: Vec<usize> = edits.iter().map(|signed| signed.change.encode().len()).collect();
-    assert!(sizes.len() == 2 && sizes.iter().sum::<usize>() < 1000, "{sizes:?}");
+    let sizes: Vec<usize> = edits
+        .iter()
+        .map(|signed| signed.change.encode().len())
+        .collect();
+    assert!(
+        sizes.len() == 2 && sizes.iter().sum::<usize>() < 1000,
+        "{sizes:?}"
+    );
     edits.iter().for_each(|signed| node.apply(signed));
     assert_eq!(sorted(node.indicators(id)), sorted(desired));
     assert_eq!(node.alert(id).indicators_total, 5000);
@@ -142,9 +201,17 @@ fn replacing_all_indicators_repeatedly_reuses_the_parts() {
     changes.iter().for_each(|change| node.apply(change));
     let long = "x".repeat(1500);
     for day in 1..=6 {
-        let of_day = |number| Indicator { pattern: Some(long.clone()), ..indicator(number, day) };
+        let of_day = |number| Indicator {
+            pattern: Some(long.clone()),
+            ..indicator(number, day)
+        };
         let desired: Vec<Indicator> = (0..400).map(of_day).collect();
-        let edits = node.patch("UA", id, SetPatch::Exactly(desired.clone()), 1000 * day as u64);
+        let edits = node.patch(
+            "UA",
+            id,
+            SetPatch::Exactly(desired.clone()),
+            1000 * day as u64,
+        );
         edits.iter().for_each(|change| node.apply(change));
         assert_eq!(sorted(node.indicators(id)), sorted(desired));
         assert_eq!(node.alert(id).indicators_total, 400);
@@ -158,11 +225,23 @@ fn part_with_a_full_history_is_retired() {
     let (id, changes) = published(300);
     let mut node = TestNode::default();
     changes.iter().for_each(|change| node.apply(change));
-    let mut stored: Vec<_> = node.records.values().filter_map(Record::stored_part).collect();
+    let mut stored: Vec<_> = node
+        .records
+        .values()
+        .filter_map(Record::stored_part)
+        .collect();
     stored[0].history = SECTION_HISTORY_MAX;
-    let indicators = SetPatch::Change { add: vec![indicator(299, 1)], remove: Vec::new() };
-    let patch = AlertPatch { indicators, ..AlertPatch::default() };
-    let changes = patch.into_changes(member("UA"), &node.alert(id), &stored).expect("valid patch");
+    let indicators = SetPatch::Change {
+        add: vec![indicator(299, 1)],
+        remove: Vec::new(),
+    };
+    let patch = AlertPatch {
+        indicators,
+        ..AlertPatch::default()
+    };
+    let changes = patch
+        .into_changes(member("UA"), &node.alert(id), &stored)
+        .expect("valid patch");
     assert_eq!(changes.core, [[add_json("parts", "UA", "[null,200]")]]);
     assert!(matches!(&changes.parts[..], [Change::Create(part)] if part.ops.len() == 200));
 }
@@ -174,8 +253,19 @@ fn emptying_a_part_keeps_only_a_concurrent_addition() {
     changes.iter().for_each(|change| node.apply(change));
     let mut expected = draft(INDICATORS_FIRST).indicators;
     let emptied = node.patch("UA", id, SetPatch::Exactly(expected.clone()), 100);
-    let added = node.patch("LT", id, SetPatch::Change { add: vec![indicator(900, 0)], remove: Vec::new() }, 200);
-    emptied.iter().chain(&added).for_each(|change| node.apply(change));
+    let added = node.patch(
+        "LT",
+        id,
+        SetPatch::Change {
+            add: vec![indicator(900, 0)],
+            remove: Vec::new(),
+        },
+        200,
+    );
+    emptied
+        .iter()
+        .chain(&added)
+        .for_each(|change| node.apply(change));
     expected.push(indicator(900, 0));
     assert!(node.alert(id).needs_recount);
     assert_eq!(node.indicators(id), expected);
@@ -187,7 +277,10 @@ fn removing_indicator_from_missing_part_is_rejected() {
     let mut node = TestNode::default();
     node.apply(&changes[0]);
     let remove = |iid: &str| AlertPatch {
-        indicators: SetPatch::Change { add: Vec::new(), remove: vec![iid.to_owned()] },
+        indicators: SetPatch::Change {
+            add: Vec::new(),
+            remove: vec![iid.to_owned()],
+        },
         ..AlertPatch::default()
     };
     let error = remove("i00500")
@@ -195,20 +288,40 @@ fn removing_indicator_from_missing_part_is_rejected() {
         .expect_err("the indicator may be in a missing part");
     assert_eq!(error.field, "indicators.remove[0]");
     assert!(error.problem.contains("500 have not arrived"), "{error}");
-    assert!(remove("i00001").into_changes(member("UA"), &node.alert(id), &[]).is_ok());
+    assert!(
+        remove("i00001")
+            .into_changes(member("UA"), &node.alert(id), &[])
+            .is_ok()
+    );
 }
 
 #[test]
 fn total_indicator_limit_is_enforced() {
-    let error = draft(INDICATORS_TOTAL_MAX + 1).check().expect_err("too many");
+    let error = draft(INDICATORS_TOTAL_MAX + 1)
+        .check()
+        .expect_err("too many");
     assert_eq!(error.field, "indicators");
     let (id, changes) = published(INDICATORS_TOTAL_MAX);
     let mut node = TestNode::default();
     changes.iter().for_each(|change| node.apply(change));
-    let one_more = SetPatch::Change { add: vec![indicator(90_000, 0)], remove: Vec::new() };
-    let patch = AlertPatch { indicators: one_more, ..AlertPatch::default() };
-    let stored: Vec<_> = node.records.values().filter_map(Record::stored_part).collect();
-    assert!(patch.into_changes(member("UA"), &node.alert(id), &stored).is_err_and(|error| error.field == "indicators"));
+    let one_more = SetPatch::Change {
+        add: vec![indicator(90_000, 0)],
+        remove: Vec::new(),
+    };
+    let patch = AlertPatch {
+        indicators: one_more,
+        ..AlertPatch::default()
+    };
+    let stored: Vec<_> = node
+        .records
+        .values()
+        .filter_map(Record::stored_part)
+        .collect();
+    assert!(
+        patch
+            .into_changes(member("UA"), &node.alert(id), &stored)
+            .is_err_and(|error| error.field == "indicators")
+    );
 }
 
 /// Members of three partitioned nodes that may all edit the alert: two nodes of UA and one of LT.

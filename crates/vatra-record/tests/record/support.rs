@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::change::{Change, Create, Edit, IdSource, Op, RecordKind, Seen, Source, Value, record_id};
+use vatra_model::change::{
+    Change, Create, Edit, IdSource, Op, RecordKind, Seen, Source, Value, record_id,
+};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId, SectionId, WallMs};
 use vatra_record::{ApplyOutcome, AuthoredChange, Editor, Record};
@@ -19,7 +21,13 @@ pub(crate) struct TestChange {
 impl TestChange {
     pub(crate) fn authored(&self) -> AuthoredChange<'_> {
         let origin = origin(self.author);
-        AuthoredChange { id: self.id, author: self.author, origin, hlc: self.hlc, change: &self.change }
+        AuthoredChange {
+            id: self.id,
+            author: self.author,
+            origin,
+            hlc: self.hlc,
+            change: &self.change,
+        }
     }
 }
 
@@ -41,27 +49,47 @@ pub(crate) fn hlc(ms: u64) -> Hlc {
 }
 
 pub(crate) fn set(field: &str, value: &str) -> Op {
-    Op::Set { field: field.into(), value: Value::Text(value.into()) }
+    Op::Set {
+        field: field.into(),
+        value: Value::Text(value.into()),
+    }
 }
 
 pub(crate) fn set_int(field: &str, value: i64) -> Op {
-    Op::Set { field: field.into(), value: Value::Int(value) }
+    Op::Set {
+        field: field.into(),
+        value: Value::Int(value),
+    }
 }
 
 pub(crate) fn clear(field: &str) -> Op {
-    Op::Set { field: field.into(), value: Value::Null }
+    Op::Set {
+        field: field.into(),
+        value: Value::Null,
+    }
 }
 
 pub(crate) fn add(set: &str, key: &str) -> Op {
-    Op::Add { set: set.into(), key: key.into(), value: Value::Bool(true) }
+    Op::Add {
+        set: set.into(),
+        key: key.into(),
+        value: Value::Bool(true),
+    }
 }
 
 pub(crate) fn add_json(set: &str, key: &str, json: &str) -> Op {
-    Op::Add { set: set.into(), key: key.into(), value: Value::Text(json.into()) }
+    Op::Add {
+        set: set.into(),
+        key: key.into(),
+        value: Value::Text(json.into()),
+    }
 }
 
 pub(crate) fn remove(set: &str, key: &str) -> Op {
-    Op::Remove { set: set.into(), key: key.into() }
+    Op::Remove {
+        set: set.into(),
+        key: key.into(),
+    }
 }
 
 /// Returns the create of an alert that UA owns and that both UA and LT may edit.
@@ -91,7 +119,12 @@ pub(crate) fn joint_record() -> RecordId {
 }
 
 pub(crate) fn create(number: u8, at: u64, ops: Vec<Op>) -> TestChange {
-    TestChange { id: id(number), author: member("UA"), hlc: hlc(at), change: Change::Create(joint_create(ops)) }
+    TestChange {
+        id: id(number),
+        author: member("UA"),
+        hlc: hlc(at),
+        change: Change::Create(joint_create(ops)),
+    }
 }
 
 /// Returns the id and create of a contact owned by UA.
@@ -105,10 +138,25 @@ pub(crate) fn contact_create(number: u8, ops: Vec<Op>) -> (RecordId, TestChange)
         audience: None,
     };
     let record = record_id(member("UA"), &create);
-    (record, TestChange { id: id(number), author: member("UA"), hlc: hlc(0), change: Change::Create(create) })
+    (
+        record,
+        TestChange {
+            id: id(number),
+            author: member("UA"),
+            hlc: hlc(0),
+            change: Change::Create(create),
+        },
+    )
 }
 
-pub(crate) fn edit_of(record: RecordId, number: u8, author: &str, at: u64, deps: &[u8], ops: Vec<Op>) -> TestChange {
+pub(crate) fn edit_of(
+    record: RecordId,
+    number: u8,
+    author: &str,
+    at: u64,
+    deps: &[u8],
+    ops: Vec<Op>,
+) -> TestChange {
     edit_in(record, SectionId::Core, number, author, at, deps, ops)
 }
 
@@ -140,7 +188,12 @@ pub(crate) fn edit_in(
         seen: Seen::default(),
         audience: None,
     };
-    TestChange { id: id(number), author: member(author), hlc: hlc(at), change: Change::Edit(edit) }
+    TestChange {
+        id: id(number),
+        author: member(author),
+        hlc: hlc(at),
+        change: Change::Edit(edit),
+    }
 }
 
 /// Returns the id of the nth change in a long chain.
@@ -151,12 +204,35 @@ pub(crate) fn link(n: usize) -> ChangeId {
 }
 
 /// Builds the nth edit of a section as the node of `author` would, and applies it.
-pub(crate) fn write_in(record: &mut Record, section: SectionId, author: &str, n: usize, ops: Vec<Op>) -> TestChange {
+pub(crate) fn write_in(
+    record: &mut Record,
+    section: SectionId,
+    author: &str,
+    n: usize,
+    ops: Vec<Op>,
+) -> TestChange {
     let author = member(author);
-    let editor = Editor { member: author, node: origin(author), incarnation: Incarnation(1) };
-    let change = Change::Edit(record.new_edit(editor, section, ops).expect("the edit is within the limits"));
-    let signed = TestChange { id: link(n), author, hlc: hlc(n as u64), change };
-    assert_eq!(record.apply(signed.authored()), ApplyOutcome::Applied, "edit {n}");
+    let editor = Editor {
+        member: author,
+        node: origin(author),
+        incarnation: Incarnation(1),
+    };
+    let change = Change::Edit(
+        record
+            .new_edit(editor, section, ops)
+            .expect("the edit is within the limits"),
+    );
+    let signed = TestChange {
+        id: link(n),
+        author,
+        hlc: hlc(n as u64),
+        change,
+    };
+    assert_eq!(
+        record.apply(signed.authored()),
+        ApplyOutcome::Applied,
+        "edit {n}"
+    );
     signed
 }
 
@@ -173,7 +249,11 @@ pub(crate) fn built(changes: &[TestChange]) -> Record {
 pub(crate) fn built_of(record: RecordId, changes: &[TestChange]) -> Record {
     let mut built = Record::new(record);
     for change in changes {
-        assert_eq!(built.apply(change.authored()), ApplyOutcome::Applied, "{change:?}");
+        assert_eq!(
+            built.apply(change.authored()),
+            ApplyOutcome::Applied,
+            "{change:?}"
+        );
     }
     built
 }

@@ -11,40 +11,82 @@ use crate::support::*;
 
 fn both_views(create: &Create) -> (Option<View>, Option<View>) {
     let record = record_id(member("UA"), create);
-    let signed = TestChange { id: id(5), author: member("UA"), hlc: hlc(7), change: Change::Create(create.clone()) };
+    let signed = TestChange {
+        id: id(5),
+        author: member("UA"),
+        hlc: hlc(7),
+        change: Change::Create(create.clone()),
+    };
     let fast = view_of_create(record, signed.id, signed.author, signed.hlc, create);
-    (fast, Record::from_changes(record, [signed.authored()]).view())
+    (
+        fast,
+        Record::from_changes(record, [signed.authored()]).view(),
+    )
 }
 
 #[test]
 fn full_alert_matches_draft_on_both_paths() {
     let json = include_str!("../golden/full-draft.json");
     let draft = AlertDraft::from_json(json.as_bytes()).expect("valid");
-    let create = draft.clone().into_create(member("UA"), [7; 16]).expect("fits");
+    let create = draft
+        .clone()
+        .into_create(member("UA"), [7; 16])
+        .expect("fits");
     let (fast, full) = both_views(&create);
     assert_eq!(fast, full);
-    let Some(View::Alert(view)) = fast else { panic!("not an alert") };
+    let Some(View::Alert(view)) = fast else {
+        panic!("not an alert")
+    };
     assert!(!view.newer_than_node && view.conflicts.is_empty());
-    assert_eq!((view.title, view.body, view.expires), (draft.title, draft.body, draft.expires));
+    assert_eq!(
+        (view.title, view.body, view.expires),
+        (draft.title, draft.body, draft.expires)
+    );
     assert_eq!(view.translations, draft.translations);
-    assert_eq!((view.references, view.indicators), (draft.references, draft.indicators));
-    assert_eq!((view.attachments, view.timeline), (draft.attachments, draft.timeline));
-    assert_eq!((view.supersedes, view.actions), (draft.supersedes, draft.actions));
-    assert_eq!((view.external_id, view.sectors), (draft.external_id, draft.sectors));
+    assert_eq!(
+        (view.references, view.indicators),
+        (draft.references, draft.indicators)
+    );
+    assert_eq!(
+        (view.attachments, view.timeline),
+        (draft.attachments, draft.timeline)
+    );
+    assert_eq!(
+        (view.supersedes, view.actions),
+        (draft.supersedes, draft.actions)
+    );
+    assert_eq!(
+        (view.external_id, view.sectors),
+        (draft.external_id, draft.sectors)
+    );
 }
 
 #[test]
 fn full_contact_matches_draft_on_both_paths() {
     let json = include_str!("../golden/full-contact.json");
     let draft = ContactDraft::from_json(json.as_bytes()).expect("valid");
-    let create = draft.clone().into_create(member("UA"), [7; 16]).expect("fits");
+    let create = draft
+        .clone()
+        .into_create(member("UA"), [7; 16])
+        .expect("fits");
     let (fast, full) = both_views(&create);
     assert_eq!(fast, full);
-    let Some(View::Contact(view)) = fast else { panic!("not a contact") };
+    let Some(View::Contact(view)) = fast else {
+        panic!("not a contact")
+    };
     assert!(!view.newer_than_node && view.conflicts.is_empty());
-    assert_eq!((view.name, view.role, view.hours), (draft.name, draft.role, draft.hours));
-    assert_eq!((view.phones, view.emails, view.keys), (draft.phones, draft.emails, draft.keys));
-    assert_eq!((view.chat, view.shifts, view.languages), (draft.chat, draft.shifts, draft.languages));
+    assert_eq!(
+        (view.name, view.role, view.hours),
+        (draft.name, draft.role, draft.hours)
+    );
+    assert_eq!(
+        (view.phones, view.emails, view.keys),
+        (draft.phones, draft.emails, draft.keys)
+    );
+    assert_eq!(
+        (view.chat, view.shifts, view.languages),
+        (draft.chat, draft.shifts, draft.languages)
+    );
 }
 
 fn any_value() -> impl Strategy<Value = Value> {
@@ -54,8 +96,15 @@ fn any_value() -> impl Strategy<Value = Value> {
         any::<i64>().prop_map(Value::Int),
         (0_i64..200).prop_map(Value::Int),
         "[a-z{}:\"\n]{0,12}".prop_map(Value::Text),
-        prop_oneof![Just("severe"), Just("green"), Just("threat"), Just("cancelled"), Just("priority"), Just("left")]
-            .prop_map(|text| Value::Text(text.into())),
+        prop_oneof![
+            Just("severe"),
+            Just("green"),
+            Just("threat"),
+            Just("cancelled"),
+            Just("priority"),
+            Just("left")
+        ]
+        .prop_map(|text| Value::Text(text.into())),
         Just(Value::Text(r#"{"url":"https://a"}"#.into())),
         Just(Value::Text(r#"{"number":"+38044","mood":1}"#.into())),
     ]
@@ -63,12 +112,16 @@ fn any_value() -> impl Strategy<Value = Value> {
 
 fn any_name() -> impl Strategy<Value = String> {
     use vatra_model::schema::SectionSchema;
-    let known: Vec<String> =
-        [SectionSchema::Alert, SectionSchema::Contact, SectionSchema::Response, SectionSchema::Part]
-            .iter()
-            .flat_map(|schema| schema.rules())
-            .map(|(name, _)| (*name).to_owned())
-            .collect();
+    let known: Vec<String> = [
+        SectionSchema::Alert,
+        SectionSchema::Contact,
+        SectionSchema::Response,
+        SectionSchema::Part,
+    ]
+    .iter()
+    .flat_map(|schema| schema.rules())
+    .map(|(name, _)| (*name).to_owned())
+    .collect();
     prop_oneof![8 => proptest::sample::select(known), 1 => "[a-z/\u{0}]{0,6}"]
 }
 

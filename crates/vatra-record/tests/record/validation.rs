@@ -22,9 +22,11 @@ const INVISIBLE: [&str; 8] = [
 
 /// Validates a minimal alert draft in which `fields` replace the defaults.
 fn create_error(fields: &Value) -> Option<DraftError> {
-    let mut draft =
-        json!({"kind": "incident", "title": "T", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
-    draft.as_object_mut().expect("an object").extend(fields.as_object().expect("an object").clone());
+    let mut draft = json!({"kind": "incident", "title": "T", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
+    draft
+        .as_object_mut()
+        .expect("an object")
+        .extend(fields.as_object().expect("an object").clone());
     AlertDraft::from_json(draft.to_string().as_bytes()).err()
 }
 
@@ -55,13 +57,25 @@ fn create_and_patch_reject_the_same_values() {
         ("sectors", json!({"sectors": []})),
         ("title", json!({"title": "EXERCISE Grid down"})),
         ("title", json!({"title": "\u{200b} EXERCISE Grid down"})),
-        ("translations", json!({"translations": serde_json::Map::from_iter(translations)})),
-        ("related", json!({"related": numbered(over, |n| format!("{n:032x}"))})),
-        ("supersedes", json!({"supersedes": numbered(over, |n| format!("{n:032x}"))})),
+        (
+            "translations",
+            json!({"translations": serde_json::Map::from_iter(translations)}),
+        ),
+        (
+            "related",
+            json!({"related": numbered(over, |n| format!("{n:032x}"))}),
+        ),
+        (
+            "supersedes",
+            json!({"supersedes": numbered(over, |n| format!("{n:032x}"))}),
+        ),
     ];
     for text in INVISIBLE {
         table.push(("title", json!({"title": text})));
-        table.push(("translations.uk.title", json!({"translations": {"uk": {"title": text}}})));
+        table.push((
+            "translations.uk.title",
+            json!({"translations": {"uk": {"title": text}}}),
+        ));
     }
     for (field, fields) in table {
         let error = create_error(&fields).unwrap_or_else(|| panic!("create accepted {fields}"));
@@ -80,26 +94,61 @@ fn invisible_characters_are_allowed_next_to_visible_ones() {
 
 #[test]
 fn patch_cannot_remove_last_sector() {
-    let error = patch(&plain_alert(), &json!({"sectors": {"remove": ["energy"]}})).expect_err("no sector remains");
-    assert_eq!(error.to_string(), "sectors: is empty; specify at least one sector");
+    let error = patch(&plain_alert(), &json!({"sectors": {"remove": ["energy"]}}))
+        .expect_err("no sector remains");
+    assert_eq!(
+        error.to_string(),
+        "sectors: is empty; specify at least one sector"
+    );
     assert_eq!(patch(&plain_alert(), &json!({"sectors": null})), Err(error));
-    for sectors in [json!({"remove": ["energy"], "add": ["water"]}), json!({"remove": ["water"]}), json!(["water"])] {
-        assert!(patch(&plain_alert(), &json!({"sectors": sectors})).is_ok(), "{sectors}");
+    for sectors in [
+        json!({"remove": ["energy"], "add": ["water"]}),
+        json!({"remove": ["water"]}),
+        json!(["water"]),
+    ] {
+        assert!(
+            patch(&plain_alert(), &json!({"sectors": sectors})).is_ok(),
+            "{sectors}"
+        );
     }
-    let readded = patch(&plain_alert(), &json!({"sectors": {"remove": ["energy"], "add": ["energy"]}}));
-    assert_eq!(alert_with(readded.expect("one sector remains")).sectors, [Sector::Energy]);
+    let readded = patch(
+        &plain_alert(),
+        &json!({"sectors": {"remove": ["energy"], "add": ["energy"]}}),
+    );
+    assert_eq!(
+        alert_with(readded.expect("one sector remains")).sectors,
+        [Sector::Energy]
+    );
 }
 
 #[test]
 fn patch_cannot_grow_set_beyond_limit() {
-    let full = alert_with(numbered(ELEMENTS_MAX, |n| add("vulnerabilities", &format!("V-{n}"))));
-    let error = patch(&full, &json!({"vulnerabilities": {"add": ["new"]}})).expect_err("one too many");
-    assert_eq!((&*error.field, &*error.problem), ("vulnerabilities", "has 201 elements, but the maximum is 200"));
+    let full = alert_with(numbered(ELEMENTS_MAX, |n| {
+        add("vulnerabilities", &format!("V-{n}"))
+    }));
+    let error =
+        patch(&full, &json!({"vulnerabilities": {"add": ["new"]}})).expect_err("one too many");
+    assert_eq!(
+        (&*error.field, &*error.problem),
+        (
+            "vulnerabilities",
+            "has 201 elements, but the maximum is 200"
+        )
+    );
     assert!(patch(&full, &json!({"vulnerabilities": {"add": ["V-1"]}})).is_ok());
-    assert!(patch(&full, &json!({"vulnerabilities": {"add": ["new"], "remove": ["V-1"]}})).is_ok());
+    assert!(
+        patch(
+            &full,
+            &json!({"vulnerabilities": {"add": ["new"], "remove": ["V-1"]}})
+        )
+        .is_ok()
+    );
 
-    let full = alert_with(numbered(ELEMENTS_MAX, |n| add_json("translations", &format!("en-{n}"), r#"{"title":"T"}"#)));
-    let error = patch(&full, &json!({"translations": {"uk": {"title": "T"}}})).expect_err("one too many");
+    let full = alert_with(numbered(ELEMENTS_MAX, |n| {
+        add_json("translations", &format!("en-{n}"), r#"{"title":"T"}"#)
+    }));
+    let error =
+        patch(&full, &json!({"translations": {"uk": {"title": "T"}}})).expect_err("one too many");
     assert_eq!(error.field, "translations");
 }
 
@@ -111,8 +160,14 @@ fn replicated_alert_that_violates_rules_is_shown_editable_and_cancellable() {
     });
     ops.extend([set("title", "\u{200b}"), remove("sectors", "energy")]);
     let view = alert_with(ops);
-    assert_eq!((&*view.title, view.sectors.len(), view.references.len()), ("\u{200b}", 0, ELEMENTS_MAX + 5));
-    assert_eq!(AlertPatch::status(AlertStatus::Cancelled).into_ops(&view), Ok(vec![set("status", "cancelled")]));
+    assert_eq!(
+        (&*view.title, view.sectors.len(), view.references.len()),
+        ("\u{200b}", 0, ELEMENTS_MAX + 5)
+    );
+    assert_eq!(
+        AlertPatch::status(AlertStatus::Cancelled).into_ops(&view),
+        Ok(vec![set("status", "cancelled")])
+    );
     for fields in [
         json!({"severity": "extreme"}),
         json!({"title": "Readable", "sectors": {"add": ["water"]}}),
@@ -121,7 +176,13 @@ fn replicated_alert_that_violates_rules_is_shown_editable_and_cancellable() {
     ] {
         assert!(patch(&view, &fields).is_ok(), "{fields}");
     }
-    assert!(patch(&view, &json!({"references": {"add": [{"url": "https://example.org/new"}]}})).is_err());
+    assert!(
+        patch(
+            &view,
+            &json!({"references": {"add": [{"url": "https://example.org/new"}]}})
+        )
+        .is_err()
+    );
 }
 
 #[test]
@@ -129,15 +190,23 @@ fn contact_rules_apply_to_create_and_patch() {
     for text in INVISIBLE {
         let json = json!({"name": text}).to_string();
         let error = ContactDraft::from_json(json.as_bytes()).expect_err(&json);
-        assert_eq!(error.to_string(), "name: has only invisible characters; provide readable text");
+        assert_eq!(
+            error.to_string(),
+            "name: has only invisible characters; provide readable text"
+        );
         assert_eq!(ContactPatch::from_json(json.as_bytes()), Err(error));
     }
     let mut ops = numbered(ELEMENTS_MAX, |n| add("groups", &format!("group {n}")));
     ops.push(set("name", "\u{3164}"));
     let (record, create) = contact_create(1, ops);
-    let Some(View::Contact(view)) = built_of(record, &[create]).view() else { panic!("not a contact") };
+    let Some(View::Contact(view)) = built_of(record, &[create]).view() else {
+        panic!("not a contact")
+    };
     assert_eq!(view.name, "\u{3164}");
     let grow = ContactPatch::from_json(br#"{"groups":{"add":["new"]}}"#).expect("valid by itself");
-    assert_eq!(grow.into_ops(&view).expect_err("one too many").field, "groups");
+    assert_eq!(
+        grow.into_ops(&view).expect_err("one too many").field,
+        "groups"
+    );
     assert!(ContactPatch::left().into_ops(&view).is_ok());
 }

@@ -59,7 +59,10 @@ pub(crate) struct GapState {
 
 impl GapState {
     /// The state of a log whose entries are known to be stranded and need no further wait.
-    const STRANDED: GapState = GapState { counts: None, since: MonoMs(0) };
+    const STRANDED: GapState = GapState {
+        counts: None,
+        since: MonoMs(0),
+    };
 }
 
 /// The logs that had entries beyond a gap at the last scan.
@@ -72,9 +75,18 @@ pub(crate) struct StrandedEntries {
 
 impl StrandedEntries {
     /// Schedules the forwarding of entries that arrived unsolicited.
-    pub(crate) fn record_unsolicited(&mut self, now: Now, request: Option<u32>, entries: &[Arc<CheckedEntry>]) {
+    pub(crate) fn record_unsolicited(
+        &mut self,
+        now: Now,
+        request: Option<u32>,
+        entries: &[Arc<CheckedEntry>],
+    ) {
         if request == Some(UNSOLICITED) {
-            for log in entries.iter().map(|entry| entry.header().log).collect::<BTreeSet<_>>() {
+            for log in entries
+                .iter()
+                .map(|entry| entry.header().log)
+                .collect::<BTreeSet<_>>()
+            {
                 self.logs.insert(log, GapState::STRANDED);
             }
             self.schedule(now.mono.plus(ROUND_MS));
@@ -99,7 +111,13 @@ impl StrandedEntries {
     }
 
     /// Runs one round: finds the logs with stranded entries, and sends each peer its next batch.
-    pub(crate) fn send_round(&mut self, now: Now, logs: &Logs, peers: &mut Peers, effects: &mut Vec<Effect>) {
+    pub(crate) fn send_round(
+        &mut self,
+        now: Now,
+        logs: &Logs,
+        peers: &mut Peers,
+        effects: &mut Vec<Effect>,
+    ) {
         self.due = None;
         let mut beyond_gap = BTreeMap::new();
         let mut stranded = Vec::new();
@@ -117,7 +135,13 @@ impl StrandedEntries {
             if is_stranded {
                 stranded.push(*log);
             }
-            beyond_gap.insert(*log, GapState { counts: Some(counts), since: same.map_or(now.mono, |same| same.since) });
+            beyond_gap.insert(
+                *log,
+                GapState {
+                    counts: Some(counts),
+                    since: same.map_or(now.mono, |same| same.since),
+                },
+            );
         }
         self.logs = beyond_gap;
         let (mut sent_logs, mut is_more) = (0, false);
@@ -137,20 +161,43 @@ impl StrandedEntries {
 }
 
 /// Sends the next stranded entries of `log` to every peer. Returns whether any were sent, and whether any remain.
-fn send_log(now: Now, log: LogId, logs: &Logs, peers: &mut Peers, effects: &mut Vec<Effect>) -> (bool, bool) {
-    let Some(state) = logs.get(&log) else { return (false, false) };
+fn send_log(
+    now: Now,
+    log: LogId,
+    logs: &Logs,
+    peers: &mut Peers,
+    effects: &mut Vec<Effect>,
+) -> (bool, bool) {
+    let Some(state) = logs.get(&log) else {
+        return (false, false);
+    };
     let (mut is_sent, mut is_more) = (false, false);
     for (key, peer) in peers.iter_mut().filter(|(_, peer)| peer.greeted) {
         let height = state.accepted().height;
-        let fresh = StrandedProgress { next: 0, count: height, started: now.mono, resend_ms: RESEND_MS };
+        let fresh = StrandedProgress {
+            next: 0,
+            count: height,
+            started: now.mono,
+            resend_ms: RESEND_MS,
+        };
         let mut progress = peer.stranded_progress.get(&log).copied().unwrap_or(fresh);
         // Include the contiguous height in the count. Otherwise, entries that become contiguous could mask the same
         // number of new arrivals.
-        let beyond = state.ahead_durable().take_while(|seq| *seq < progress.next).count() as u64;
+        let beyond = state
+            .ahead_durable()
+            .take_while(|seq| *seq < progress.next)
+            .count() as u64;
         let below = height.min(progress.next) + beyond;
         if below != progress.count && now.mono.since(progress.started) >= progress.resend_ms {
-            let longest = if state.ahead_count() <= FEW_ENTRIES { RESEND_MS } else { RESEND_MS_MAX };
-            progress = StrandedProgress { resend_ms: progress.resend_ms.saturating_mul(2).min(longest), ..fresh };
+            let longest = if state.ahead_count() <= FEW_ENTRIES {
+                RESEND_MS
+            } else {
+                RESEND_MS_MAX
+            };
+            progress = StrandedProgress {
+                resend_ms: progress.resend_ms.saturating_mul(2).min(longest),
+                ..fresh
+            };
         }
         let mut seqs = state.ahead_durable().skip_while(|seq| *seq < progress.next);
         let Some(from) = seqs.next() else { continue };
@@ -158,7 +205,14 @@ fn send_log(now: Now, log: LogId, logs: &Logs, peers: &mut Peers, effects: &mut 
         let (more, last) = others.fold((1_u64, from), |(count, _), seq| (count + 1, seq));
         is_more |= seqs.next().is_some();
         let to = last.saturating_add(1);
-        let want = Want { request: UNSOLICITED, log, from, to, classes: WantClasses::All, budget: BUDGET_MAX };
+        let want = Want {
+            request: UNSOLICITED,
+            log,
+            from,
+            to,
+            classes: WantClasses::All,
+            budget: BUDGET_MAX,
+        };
         // The entries are sent only once, so the peer must be able to accept those whose changes are deleted. Lanes are
         // not ordered relative to each other, so the entries wait for the next round.
         if peer.send_statements(*key, state, &want, ENTRIES_PER_ROUND, effects) {
@@ -166,7 +220,14 @@ fn send_log(now: Now, log: LogId, logs: &Logs, peers: &mut Peers, effects: &mut 
             continue;
         }
         // Add only the entries just sent, so that later arrivals below `next` show up as a mismatch.
-        peer.stranded_progress.insert(log, StrandedProgress { next: to, count: progress.count + more, ..progress });
+        peer.stranded_progress.insert(
+            log,
+            StrandedProgress {
+                next: to,
+                count: progress.count + more,
+                ..progress
+            },
+        );
         effects.push(Effect::Serve { peer: *key, want });
         is_sent = true;
     }

@@ -24,12 +24,16 @@ impl Replica {
     pub fn is_caught_up(&self) -> bool {
         let is_current = |peer: &crate::peer::Peer, log| {
             self.logs.get(log).is_none_or(|state| {
-                state.next_kept(state.durable().height) >= peer.heights.credible(log).min(state.end())
+                state.next_kept(state.durable().height)
+                    >= peer.heights.credible(log).min(state.end())
                     || self.logs.is_blocked(log)
             })
         };
         self.has_complete_own_logs()
-            && self.peers.iter().all(|(_, peer)| peer.heights.iter().all(|(log, _)| is_current(peer, log)))
+            && self
+                .peers
+                .iter()
+                .all(|(_, peer)| peer.heights.iter().all(|(log, _)| is_current(peer, log)))
     }
 
     /// Returns whether the store has every entry written with this node's key, as far as linked peers know.
@@ -39,7 +43,8 @@ impl Replica {
     pub fn has_complete_own_logs(&self) -> bool {
         let is_whole = |log: &LogId| match self.logs.get(log) {
             Some(state) if state.owner() == self.identity.owner() => {
-                state.durable().height >= credible_height(&self.logs, &self.peers, self.gossip.beacons(), log)
+                state.durable().height
+                    >= credible_height(&self.logs, &self.peers, self.gossip.beacons(), log)
             }
             Some(_) => true,
             // An unknown log could be ours: its owner is known only once an entry has arrived.
@@ -52,14 +57,24 @@ impl Replica {
 
 /// Returns the highest credible height of a log, capped at the log's end.
 fn credible_height(logs: &Logs, peers: &Peers, beacons: &Beacons, log: &LogId) -> u64 {
-    let confirmed = peers.iter().map(|(_, peer)| peer.heights.credible(log)).max().unwrap_or(0);
-    let signed = logs.get(log).map_or(0, |state| origin_height(beacons, log, state));
+    let confirmed = peers
+        .iter()
+        .map(|(_, peer)| peer.heights.credible(log))
+        .max()
+        .unwrap_or(0);
+    let signed = logs
+        .get(log)
+        .map_or(0, |state| origin_height(beacons, log, state));
     confirmed.max(signed).min(logs.end(log))
 }
 
 /// Returns the height that the log's origin signed in its beacons and pulses, or 0 if there is none.
 fn origin_height(beacons: &Beacons, log: &LogId, state: &LogState) -> u64 {
-    beacons.get(&state.origin()).and_then(|known| known.heights.get(log)).copied().unwrap_or(0)
+    beacons
+        .get(&state.origin())
+        .and_then(|known| known.heights.get(log))
+        .copied()
+        .unwrap_or(0)
 }
 
 impl Fetch {
@@ -73,10 +88,16 @@ impl Fetch {
     ) -> BTreeMap<MemberCode, (u64, u64)> {
         let mut missing: BTreeMap<MemberCode, (u64, u64)> = BTreeMap::new();
         for (log, state) in logs.iter() {
-            let stored = state.durable().height.saturating_add(state.ahead_count() as u64);
+            let stored = state
+                .durable()
+                .height
+                .saturating_add(state.ahead_count() as u64);
             let entries = credible_height(logs, peers, beacons, log).saturating_sub(stored);
             if entries > 0 {
-                let since = self.behind_since.get(log).map_or(0, |since| now.mono.since(*since));
+                let since = self
+                    .behind_since
+                    .get(log)
+                    .map_or(0, |since| now.mono.since(*since));
                 let of_member = missing.entry(state.member()).or_default();
                 *of_member = (of_member.0.saturating_add(entries), of_member.1.max(since));
             }
@@ -91,16 +112,24 @@ impl Fetcher<'_> {
     }
 
     /// Records the heights that a peer reported, and schedules a fetch for each log on which the peer is ahead.
-    pub(crate) fn learn_heights(&mut self, now: Now, key: NodeKey, heights: impl IntoIterator<Item = (LogId, u64)>) {
+    pub(crate) fn learn_heights(
+        &mut self,
+        now: Now,
+        key: NodeKey,
+        heights: impl IntoIterator<Item = (LogId, u64)>,
+    ) {
         let (mut ahead, mut may_repair) = (Vec::new(), false);
         let known_logs = self.known_log_count();
-        let Some(peer) = self.peers.get_mut(&key) else { return };
+        let Some(peer) = self.peers.get_mut(&key) else {
+            return;
+        };
         peer.heights.set_known_logs(known_logs);
         let wait = peer.path.push_wait_ms();
         for (log, height) in heights {
             // Entries past a fork or revocation are not part of the log, whichever peer announces them.
             let height = height.min(self.logs.end(&log));
-            may_repair |= height > peer.heights.of(&log) && self.fetch.repair.has_corrupt_entries(&log, 0..height);
+            may_repair |= height > peer.heights.of(&log)
+                && self.fetch.repair.has_corrupt_entries(&log, 0..height);
             if peer.heights.raise(log, height) && height > accepted_height(self.logs.get(&log)) {
                 ahead.push((log, height));
             }
@@ -123,9 +152,18 @@ impl Fetcher<'_> {
     }
 
     /// Starts lag timers from the heights that a node without a direct link reported for its own logs.
-    pub(crate) fn record_origin_heights(&mut self, now: Now, node: &NodeKey, heights: &[(LogId, u64)]) {
+    pub(crate) fn record_origin_heights(
+        &mut self,
+        now: Now,
+        node: &NodeKey,
+        heights: &[(LogId, u64)],
+    ) {
         for (log, height) in heights {
-            if self.logs.get(log).is_some_and(|state| state.origin() == *node && state.accepted().height < *height) {
+            if self
+                .logs
+                .get(log)
+                .is_some_and(|state| state.origin() == *node && state.accepted().height < *height)
+            {
                 self.mark_behind(now, *log);
             }
         }
@@ -133,7 +171,8 @@ impl Fetcher<'_> {
 
     /// Stops the lag timer of a log if its credible height no longer exceeds ours.
     pub(crate) fn clear_behind(&mut self, log: &LogId) {
-        if self.fetch.behind_since.contains_key(log) && self.credible_height(log) <= accepted_height(self.logs.get(log))
+        if self.fetch.behind_since.contains_key(log)
+            && self.credible_height(log) <= accepted_height(self.logs.get(log))
         {
             self.fetch.behind_since.remove(log);
         }

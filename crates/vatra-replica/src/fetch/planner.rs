@@ -70,15 +70,38 @@ impl FetchState {
     }
 
     /// Returns the next range to sweep between our height and the peer's, taken from the oldest or the newest end.
-    fn next_sweep(&self, height: u64, top: u64, max_entries: u64, oldest_first: bool) -> Option<SeqRange> {
-        let open = self.sweeps.iter().map(|sweep| sweep.intersection(SeqRange::new(height, top))).collect();
-        if oldest_first { oldest(open, max_entries) } else { newest(open, max_entries) }
+    fn next_sweep(
+        &self,
+        height: u64,
+        top: u64,
+        max_entries: u64,
+        oldest_first: bool,
+    ) -> Option<SeqRange> {
+        let open = self
+            .sweeps
+            .iter()
+            .map(|sweep| sweep.intersection(SeqRange::new(height, top)))
+            .collect();
+        if oldest_first {
+            oldest(open, max_entries)
+        } else {
+            newest(open, max_entries)
+        }
     }
 
     /// Records that a request completed or was cancelled. The unserved remainder of a sweep is queued again.
-    pub(super) fn record_response(&mut self, request: &OpenRequest, is_whole: bool, by: Option<MemberCode>) {
+    pub(super) fn record_response(
+        &mut self,
+        request: &OpenRequest,
+        is_whole: bool,
+        by: Option<MemberCode>,
+    ) {
         self.urgent.record_response(request, is_whole, by);
-        let served_to = if is_whole { request.want.to } else { request.next.min(request.want.to) };
+        let served_to = if is_whole {
+            request.want.to
+        } else {
+            request.next.min(request.want.to)
+        };
         if request.want.classes == WantClasses::Rest && served_to < request.want.to {
             self.sweeps.push(SeqRange::new(served_to, request.want.to));
         }
@@ -111,7 +134,10 @@ impl FetchState {
 impl Fetch {
     /// Returns the time at which the next grace period ends.
     pub(crate) fn next_grace_end(&self) -> Option<MonoMs> {
-        self.states.values().filter_map(|fetch| fetch.grace.map(|grace| grace.due)).min()
+        self.states
+            .values()
+            .filter_map(|fetch| fetch.grace.map(|grace| grace.due))
+            .min()
     }
 }
 
@@ -127,7 +153,11 @@ impl Fetcher<'_> {
             self.fetch.changed.insert(log);
         } else if fetch.grace.is_none() {
             let latest = now.mono.plus(PUSHES_WAIT_MS_MAX);
-            fetch.grace = Some(GracePeriod { height, due: now.mono.plus(wait_ms), latest });
+            fetch.grace = Some(GracePeriod {
+                height,
+                due: now.mono.plus(wait_ms),
+                latest,
+            });
         }
     }
 
@@ -153,9 +183,14 @@ impl Fetcher<'_> {
         let wait = self.peers.push_wait_ms();
         let mut expired = Vec::new();
         for (log, fetch) in &mut self.fetch.states {
-            let Some(grace) = fetch.grace.filter(|grace| grace.due <= now.mono) else { continue };
+            let Some(grace) = fetch.grace.filter(|grace| grace.due <= now.mono) else {
+                continue;
+            };
             if now.mono < grace.latest && is_growing(self.logs.get(log), now.mono, wait) {
-                fetch.grace = Some(GracePeriod { due: now.mono.plus(wait).min(grace.latest), ..grace });
+                fetch.grace = Some(GracePeriod {
+                    due: now.mono.plus(wait).min(grace.latest),
+                    ..grace
+                });
                 continue;
             }
             fetch.fetch_below = fetch.fetch_below.max(grace.height);
@@ -182,7 +217,9 @@ impl Fetcher<'_> {
             let mut ours = self.logs.iter().peekable();
             for (log, height) in peer.heights.iter() {
                 while ours.next_if(|(other, _)| *other < log).is_some() {}
-                let state = ours.next_if(|(other, _)| *other == log).map(|(_, state)| state);
+                let state = ours
+                    .next_if(|(other, _)| *other == log)
+                    .map(|(_, state)| state);
                 ahead.extend((*height > accepted_height(state)).then_some(*log));
             }
         }
@@ -225,7 +262,13 @@ impl Fetcher<'_> {
     /// Requests one range per log in round-robin order, so that a long backlog does not starve other logs.
     ///
     /// The pass ends early when a peer runs out of request slots. Returns whether any request was sent.
-    fn request_round_robin(&mut self, now: Now, urgent: bool, left: &mut usize, effects: &mut Vec<Effect>) -> bool {
+    fn request_round_robin(
+        &mut self,
+        now: Now,
+        urgent: bool,
+        left: &mut usize,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
         let mut is_sent = false;
         for log in self.lagging_logs(urgent) {
             if *left == 0 {
@@ -233,7 +276,11 @@ impl Fetcher<'_> {
             }
             if let Some(key) = self.request_range(now, log, urgent, effects) {
                 (is_sent, *left) = (true, *left - 1);
-                if !self.peers.get(&key).is_some_and(|peer| has_free_slot(peer, urgent)) {
+                if !self
+                    .peers
+                    .get(&key)
+                    .is_some_and(|peer| has_free_slot(peer, urgent))
+                {
                     break;
                 }
             }
@@ -244,10 +291,16 @@ impl Fetcher<'_> {
     /// Returns the logs on which a peer with a free request slot is ahead, least recently requested first.
     fn lagging_logs(&self, urgent: bool) -> Vec<LogId> {
         let mut open = BTreeSet::new();
-        for peer in self.peers.iter().map(|(_, peer)| peer).filter(|peer| has_free_slot(peer, urgent)) {
+        for peer in self
+            .peers
+            .iter()
+            .map(|(_, peer)| peer)
+            .filter(|peer| has_free_slot(peer, urgent))
+        {
             let mut consider = |log: &LogId| {
                 if let Some(fetch) = self.fetch.states.get(log)
-                    && fetch.fetch_below.min(peer.heights.of(log)) > accepted_height(self.logs.get(log))
+                    && fetch.fetch_below.min(peer.heights.of(log))
+                        > accepted_height(self.logs.get(log))
                 {
                     open.insert((fetch.last_requested, *log));
                 }
@@ -265,7 +318,14 @@ impl Fetcher<'_> {
     /// Drops the catch-up state of changed logs that have nothing left to request.
     fn remove_completed(&mut self) {
         for log in std::mem::take(&mut self.fetch.changed) {
-            let Some(fetch) = self.fetch.states.get(&log).filter(|fetch| fetch.grace.is_none()) else { continue };
+            let Some(fetch) = self
+                .fetch
+                .states
+                .get(&log)
+                .filter(|fetch| fetch.grace.is_none())
+            else {
+                continue;
+            };
             if fetch.fetch_below.min(self.target(&log)) <= accepted_height(self.logs.get(&log)) {
                 self.fetch.states.remove(&log);
             }
@@ -276,27 +336,57 @@ impl Fetcher<'_> {
     ///
     /// Returns `None` if no peer has a missing range that is not already in flight. Each peer is considered only up to
     /// its own reported height, so a peer that overstates its height does not block requests to others.
-    fn request_range(&mut self, now: Now, log: LogId, urgent: bool, effects: &mut Vec<Effect>) -> Option<NodeKey> {
+    fn request_range(
+        &mut self,
+        now: Now,
+        log: LogId,
+        urgent: bool,
+        effects: &mut Vec<Effect>,
+    ) -> Option<NodeKey> {
         let height = accepted_height(self.logs.get(&log));
         let fetch_below = self.fetch.states[&log].fetch_below.min(self.logs.end(&log));
         let is_free = |peer: &Peer| has_free_slot(peer, urgent) && peer.heights.of(&log) > height;
-        let rank =
-            |peer: &Peer| (peer.requests.stalls(), peer.path.cost(), peer.requests.iter().len(), peer.path.rtt_ms());
+        let rank = |peer: &Peer| {
+            (
+                peer.requests.stalls(),
+                peer.path.cost(),
+                peer.requests.iter().len(),
+                peer.path.rtt_ms(),
+            )
+        };
         let free = self.peers.iter().filter(|(_, peer)| is_free(peer));
         let mut free: Vec<_> = free.map(|(key, peer)| (rank(peer), *key, peer)).collect();
         free.sort_unstable_by_key(|(rank, key, _)| (*rank, *key));
         let found = free.into_iter().find_map(|(_, key, peer)| {
             let top = fetch_below.min(peer.heights.of(&log));
-            let part = if urgent { self.urgent_range(&log, top, &key) } else { self.next_range(&log, top, peer) };
+            let part = if urgent {
+                self.urgent_range(&log, top, &key)
+            } else {
+                self.next_range(&log, top, peer)
+            };
             part.map(|part| (key, part))
         });
         let (key, (range @ SeqRange { from, to }, classes)) = found?;
         let budget = self.peers.get(&key)?.requests.budget();
-        self.peers.request(now, key, Want { request: 0, log, from, to, classes, budget }, effects)?;
+        self.peers.request(
+            now,
+            key,
+            Want {
+                request: 0,
+                log,
+                from,
+                to,
+                classes,
+                budget,
+            },
+            effects,
+        )?;
         let fetch = self.fetch.states.entry(log).or_default();
         fetch.last_requested = now.mono;
         match classes {
-            WantClasses::Priority | WantClasses::Urgent => fetch.begin_sweep(range, self.logs.get(&log)),
+            WantClasses::Priority | WantClasses::Urgent => {
+                fetch.begin_sweep(range, self.logs.get(&log))
+            }
             WantClasses::Rest => fetch.remove_sweep(range),
             WantClasses::Flash | WantClasses::All => {}
         }
@@ -310,7 +400,11 @@ impl Fetcher<'_> {
     pub(crate) fn blocking_requests(&self, log: &LogId, peer: &Peer) -> Vec<Want> {
         let others = self.peers.iter().map(|(_, other)| &other.requests);
         let others = others.filter(|other| other.stalls() <= peer.requests.stalls());
-        others.flat_map(|other| other.iter()).map(|request| request.want).filter(|want| want.log == *log).collect()
+        others
+            .flat_map(|other| other.iter())
+            .map(|request| request.want)
+            .filter(|want| want.log == *log)
+            .collect()
     }
 
     /// Returns the next non-urgent range below `top` to request from `peer`.
@@ -324,20 +418,27 @@ impl Fetcher<'_> {
         let (state, max_entries) = (self.logs.get(log), peer.requests.entries_per_request());
         let in_flight = self.blocking_requests(log, peer);
         let non_urgent = in_flight.iter().filter(|want| !want.classes.is_urgent());
-        let coming: u64 = non_urgent.map(|want| want.to.saturating_sub(want.from)).sum();
+        let coming: u64 = non_urgent
+            .map(|want| want.to.saturating_sub(want.from))
+            .sum();
         let ahead = state.map_or(0, LogState::ahead_count) as u64;
         let expected = ahead.saturating_add(coming);
-        let is_full = state.is_some_and(|state| ahead > 0 && self.logs.is_ahead_quota_reached(state.member()));
+        let is_full = state
+            .is_some_and(|state| ahead > 0 && self.logs.is_ahead_quota_reached(state.member()));
         let oldest_first = is_full || expected >= AHEAD_ENTRIES_MAX as u64 / 2;
         let lowest = accepted_height(state);
         if expected + max_entries > AHEAD_ENTRIES_MAX as u64
-            && in_flight.iter().any(|want| !want.classes.is_urgent() && want.from <= lowest && lowest < want.to)
+            && in_flight
+                .iter()
+                .any(|want| !want.classes.is_urgent() && want.from <= lowest && lowest < want.to)
         {
             // The oldest missing entry is in flight. Until it arrives, no more entries fit beyond the gap.
             return None;
         }
         let fetch = &self.fetch.states[log];
-        if let Some(sweep) = fetch.next_sweep(accepted_height(state), top, max_entries, oldest_first) {
+        if let Some(sweep) =
+            fetch.next_sweep(accepted_height(state), top, max_entries, oldest_first)
+        {
             return Some((sweep, WantClasses::Rest));
         }
         let mut gaps = match state {
@@ -345,11 +446,18 @@ impl Fetcher<'_> {
             Some(state) if oldest_first => state.gaps(0, top).take(GAPS_MAX).collect(),
             Some(state) => state.gaps(0, top).rev().take(GAPS_MAX).collect(),
         };
-        let excluded = in_flight.iter().map(Want::range).chain(fetch.sweeps.iter().copied());
+        let excluded = in_flight
+            .iter()
+            .map(Want::range)
+            .chain(fetch.sweeps.iter().copied());
         for excluded in excluded {
             gaps = without(gaps, excluded);
         }
-        let range = if oldest_first { oldest(gaps, max_entries) } else { newest(gaps, max_entries) };
+        let range = if oldest_first {
+            oldest(gaps, max_entries)
+        } else {
+            newest(gaps, max_entries)
+        };
         Some((range?, WantClasses::All))
     }
 }
@@ -368,8 +476,17 @@ fn coalesce_gaps(gaps: impl Iterator<Item = SeqRange>) -> Vec<SeqRange> {
 
 /// Returns whether `peer` can be sent another urgent or non-urgent request.
 fn has_free_slot(peer: &Peer, urgent: bool) -> bool {
-    let same = || peer.requests.iter().filter(|request| request.want.classes.is_urgent() == urgent).count();
-    let limit = if urgent { URGENT_WANTS_PER_PEER } else { WANTS_PER_PEER };
+    let same = || {
+        peer.requests
+            .iter()
+            .filter(|request| request.want.classes.is_urgent() == urgent)
+            .count()
+    };
+    let limit = if urgent {
+        URGENT_WANTS_PER_PEER
+    } else {
+        WANTS_PER_PEER
+    };
     peer.greeted && peer.requests.backoff_until().is_none() && same() < limit
 }
 

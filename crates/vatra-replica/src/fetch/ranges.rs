@@ -32,7 +32,13 @@ impl Ranges {
 
 /// Returns the first missing run of `ranges`, truncated to `max_entries`.
 pub(crate) fn oldest(ranges: Vec<SeqRange>, max_entries: u64) -> Option<SeqRange> {
-    Some(ranges.into_iter().filter(|range| !range.is_empty()).min()?.truncated(max_entries))
+    Some(
+        ranges
+            .into_iter()
+            .filter(|range| !range.is_empty())
+            .min()?
+            .truncated(max_entries),
+    )
 }
 
 /// Returns the first missing run in the newest window of `ranges`, truncated to `max_entries`.
@@ -43,13 +49,19 @@ pub(crate) fn newest(mut ranges: Vec<SeqRange>, max_entries: u64) -> Option<SeqR
     ranges.retain(|range| !range.is_empty());
     let end = ranges.iter().map(|range| range.to).max()?;
     let window = SeqRange::new(end.saturating_sub(WINDOW_ENTRIES), end);
-    let first = ranges.into_iter().filter(|range| range.to > window.from).min()?;
+    let first = ranges
+        .into_iter()
+        .filter(|range| range.to > window.from)
+        .min()?;
     Some(first.intersection(window).truncated(max_entries))
 }
 
 /// Removes `cut` from each range.
 pub(crate) fn without(ranges: Vec<SeqRange>, cut: SeqRange) -> Vec<SeqRange> {
-    ranges.into_iter().flat_map(|range| range.without(cut)).collect()
+    ranges
+        .into_iter()
+        .flat_map(|range| range.without(cut))
+        .collect()
 }
 
 #[cfg(test)]
@@ -59,10 +71,20 @@ mod tests {
     #[test]
     fn newest_window_is_requested_first_in_ascending_order() {
         let range = SeqRange::new;
-        assert_eq!(newest(vec![range(0, 10_000)], 100), Some(range(5_904, 6_004)));
-        assert_eq!(newest(vec![range(0, 5_904), range(6_004, 10_000)], 5_000), Some(range(6_004, 10_000)));
+        assert_eq!(
+            newest(vec![range(0, 10_000)], 100),
+            Some(range(5_904, 6_004))
+        );
+        assert_eq!(
+            newest(vec![range(0, 5_904), range(6_004, 10_000)], 5_000),
+            Some(range(6_004, 10_000))
+        );
         let resumed = newest(vec![range(0, 10), range(20, 30)], 100);
-        assert_eq!(resumed, Some(range(0, 10)), "a truncated response is resumed first");
+        assert_eq!(
+            resumed,
+            Some(range(0, 10)),
+            "a truncated response is resumed first"
+        );
         assert_eq!(newest(vec![range(5, 5)], 100), None);
     }
 
@@ -79,6 +101,9 @@ mod tests {
     fn oldest_range_is_evicted_at_limit() {
         let mut ranges = Ranges::default();
         (0..=RANGES_MAX as u64).for_each(|nth| ranges.add(SeqRange::new(2 * nth, 2 * nth + 1)));
-        assert_eq!((ranges.0.len(), ranges.0[0]), (RANGES_MAX, SeqRange::new(2, 3)));
+        assert_eq!(
+            (ranges.0.len(), ranges.0[0]),
+            (RANGES_MAX, SeqRange::new(2, 3))
+        );
     }
 }

@@ -22,7 +22,11 @@ struct RateWindow {
 impl IngestRates {
     /// Records that `entries` entries of `member` became durable.
     pub(crate) fn record(&mut self, now: MonoMs, member: MemberCode, entries: u64) {
-        let pace = self.0.entry(member).or_insert(RateWindow { started: now, current: 0, previous: 0 });
+        let pace = self.0.entry(member).or_insert(RateWindow {
+            started: now,
+            current: 0,
+            previous: 0,
+        });
         *pace = pace.at(now);
         pace.current = pace.current.saturating_add(entries);
     }
@@ -33,7 +37,9 @@ impl IngestRates {
         let counted = pace.current.saturating_add(pace.previous);
         let over_ms = now.since(pace.started) + if pace.previous > 0 { WINDOW_MS } else { 0 };
         // Average over at least half a second, so that a single early batch does not inflate the rate.
-        missing.saturating_mul(over_ms.max(WINDOW_MS / 10)).checked_div(counted)
+        missing
+            .saturating_mul(over_ms.max(WINDOW_MS / 10))
+            .checked_div(counted)
     }
 
     /// Keeps only the members that match the predicate.
@@ -47,10 +53,16 @@ impl RateWindow {
     fn at(self, now: MonoMs) -> RateWindow {
         match now.since(self.started) {
             age if age < WINDOW_MS => self,
-            age if age < 2 * WINDOW_MS => {
-                RateWindow { started: self.started.plus(WINDOW_MS), current: 0, previous: self.current }
-            }
-            _ => RateWindow { started: now, current: 0, previous: 0 },
+            age if age < 2 * WINDOW_MS => RateWindow {
+                started: self.started.plus(WINDOW_MS),
+                current: 0,
+                previous: self.current,
+            },
+            _ => RateWindow {
+                started: now,
+                current: 0,
+                previous: 0,
+            },
         }
     }
 }
@@ -63,17 +75,29 @@ mod tests {
     fn eta_follows_recent_rate() {
         let member: MemberCode = "UA".parse().expect("valid member code");
         let mut paces = IngestRates::default();
-        assert_eq!(paces.eta_ms(MonoMs(0), &member, 10), None, "no entries have arrived yet");
+        assert_eq!(
+            paces.eta_ms(MonoMs(0), &member, 10),
+            None,
+            "no entries have arrived yet"
+        );
         for second in 0..4 {
             paces.record(MonoMs(second * 1_000), member, 100);
         }
-        assert_eq!(paces.eta_ms(MonoMs(4_000), &member, 1_000), Some(10_000), "rate is 100 entries per second");
+        assert_eq!(
+            paces.eta_ms(MonoMs(4_000), &member, 1_000),
+            Some(10_000),
+            "rate is 100 entries per second"
+        );
         // The second window has 10 entries per second, and the first window still contributes.
         for second in 5..9 {
             paces.record(MonoMs(second * 1_000), member, 10);
         }
         assert_eq!(paces.eta_ms(MonoMs(9_000), &member, 440), Some(9_000));
-        assert_eq!(paces.eta_ms(MonoMs(30_000), &member, 440), None, "no entries arrived in either window");
+        assert_eq!(
+            paces.eta_ms(MonoMs(30_000), &member, 440),
+            None,
+            "no entries arrived in either window"
+        );
         paces.retain(|_| false);
         assert_eq!(paces.eta_ms(MonoMs(9_000), &member, 440), None);
     }

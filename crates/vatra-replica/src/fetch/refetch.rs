@@ -41,8 +41,13 @@ impl Refetch {
     /// Returns the next range to request, or `None` at the end of a pass.
     fn next_run(&mut self) -> Option<(LogId, u64, u64)> {
         let cursor = self.cursor.take();
-        let (log, from, to) = self.missing.entry_ranges().find(|(log, _, to)| Some((*log, *to)) > cursor)?;
-        let from = cursor.filter(|(last, _)| *last == log).map_or(from, |(_, seq)| seq.max(from));
+        let (log, from, to) = self
+            .missing
+            .entry_ranges()
+            .find(|(log, _, to)| Some((*log, *to)) > cursor)?;
+        let from = cursor
+            .filter(|(last, _)| *last == log)
+            .map_or(from, |(_, seq)| seq.max(from));
         let to = to.min(from.saturating_add(RUN_MAX));
         self.cursor = Some((log, to));
         Some((log, from, to))
@@ -54,16 +59,39 @@ impl Fetcher<'_> {
     pub(crate) fn refetch(&mut self, now: Now, missing: Pruned, effects: &mut Vec<Effect>) {
         self.fetch.refetch.missing = missing;
         let requests = &mut self.fetch.repair.requests;
-        requests.retain(|(peer, id)| self.peers.get(peer).is_some_and(|peer| peer.requests.get(*id).is_some()));
+        requests.retain(|(peer, id)| {
+            self.peers
+                .get(peer)
+                .is_some_and(|peer| peer.requests.get(*id).is_some())
+        });
         for nth in 0..REQUESTS_PER_PEER {
             let refetch = &mut self.fetch.refetch;
-            let Some((log, from, to)) = refetch.next_run().or_else(|| (nth == 0).then(|| refetch.next_run())?) else {
+            let Some((log, from, to)) = refetch
+                .next_run()
+                .or_else(|| (nth == 0).then(|| refetch.next_run())?)
+            else {
                 return;
             };
-            for peer in self.peers.greeted().map(|(key, _)| *key).collect::<Vec<NodeKey>>() {
+            for peer in self
+                .peers
+                .greeted()
+                .map(|(key, _)| *key)
+                .collect::<Vec<NodeKey>>()
+            {
                 if requests.range((peer, 0)..=(peer, u32::MAX)).count() < REQUESTS_PER_PEER {
-                    let want = Want { request: 0, log, from, to, classes: WantClasses::All, budget: BUDGET_MAX };
-                    requests.extend(self.peers.request(now, peer, want, effects).map(|id| (peer, id)));
+                    let want = Want {
+                        request: 0,
+                        log,
+                        from,
+                        to,
+                        classes: WantClasses::All,
+                        budget: BUDGET_MAX,
+                    };
+                    requests.extend(
+                        self.peers
+                            .request(now, peer, want, effects)
+                            .map(|id| (peer, id)),
+                    );
                 }
             }
         }
@@ -79,12 +107,19 @@ impl Replica {
     /// Returns the sequence number below which entries of `log` are known to exist, from the store or a peer's frontier.
     #[must_use]
     pub fn extent(&self, log: &LogId) -> u64 {
-        let Some(state) = self.logs.get(log) else { return 0 };
+        let Some(state) = self.logs.get(log) else {
+            return 0;
+        };
         if state.fork.is_some() {
             return u64::MAX;
         }
-        let stored = state.ahead_last().map_or(0, |seq| seq.saturating_add(1)).max(state.accepted().height);
-        stored.max(self.peers.highest_in_frontiers(log)).min(state.end())
+        let stored = state
+            .ahead_last()
+            .map_or(0, |seq| seq.saturating_add(1))
+            .max(state.accepted().height);
+        stored
+            .max(self.peers.highest_in_frontiers(log))
+            .min(state.end())
     }
 
     /// Returns the gaps in this member's logs that lie below the height in a linked peer's frontier.
@@ -93,11 +128,17 @@ impl Replica {
     #[must_use]
     pub fn unserved_gaps(&self) -> Pruned {
         let mut gaps = Pruned::default();
-        let own = self.logs.iter().filter(|(_, state)| state.member() == self.identity.member());
+        let own = self
+            .logs
+            .iter()
+            .filter(|(_, state)| state.member() == self.identity.member());
         // Entries that this node refuses because of the quota are not lost.
         for (log, state) in own.filter(|(log, _)| !self.logs.is_blocked(log)) {
             let claimed = self.peers.highest_in_frontiers(log).min(state.end());
-            state.gaps(0, claimed).take(GAPS_MAX).for_each(|gap| gaps.insert_entries(*log, gap.from, gap.to));
+            state
+                .gaps(0, claimed)
+                .take(GAPS_MAX)
+                .for_each(|gap| gaps.insert_entries(*log, gap.from, gap.to));
         }
         gaps
     }

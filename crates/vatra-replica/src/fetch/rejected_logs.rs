@@ -21,7 +21,9 @@ pub(super) type RejectedLogs = BTreeMap<LogId, Writer>;
 /// Returns whether the charter allows no entries in a log: its member is an observer, or a cut keeps none of them.
 pub(crate) fn is_void_log(charter: &Charter, log: &LogId, writer: Writer) -> bool {
     charter.log_role(writer.member) == MemberRole::Observer
-        || charter.log_end(writer, log).is_some_and(|end| end.height() == 0)
+        || charter
+            .log_end(writer, log)
+            .is_some_and(|end| end.height() == 0)
 }
 
 impl Fetch {
@@ -56,10 +58,19 @@ impl Fetcher<'_> {
     pub(crate) fn readmit_logs(&mut self) {
         let charter = self.trust.charter();
         let is_admitted = |log: &LogId, writer: Writer| {
-            !is_void_log(charter, log, writer) && self.logs.usage.check_log((writer.member, writer.key)).is_ok()
+            !is_void_log(charter, log, writer)
+                && self
+                    .logs
+                    .usage
+                    .check_log((writer.member, writer.key))
+                    .is_ok()
         };
-        let admitted =
-            self.fetch.rejected_logs.iter().filter(|(log, writer)| is_admitted(log, **writer)).map(|(log, _)| *log);
+        let admitted = self
+            .fetch
+            .rejected_logs
+            .iter()
+            .filter(|(log, writer)| is_admitted(log, **writer))
+            .map(|(log, _)| *log);
         for log in admitted.collect::<Vec<_>>() {
             self.fetch.rejected_logs.remove(&log);
             self.allow_fetch(log);
@@ -77,8 +88,19 @@ mod tests {
     #[test]
     fn rejected_log_cache_is_bounded() {
         let mut fetch = Fetch::default();
-        let owner = Writer { member: "LT".parse().expect("valid member code"), key: NodeKey([1; 32]), term: 0 };
-        let numbered = |number: u64| LogId([number.to_be_bytes(), [7; 8]].concat().try_into().expect("16 bytes"));
+        let owner = Writer {
+            member: "LT".parse().expect("valid member code"),
+            key: NodeKey([1; 32]),
+            term: 0,
+        };
+        let numbered = |number: u64| {
+            LogId(
+                [number.to_be_bytes(), [7; 8]]
+                    .concat()
+                    .try_into()
+                    .expect("16 bytes"),
+            )
+        };
         for number in 0..REJECTED_MAX as u64 + 9 {
             fetch.reject_log(numbered(number), owner);
         }

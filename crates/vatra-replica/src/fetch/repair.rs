@@ -79,12 +79,17 @@ impl Repair {
 
     /// Returns whether a range of `log` contains an entry awaiting repair.
     pub(crate) fn has_corrupt_entries(&self, log: &LogId, seqs: std::ops::Range<u64>) -> bool {
-        self.corrupt_entries.range((*log, seqs.start)..(*log, seqs.end)).next().is_some()
+        self.corrupt_entries
+            .range((*log, seqs.start)..(*log, seqs.end))
+            .next()
+            .is_some()
     }
 
     /// Returns the received entries that cannot be verified yet.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
-        self.corrupt_entries.values().filter_map(|corrupt| corrupt.candidate.as_ref())
+        self.corrupt_entries
+            .values()
+            .filter_map(|corrupt| corrupt.candidate.as_ref())
     }
 
     /// Returns the time of the next poll.
@@ -114,16 +119,27 @@ impl Repair {
             return true;
         }
         let below = self.corrupt_entries.range((log, 0)..(log, seq));
-        let idle =
-            |corrupt: &CorruptEntry| corrupt.expected.is_none() && corrupt.request.is_none() && !corrupt.is_found;
-        let lowest = below.filter(|(_, corrupt)| idle(corrupt)).map(|(seq, _)| *seq).next();
+        let idle = |corrupt: &CorruptEntry| {
+            corrupt.expected.is_none() && corrupt.request.is_none() && !corrupt.is_found
+        };
+        let lowest = below
+            .filter(|(_, corrupt)| idle(corrupt))
+            .map(|(seq, _)| *seq)
+            .next();
         lowest.is_some_and(|lowest| self.corrupt_entries.remove(&lowest).is_some())
     }
 
     /// Records a complete response from `peer`, whose reported heights `height` returns.
-    pub(crate) fn record_response(&mut self, peer: NodeKey, request: u32, height: impl Fn(&LogId) -> u64) {
-        for ((log, seq), corrupt) in
-            self.corrupt_entries.iter_mut().filter(|(_, corrupt)| corrupt.request == Some((peer, request)))
+    pub(crate) fn record_response(
+        &mut self,
+        peer: NodeKey,
+        request: u32,
+        height: impl Fn(&LogId) -> u64,
+    ) {
+        for ((log, seq), corrupt) in self
+            .corrupt_entries
+            .iter_mut()
+            .filter(|(_, corrupt)| corrupt.request == Some((peer, request)))
         {
             // An unverified candidate counts as delivered, so that the peer can be asked for it again.
             if !corrupt.is_found && corrupt.candidate.is_none() {
@@ -141,7 +157,11 @@ impl Repair {
 
     /// Requests the staged replacements again after their batch failed to be written.
     pub(crate) fn handle_write_failure(&mut self, now: MonoMs) {
-        for corrupt in self.corrupt_entries.values_mut().filter(|corrupt| corrupt.is_found) {
+        for corrupt in self
+            .corrupt_entries
+            .values_mut()
+            .filter(|corrupt| corrupt.is_found)
+        {
             corrupt.is_found = false;
             corrupt.tried.clear();
         }
@@ -170,16 +190,27 @@ impl Repair {
         }
         let (mut found, mut next) = (Vec::new(), Some(entry.clone()));
         while let Some(entry) = next {
-            let (log, seq, prev) = (entry.header().log, entry.header().seq.0, entry.header().prev);
-            let Some(corrupt) = self.corrupt_entries.get_mut(&(log, seq)) else { break };
+            let (log, seq, prev) = (
+                entry.header().log,
+                entry.header().seq.0,
+                entry.header().prev,
+            );
+            let Some(corrupt) = self.corrupt_entries.get_mut(&(log, seq)) else {
+                break;
+            };
             if !std::mem::replace(&mut corrupt.is_found, true) {
                 found.push(entry);
             }
             // This entry's `prev` is the expected hash of its predecessor.
-            let below = seq.checked_sub(1).and_then(|below| self.corrupt_entries.get_mut(&(log, below)));
+            let below = seq
+                .checked_sub(1)
+                .and_then(|below| self.corrupt_entries.get_mut(&(log, below)));
             next = below.and_then(|below| {
                 below.expected = Some(prev);
-                below.candidate.take().filter(|candidate| candidate.hash() == prev)
+                below
+                    .candidate
+                    .take()
+                    .filter(|candidate| candidate.hash() == prev)
             });
         }
         self.schedule_poll(now);
@@ -193,44 +224,76 @@ impl Repair {
 
     /// Schedules a poll no later than `at`, or cancels polling if no corrupt entries remain.
     pub(crate) fn schedule_poll(&mut self, at: MonoMs) {
-        self.due = (!self.corrupt_entries.is_empty()).then(|| self.due.map_or(at, |due| due.min(at)));
+        self.due =
+            (!self.corrupt_entries.is_empty()).then(|| self.due.map_or(at, |due| due.min(at)));
     }
 }
 
 impl Fetcher<'_> {
     /// Starts the repair of stored entries that have become unreadable.
-    pub(crate) fn handle_corruption(&mut self, now: Now, log: LogId, seqs: &[Seq], effects: &mut Vec<Effect>) {
-        let Some(state) = self.logs.get(&log) else { return };
+    pub(crate) fn handle_corruption(
+        &mut self,
+        now: Now,
+        log: LogId,
+        seqs: &[Seq],
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(state) = self.logs.get(&log) else {
+            return;
+        };
         for fork_seq in seqs.iter().map(|seq| seq.0) {
             // Skip entries that are not tracked as durable parts of the log. Entries past a gap or fork that were
             // already corrupt at startup count as missing, and ordinary catch-up fetches them.
             let is_stored = fork_seq < state.end() && state.contains_durable(fork_seq);
             if !is_stored
-                || self.fetch.repair.corrupt_entries.contains_key(&(log, fork_seq))
+                || self
+                    .fetch
+                    .repair
+                    .corrupt_entries
+                    .contains_key(&(log, fork_seq))
                 || !self.fetch.repair.reserve_slot(log, fork_seq)
             {
                 continue;
             }
-            self.fetch.repair.corrupt_entries.insert((log, fork_seq), CorruptEntry::default());
-            effects.push(Effect::Event(Event::Corrupt { log, seq: Seq(fork_seq) }));
+            self.fetch
+                .repair
+                .corrupt_entries
+                .insert((log, fork_seq), CorruptEntry::default());
+            effects.push(Effect::Event(Event::Corrupt {
+                log,
+                seq: Seq(fork_seq),
+            }));
         }
         self.fetch.repair.schedule_poll(now.mono);
     }
 
     /// Cancels the retry delay of entries that `peer` has not been asked for, or that its height now covers.
     pub(crate) fn retry_repairs_with(&mut self, now: Now, key: NodeKey) {
-        let Some(peer) = self.peers.get(&key) else { return };
+        let Some(peer) = self.peers.get(&key) else {
+            return;
+        };
         let retryable = |((log, seq), corrupt): (&(LogId, u64), &CorruptEntry)| {
             let was_claimed = corrupt.tried.get(&key).copied();
-            let is_new = was_claimed.is_none() || (peer.heights.of(log) > *seq && was_claimed == Some(false));
+            let is_new = was_claimed.is_none()
+                || (peer.heights.of(log) > *seq && was_claimed == Some(false));
             (corrupt.retry_at.is_some() && is_new).then_some((*log, *seq))
         };
-        let retryable: Vec<(LogId, u64)> = self.fetch.repair.corrupt_entries.iter().filter_map(retryable).collect();
+        let retryable: Vec<(LogId, u64)> = self
+            .fetch
+            .repair
+            .corrupt_entries
+            .iter()
+            .filter_map(retryable)
+            .collect();
         for id in retryable {
-            self.fetch.repair.corrupt_entries.entry(id).and_modify(|corrupt| {
-                corrupt.retry_at = None;
-                corrupt.tried.remove(&key);
-            });
+            self.fetch
+                .repair
+                .corrupt_entries
+                .entry(id)
+                .and_modify(|corrupt| {
+                    corrupt.retry_at = None;
+                    corrupt.tried.remove(&key);
+                });
         }
         self.fetch.repair.schedule_poll(now.mono);
     }
@@ -246,8 +309,12 @@ impl Fetcher<'_> {
         headers: &[SignedHeader],
         effects: &mut Vec<Effect>,
     ) {
-        let Some(below) = from.checked_sub(1) else { return };
-        let Some(corrupt) = self.fetch.repair.corrupt_entries.get_mut(&(log, below)) else { return };
+        let Some(below) = from.checked_sub(1) else {
+            return;
+        };
+        let Some(corrupt) = self.fetch.repair.corrupt_entries.get_mut(&(log, below)) else {
+            return;
+        };
         if corrupt.expected.is_some() || corrupt.is_unchained {
             return;
         }
@@ -270,21 +337,35 @@ impl Fetcher<'_> {
     /// lost.
     pub(crate) fn request_repairs(&mut self, now: Now, effects: &mut Vec<Effect>) -> Vec<LogId> {
         let logs = self.logs;
-        let is_stored =
-            |log: &LogId, seq: u64| logs.get(log).is_some_and(|state| seq < state.end() && state.contains_durable(seq));
-        self.fetch.repair.corrupt_entries.retain(|(log, seq), _| is_stored(log, *seq));
+        let is_stored = |log: &LogId, seq: u64| {
+            logs.get(log)
+                .is_some_and(|state| seq < state.end() && state.contains_durable(seq))
+        };
+        self.fetch
+            .repair
+            .corrupt_entries
+            .retain(|(log, seq), _| is_stored(log, *seq));
         let is_open = |(peer, request): &(NodeKey, u32)| {
-            self.peers.get(peer).is_some_and(|peer| peer.requests.get(*request).is_some())
+            self.peers
+                .get(peer)
+                .is_some_and(|peer| peer.requests.get(*request).is_some())
         };
         self.fetch.repair.requests.retain(is_open);
         for corrupt in self.fetch.repair.corrupt_entries.values_mut() {
-            corrupt.request = corrupt.request.filter(|request| self.fetch.repair.requests.contains(request));
+            corrupt.request = corrupt
+                .request
+                .filter(|request| self.fetch.repair.requests.contains(request));
             if corrupt.request.is_none() {
                 corrupt.candidate = None;
             }
-            if corrupt.retry_at.is_some_and(|retry_at| retry_at <= now.mono) {
+            if corrupt
+                .retry_at
+                .is_some_and(|retry_at| retry_at <= now.mono)
+            {
                 corrupt.retry_at = None;
-                corrupt.rounds = corrupt.rounds.saturating_add(u32::from(!corrupt.tried.is_empty()));
+                corrupt.rounds = corrupt
+                    .rounds
+                    .saturating_add(u32::from(!corrupt.tried.is_empty()));
                 corrupt.tried.clear();
             }
         }
@@ -300,8 +381,9 @@ impl Fetcher<'_> {
     fn run_tops(&self) -> Vec<(LogId, u64)> {
         let corrupt_entries = &self.fetch.repair.corrupt_entries;
         let is_top = |(log, seq): &(LogId, u64)| !corrupt_entries.contains_key(&(*log, seq + 1));
-        let is_free =
-            |corrupt: &CorruptEntry| corrupt.request.is_none() && corrupt.retry_at.is_none() && !corrupt.is_found;
+        let is_free = |corrupt: &CorruptEntry| {
+            corrupt.request.is_none() && corrupt.retry_at.is_none() && !corrupt.is_found
+        };
         let tops = corrupt_entries
             .iter()
             .filter(|(id, corrupt)| is_free(corrupt) && (corrupt.expected.is_some() || is_top(id)));
@@ -311,13 +393,27 @@ impl Fetcher<'_> {
     /// Requests the corrupt entry at `top` and the run below it from one peer. Returns `true` if the entry counts as
     /// lost.
     fn request_run(&mut self, now: Now, log: LogId, top: u64, effects: &mut Vec<Effect>) -> bool {
-        let expected =
-            self.fetch.repair.corrupt_entries[&(log, top)].expected.or_else(|| self.hash_from_log_state(&log, top));
-        let corrupt = self.fetch.repair.corrupt_entries.get_mut(&(log, top)).expect("`top` is a tracked corrupt entry");
+        let expected = self.fetch.repair.corrupt_entries[&(log, top)]
+            .expected
+            .or_else(|| self.hash_from_log_state(&log, top));
+        let corrupt = self
+            .fetch
+            .repair
+            .corrupt_entries
+            .get_mut(&(log, top))
+            .expect("`top` is a tracked corrupt entry");
         corrupt.expected = expected;
-        corrupt.is_unchained = self.logs.get(&log).is_some_and(|state| state.is_pruned(top.saturating_add(1)));
+        corrupt.is_unchained = self
+            .logs
+            .get(&log)
+            .is_some_and(|state| state.is_pruned(top.saturating_add(1)));
         if expected.is_none() && !corrupt.is_unchained {
-            effects.push(Effect::LoadHeaders { log, from: top.saturating_add(1), count_max: 1, stray: None });
+            effects.push(Effect::LoadHeaders {
+                log,
+                from: top.saturating_add(1),
+                count_max: 1,
+                stray: None,
+            });
             return false;
         }
         let tried = corrupt.tried.clone();
@@ -326,20 +422,49 @@ impl Fetcher<'_> {
         };
         let corrupt_entries = &self.fetch.repair.corrupt_entries;
         let is_open = |seq: &u64| {
-            corrupt_entries.get(&(log, *seq)).is_some_and(|corrupt| corrupt.request.is_none() && !corrupt.is_found)
+            corrupt_entries
+                .get(&(log, *seq))
+                .is_some_and(|corrupt| corrupt.request.is_none() && !corrupt.is_found)
         };
         // A response starts at the lowest entry and may end before the top, which is needed to verify all the others.
         // Retries therefore request the top alone.
-        let others = if corrupt_entries[&(log, top)].is_alone { 0 } else { RUN_MAX as usize - 1 };
-        let from = (0..top).rev().take(others).take_while(is_open).last().unwrap_or(top);
-        let want = Want { request: 0, log, from, to: top + 1, classes: WantClasses::All, budget: BUDGET_MAX };
-        let Some(request) = self.peers.request(now, key, want, effects) else { return false };
+        let others = if corrupt_entries[&(log, top)].is_alone {
+            0
+        } else {
+            RUN_MAX as usize - 1
+        };
+        let from = (0..top)
+            .rev()
+            .take(others)
+            .take_while(is_open)
+            .last()
+            .unwrap_or(top);
+        let want = Want {
+            request: 0,
+            log,
+            from,
+            to: top + 1,
+            classes: WantClasses::All,
+            budget: BUDGET_MAX,
+        };
+        let Some(request) = self.peers.request(now, key, want, effects) else {
+            return false;
+        };
         for seq in from..=top {
-            let corrupt =
-                self.fetch.repair.corrupt_entries.get_mut(&(log, seq)).expect("the run contains only tracked entries");
+            let corrupt = self
+                .fetch
+                .repair
+                .corrupt_entries
+                .get_mut(&(log, seq))
+                .expect("the run contains only tracked entries");
             corrupt.request = Some((key, request));
         }
-        let corrupt = self.fetch.repair.corrupt_entries.get_mut(&(log, top)).expect("`top` is a tracked corrupt entry");
+        let corrupt = self
+            .fetch
+            .repair
+            .corrupt_entries
+            .get_mut(&(log, top))
+            .expect("`top` is a tracked corrupt entry");
         corrupt.is_alone = true;
         self.fetch.repair.requests.insert((key, request));
         false
@@ -359,9 +484,20 @@ impl Fetcher<'_> {
     ///
     /// Peers whose height does not cover the entry rank last but are still tried, because they may store it beyond a
     /// gap.
-    fn select_repair_peer(&self, log: &LogId, seq: u64, tried: &BTreeMap<NodeKey, bool>) -> Option<NodeKey> {
-        let busy =
-            |key: &NodeKey| self.fetch.repair.requests.range((*key, 0)..=(*key, u32::MAX)).count() >= REQUESTS_PER_PEER;
+    fn select_repair_peer(
+        &self,
+        log: &LogId,
+        seq: u64,
+        tried: &BTreeMap<NodeKey, bool>,
+    ) -> Option<NodeKey> {
+        let busy = |key: &NodeKey| {
+            self.fetch
+                .repair
+                .requests
+                .range((*key, 0)..=(*key, u32::MAX))
+                .count()
+                >= REQUESTS_PER_PEER
+        };
         let fits = |(key, peer): &(&NodeKey, &Peer)| {
             peer.greeted && peer.requests.backoff_until().is_none() && !tried.contains_key(*key)
         };
@@ -383,16 +519,40 @@ impl Fetcher<'_> {
     /// lost.
     fn schedule_retry(&mut self, now: Now, log: LogId, seq: u64) -> bool {
         let is_few = self.fetch.repair.corrupt_entries.len() <= FEW_ENTRIES;
-        let corrupt =
-            self.fetch.repair.corrupt_entries.get_mut(&(log, seq)).expect("the caller passes a tracked corrupt entry");
-        if self.peers.greeted().any(|(key, _)| !corrupt.tried.contains_key(key)) {
+        let corrupt = self
+            .fetch
+            .repair
+            .corrupt_entries
+            .get_mut(&(log, seq))
+            .expect("the caller passes a tracked corrupt entry");
+        if self
+            .peers
+            .greeted()
+            .any(|(key, _)| !corrupt.tried.contains_key(key))
+        {
             // An untried peer is only busy or in backoff.
             return false;
         }
         // Do not back off while there are no peers to ask, because one may connect at any time.
-        let rounds = if corrupt.tried.is_empty() { 0 } else { corrupt.rounds };
-        let max_ms = if is_few { RETRY_FEW_MS_MAX } else { RETRY_MS_MAX };
-        corrupt.retry_at = Some(now.mono.plus(Backoff { min_ms: RETRY_MS, max_ms }.delay_ms(rounds)));
+        let rounds = if corrupt.tried.is_empty() {
+            0
+        } else {
+            corrupt.rounds
+        };
+        let max_ms = if is_few {
+            RETRY_FEW_MS_MAX
+        } else {
+            RETRY_MS_MAX
+        };
+        corrupt.retry_at = Some(
+            now.mono.plus(
+                Backoff {
+                    min_ms: RETRY_MS,
+                    max_ms,
+                }
+                .delay_ms(rounds),
+            ),
+        );
         // A peer that never reported a covering height may just be behind, so allow it several rounds.
         let is_exhausted = corrupt.rounds >= ROUNDS_UNTIL_LOST && !corrupt.tried.is_empty();
         is_exhausted || corrupt.tried.values().any(|was_claimed| *was_claimed)

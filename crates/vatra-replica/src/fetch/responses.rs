@@ -21,8 +21,13 @@ impl Fetcher<'_> {
             let stalled = peer.drop_stalled(now.mono);
             // Count one failure per log, however many requests for it timed out together.
             let unanswered = stalled.iter().filter(|request| !request.has_delivered);
-            let logs: BTreeMap<LogId, Want> = unanswered.map(|request| (request.want.log, request.want)).collect();
-            for want in logs.values().filter(|want| self.logs.get(&want.log).is_some()) {
+            let logs: BTreeMap<LogId, Want> = unanswered
+                .map(|request| (request.want.log, request.want))
+                .collect();
+            for want in logs
+                .values()
+                .filter(|want| self.logs.get(&want.log).is_some())
+            {
                 peer.heights.record_failure(want, false);
             }
             dropped.extend(stalled);
@@ -35,7 +40,11 @@ impl Fetcher<'_> {
 
     /// Cancels all in-flight requests.
     pub(crate) fn drop_requests(&mut self) {
-        let dropped: Vec<OpenRequest> = self.peers.iter_mut().flat_map(|(_, peer)| peer.requests.drain()).collect();
+        let dropped: Vec<OpenRequest> = self
+            .peers
+            .iter_mut()
+            .flat_map(|(_, peer)| peer.requests.drain())
+            .collect();
         self.release(&dropped);
     }
 
@@ -50,7 +59,9 @@ impl Fetcher<'_> {
 
     /// Records that a requested entry arrived, which makes the peer's reported height for the log credible again.
     pub(crate) fn record_delivery(&mut self, now: Now, peer: &NodeKey, request: u32) {
-        let Some(peer) = self.peers.get_mut(peer) else { return };
+        let Some(peer) = self.peers.get_mut(peer) else {
+            return;
+        };
         if let Some(want) = peer.requests.mark_delivered(request) {
             peer.heights.record_delivery(&want.log);
             self.mark_behind(now, want.log);
@@ -59,8 +70,12 @@ impl Fetcher<'_> {
 
     /// Handles the `Done` that ends a response. `more` means that the peer stopped before the end of the range.
     pub(crate) fn finish_request(&mut self, now: Now, key: NodeKey, request: u32, more: bool) {
-        let Some(request) = self.peers.finish(now, &key, request, more) else { return };
-        let Some(peer) = self.peers.get_mut(&key) else { return };
+        let Some(request) = self.peers.finish(now, &key, request, more) else {
+            return;
+        };
+        let Some(peer) = self.peers.get_mut(&key) else {
+            return;
+        };
         let (want, log) = (request.want, request.want.log);
         if request.received == 0 && more && !self.fetch.rejected_logs.contains_key(&log) {
             peer.requests.defer(now.mono);
@@ -76,7 +91,9 @@ impl Fetcher<'_> {
         peer.requests.back_off_if_empty(now.mono);
         if repairs {
             if !more {
-                self.fetch.repair.record_response(key, want.request, |log| peer.heights.of(log));
+                self.fetch
+                    .repair
+                    .record_response(key, want.request, |log| peer.heights.of(log));
             }
             // Leave the peer's height unchanged: a peer that is missing this entry may still have all the others.
             self.fetch.repair.schedule_poll(now.mono);
@@ -94,7 +111,9 @@ impl Fetcher<'_> {
     /// Revises the peer's reported height and credibility after a completed response.
     fn learn_from_response(&mut self, peer: &NodeKey, request: &OpenRequest, more: bool) {
         let (want, log) = (request.want, request.want.log);
-        let Some(peer) = self.peers.get_mut(peer) else { return };
+        let Some(peer) = self.peers.get_mut(peer) else {
+            return;
+        };
         let is_complete = is_range_complete(self.logs, &want);
         if !request.has_delivered && self.logs.get(&log).is_some() {
             let is_at_last = match want.classes {

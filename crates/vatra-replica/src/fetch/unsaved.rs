@@ -26,16 +26,26 @@ impl Fetcher<'_> {
         let unsaved = &mut self.fetch.unsaved;
         let others = (peer, LogId([0; 16]))..=(peer, LogId([0xff; 16]));
         let has_capacity = unsaved.contains_key(&(peer, log))
-            || (unsaved.len() < UNSAVED_MAX && unsaved.range(others).count() < UNSAVED_PER_PEER_MAX);
+            || (unsaved.len() < UNSAVED_MAX
+                && unsaved.range(others).count() < UNSAVED_PER_PEER_MAX);
         if !is_reported && has_capacity && seq < u64::MAX {
-            let range = unsaved.entry((peer, log)).or_insert(SeqRange::new(seq, seq + 1));
+            let range = unsaved
+                .entry((peer, log))
+                .or_insert(SeqRange::new(seq, seq + 1));
             *range = SeqRange::new(range.from.min(seq), range.to.max(seq + 1));
         }
     }
 
     pub(super) fn request_unsaved(&mut self, now: Now, effects: &mut Vec<Effect>) {
         for ((peer, log), SeqRange { from, to }) in std::mem::take(&mut self.fetch.unsaved) {
-            let want = Want { request: 0, log, from, to, classes: WantClasses::All, budget: BUDGET_MAX };
+            let want = Want {
+                request: 0,
+                log,
+                from,
+                to,
+                classes: WantClasses::All,
+                budget: BUDGET_MAX,
+            };
             self.peers.request(now, peer, want, effects);
         }
     }

@@ -42,7 +42,12 @@ struct EmptyClaim {
 
 impl UrgentCoverage {
     /// Records the range that a complete or partial response covered. `by` is the member of the responding peer.
-    pub(super) fn record_response(&mut self, request: &OpenRequest, is_whole: bool, by: Option<MemberCode>) {
+    pub(super) fn record_response(
+        &mut self,
+        request: &OpenRequest,
+        is_whole: bool,
+        by: Option<MemberCode>,
+    ) {
         let (from, to) = (request.want.from, request.want.to);
         let range = SeqRange::new(from, if is_whole { to } else { request.next.min(to) });
         let classes = request.want.classes;
@@ -51,7 +56,9 @@ impl UrgentCoverage {
                 continue;
             }
             match by {
-                Some(by) if is_whole && request.received == 0 => self.record_empty(EmptyClaim { class, range, by }),
+                Some(by) if is_whole && request.received == 0 => {
+                    self.record_empty(EmptyClaim { class, range, by })
+                }
                 _ => self.ranges(class).add(range),
             }
         }
@@ -60,7 +67,12 @@ impl UrgentCoverage {
     /// Records an empty response, and marks as covered its overlap with claims from other members.
     fn record_empty(&mut self, new: EmptyClaim) {
         let confirmed = |known: &&EmptyClaim| known.class == new.class && known.by != new.by;
-        let confirmed: Vec<_> = self.unconfirmed.iter().filter(confirmed).map(|known| known.range).collect();
+        let confirmed: Vec<_> = self
+            .unconfirmed
+            .iter()
+            .filter(confirmed)
+            .map(|known| known.range)
+            .collect();
         for range in confirmed {
             self.ranges(new.class).add(range.intersection(new.range));
         }
@@ -72,17 +84,32 @@ impl UrgentCoverage {
     }
 
     fn ranges(&mut self, class: Class) -> &mut Ranges {
-        if class == Class::Flash { &mut self.flash } else { &mut self.priority }
+        if class == Class::Flash {
+            &mut self.flash
+        } else {
+            &mut self.priority
+        }
     }
 
     /// Returns the ranges that need not be requested from a peer of member `by`.
     ///
     /// These are the served ranges, those that the same member reported as empty, and those for which `is_last` reports
     /// that no other member could confirm the claim.
-    fn covered(&self, class: Class, by: Option<MemberCode>, is_last: impl Fn(MemberCode) -> bool) -> Vec<SeqRange> {
-        let served = if class == Class::Flash { &self.flash } else { &self.priority };
+    fn covered(
+        &self,
+        class: Class,
+        by: Option<MemberCode>,
+        is_last: impl Fn(MemberCode) -> bool,
+    ) -> Vec<SeqRange> {
+        let served = if class == Class::Flash {
+            &self.flash
+        } else {
+            &self.priority
+        };
         let claims = self.unconfirmed.iter().filter(|claim| claim.class == class);
-        let claims = claims.filter(|claim| by == Some(claim.by) || is_last(claim.by)).map(|claim| claim.range);
+        let claims = claims
+            .filter(|claim| by == Some(claim.by) || is_last(claim.by))
+            .map(|claim| claim.range);
         served.0.iter().copied().chain(claims).collect()
     }
 
@@ -103,9 +130,13 @@ impl Fetcher<'_> {
         entry: &EntryHeader,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(key) = entry.key.filter(|_| entry.class.is_urgent()) else { return };
+        let Some(key) = entry.key.filter(|_| entry.class.is_urgent()) else {
+            return;
+        };
         let (log, seq) = (entry.log, key.announced.0);
-        let (Some(state), Some(peer)) = (self.logs.get(&log), self.peers.get(&from)) else { return };
+        let (Some(state), Some(peer)) = (self.logs.get(&log), self.peers.get(&from)) else {
+            return;
+        };
         if !state.contains(entry.seq.0) || state.contains(seq) {
             return;
         }
@@ -117,8 +148,20 @@ impl Fetcher<'_> {
             classes: WantClasses::Urgent,
             budget: BUDGET_MAX,
         };
-        let urgent = || peer.requests.iter().map(|request| request.want).filter(|want| want.classes.is_urgent());
-        if urgent().count() < ANNOUNCEMENT_WANTS_MAX && urgent().all(|other| Want { request: 0, ..other } != want) {
+        let urgent = || {
+            peer.requests
+                .iter()
+                .map(|request| request.want)
+                .filter(|want| want.classes.is_urgent())
+        };
+        if urgent().count() < ANNOUNCEMENT_WANTS_MAX
+            && urgent().all(|other| {
+                Want {
+                    request: 0,
+                    ..other
+                } != want
+            })
+        {
             self.peers.request(now, from, want, effects);
         }
     }
@@ -127,9 +170,17 @@ impl Fetcher<'_> {
     ///
     /// A range qualifies if it is large, if one response would not cover it, if non-urgent requests are in flight,
     /// or if the log's origin is over its quota.
-    pub(crate) fn urgent_range(&self, log: &LogId, top: u64, key: &NodeKey) -> Option<(SeqRange, WantClasses)> {
+    pub(crate) fn urgent_range(
+        &self,
+        log: &LogId,
+        top: u64,
+        key: &NodeKey,
+    ) -> Option<(SeqRange, WantClasses)> {
         let peer = self.peers.get(key)?;
-        let (height, fetch) = (accepted_height(self.logs.get(log)), self.fetch.states.get(log)?);
+        let (height, fetch) = (
+            accepted_height(self.logs.get(log)),
+            self.fetch.states.get(log)?,
+        );
         let mut wants = self.peers.iter().flat_map(|(_, peer)| peer.requests.iter());
         // Even a small in-flight request can take long if its entries are large and the link is slow.
         let busy = wants.any(|in_flight| !in_flight.want.classes.is_urgent());
@@ -150,13 +201,23 @@ impl Fetcher<'_> {
         };
         let open = |class: Class| {
             let in_flight = in_flight.iter().filter(|want| want.classes.include(class));
-            let excluded = in_flight.map(Want::range).chain(fetch.urgent.covered(class, member, is_last));
+            let excluded = in_flight
+                .map(Want::range)
+                .chain(fetch.urgent.covered(class, member, is_last));
             let gaps = excluded.fold(vec![SeqRange::new(height, top)], without);
-            gaps.into_iter().filter(|gap| !gap.is_empty() && gap.len() >= min_entries).max()
+            gaps.into_iter()
+                .filter(|gap| !gap.is_empty() && gap.len() >= min_entries)
+                .max()
         };
         let (flash, priority) = (open(Class::Flash), open(Class::Priority));
         let is_backlog = |range: &SeqRange| range.to == top && range.len() >= URGENT_PASS_MIN;
-        let flash = flash.map(|range| if is_backlog(&range) { SeqRange::new(top - FRESH_ENTRIES, top) } else { range });
+        let flash = flash.map(|range| {
+            if is_backlog(&range) {
+                SeqRange::new(top - FRESH_ENTRIES, top)
+            } else {
+                range
+            }
+        });
         let flash = flash.map(|range| (range, WantClasses::Flash));
         flash.or_else(|| priority.map(|range| (range, WantClasses::Priority)))
     }

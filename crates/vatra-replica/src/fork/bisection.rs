@@ -35,7 +35,10 @@ pub(crate) struct ForkBisection {
     found: Option<(SignedHeader, SignedHeader)>,
 }
 
-fn bisections_of(bisections: &ForkBisections, log: LogId) -> impl Iterator<Item = (&(LogId, NodeKey), &ForkBisection)> {
+fn bisections_of(
+    bisections: &ForkBisections,
+    log: LogId,
+) -> impl Iterator<Item = (&(LogId, NodeKey), &ForkBisection)> {
     bisections.range((log, NodeKey([0; 32]))..=(log, NodeKey([0xff; 32])))
 }
 
@@ -52,8 +55,13 @@ impl Forks {
 
     /// Returns the peers whose header at `seq` has arrived and awaits comparison with ours.
     pub(super) fn peers_awaiting_comparison(&self, log: LogId, seq: u64) -> Vec<NodeKey> {
-        let is_at_seq = |(_, bisection): &(_, &ForkBisection)| bisection.theirs.is_some() && bisection.probed == seq;
-        bisections_of(&self.bisections, log).filter(is_at_seq).map(|((_, peer), _)| *peer).collect()
+        let is_at_seq = |(_, bisection): &(_, &ForkBisection)| {
+            bisection.theirs.is_some() && bisection.probed == seq
+        };
+        bisections_of(&self.bisections, log)
+            .filter(is_at_seq)
+            .map(|((_, peer), _)| *peer)
+            .collect()
     }
 
     /// Abandons all searches with a disconnected peer.
@@ -63,35 +71,63 @@ impl Forks {
 
     /// Abandons searches that have timed out.
     pub(crate) fn end_stale_bisections(&mut self, now: Now) {
-        self.bisections.retain(|_, bisection| now.mono.since(bisection.since) < SEARCH_MS);
+        self.bisections
+            .retain(|_, bisection| now.mono.since(bisection.since) < SEARCH_MS);
     }
 }
 
 impl ForkExchange<'_> {
     /// Starts a search with a peer whose chain diverges from ours at or below `high`.
-    pub(crate) fn bisect(&mut self, now: Now, peer: NodeKey, log: LogId, high: u64, effects: &mut Vec<Effect>) {
-        let of_peer = self.forks.bisections.keys().filter(|(_, with)| *with == peer).count();
+    pub(crate) fn bisect(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        log: LogId,
+        high: u64,
+        effects: &mut Vec<Effect>,
+    ) {
+        let of_peer = self
+            .forks
+            .bisections
+            .keys()
+            .filter(|(_, with)| *with == peer)
+            .count();
         if self.peers.get(&peer).is_none()
             || self.forks.bisections.contains_key(&(log, peer))
             || of_peer >= SEARCHES_PER_PEER
         {
             return;
         }
-        let bisection = ForkBisection { low: 0, high, probed: 0, since: now.mono, theirs: None, found: None };
+        let bisection = ForkBisection {
+            low: 0,
+            high,
+            probed: 0,
+            since: now.mono,
+            theirs: None,
+            found: None,
+        };
         self.forks.bisections.insert((log, peer), bisection);
         self.probe(log, peer, effects);
     }
 
     fn probe(&mut self, log: LogId, peer: NodeKey, effects: &mut Vec<Effect>) {
-        let Some(bisection) = self.forks.bisections.get_mut(&(log, peer)) else { return };
+        let Some(bisection) = self.forks.bisections.get_mut(&(log, peer)) else {
+            return;
+        };
         bisection.theirs = None;
         let (low, high) = (bisection.low, bisection.high);
         // Probe the midpoint, but skip pruned entries, whose headers no node has.
-        let kept =
-            [low + (high - low) / 2, low].map(|seq| self.logs.get(&log).map_or(seq, |state| state.next_kept(seq)));
+        let kept = [low + (high - low) / 2, low].map(|seq| {
+            self.logs
+                .get(&log)
+                .map_or(seq, |state| state.next_kept(seq))
+        });
         let seq = kept.into_iter().find(|seq| *seq < high).unwrap_or(high);
         (bisection.low, bisection.probed) = (kept[1].min(high), seq);
-        effects.push(Effect::Send { peer, message: Message::Probe { log, seq } });
+        effects.push(Effect::Send {
+            peer,
+            message: Message::Probe { log, seq },
+        });
     }
 
     /// Verifies a peer's response to a probe, and queues a lookup of our header at the same sequence number.
@@ -102,7 +138,11 @@ impl ForkExchange<'_> {
         seq: u64,
         header: Option<SignedHeader>,
     ) -> Result<(), Reject> {
-        let Some(bisection) = self.forks.bisections.get_mut(&(log, peer)).filter(|bisection| bisection.probed == seq)
+        let Some(bisection) = self
+            .forks
+            .bisections
+            .get_mut(&(log, peer))
+            .filter(|bisection| bisection.probed == seq)
         else {
             return Ok(());
         };
@@ -110,7 +150,9 @@ impl ForkExchange<'_> {
             self.forks.bisections.remove(&(log, peer));
             return Ok(());
         };
-        let Some(state) = self.logs.get(&log) else { return Ok(()) };
+        let Some(state) = self.logs.get(&log) else {
+            return Ok(());
+        };
         let reject = |source| Reject::Entry { log, seq, source };
         let checked = signed.check(&state.checked.public).map_err(reject)?;
         if checked.log != log || checked.seq.0 != seq {
@@ -157,7 +199,11 @@ impl ForkExchange<'_> {
                 let fork_seq = bisection.high;
                 self.forks.bisections.remove(&(log, peer));
                 let descriptor = self.logs.get(&log)?.checked.descriptor.clone();
-                return Some(CheckedFork { log, seq: fork_seq, proof: ForkProof::new(descriptor, ours, theirs) });
+                return Some(CheckedFork {
+                    log,
+                    seq: fork_seq,
+                    proof: ForkProof::new(descriptor, ours, theirs),
+                });
             }
             _ if bisection.low > bisection.high => drop(self.forks.bisections.remove(&(log, peer))),
             _ => self.probe(log, peer, effects),

@@ -40,12 +40,14 @@ pub(crate) struct HeaderQuery {
 impl Forks {
     /// Queues a lookup of an entry's header and its predecessor's.
     fn queue_pair_lookup(&mut self, log: LogId, seq: Seq) {
-        self.lookups.insert((log, seq.0.saturating_sub(1), PAIR, None));
+        self.lookups
+            .insert((log, seq.0.saturating_sub(1), PAIR, None));
     }
 
     /// Queues a scan of the last trunk entry and the stored entries after the fork point.
     fn queue_fork_scan(&mut self, log: LogId, fork: &Fork) {
-        self.lookups.insert((log, fork.seq.saturating_sub(1), fork.scan_count(), None));
+        self.lookups
+            .insert((log, fork.seq.saturating_sub(1), fork.scan_count(), None));
     }
 
     /// Queues a scan of the entries that are stored from `from` on, in a log whose end has moved up.
@@ -73,7 +75,11 @@ impl Forks {
             if let Some(last) = state.unresolved_end() {
                 self.queue_pair_lookup(*log, last);
             }
-            if let Some(fork) = state.fork.as_ref().filter(|fork| fork.is_saved && !fork.is_scanned) {
+            if let Some(fork) = state
+                .fork
+                .as_ref()
+                .filter(|fork| fork.is_saved && !fork.is_scanned)
+            {
                 self.queue_fork_scan(*log, fork);
             }
         }
@@ -81,7 +87,8 @@ impl Forks {
 
     /// Drops the suspects that a revocation invalidates, and queues a lookup of the last valid entry if one is needed.
     pub(crate) fn end_log(&mut self, log: &LogId, end: &LogEnd, lookup: Option<Seq>) {
-        self.suspects.retain(|(of, seq, hash), _| of != log || end.covers(Seq(*seq), *hash));
+        self.suspects
+            .retain(|(of, seq, hash), _| of != log || end.covers(Seq(*seq), *hash));
         if let Some(last) = lookup {
             self.queue_pair_lookup(*log, last);
         }
@@ -109,20 +116,32 @@ impl Forks {
     pub(crate) fn check_broken_chain(&mut self, log: &LogId, logs: &mut Logs) {
         if let Some((seq, stray)) = logs.get_mut(log).and_then(LogState::take_broken) {
             let stray = stray.map(|hash| (seq, hash));
-            self.lookups.insert((*log, seq.saturating_sub(1), PAIR, stray));
+            self.lookups
+                .insert((*log, seq.saturating_sub(1), PAIR, stray));
         }
     }
 
     /// Emits `LoadHeaders` for the queued lookups. A lookup waits while entries that it may cover are not yet durable.
-    pub(crate) fn issue_lookups(&mut self, writes: &Writes, logs: &Logs, effects: &mut Vec<Effect>) {
+    pub(crate) fn issue_lookups(
+        &mut self,
+        writes: &Writes,
+        logs: &Logs,
+        effects: &mut Vec<Effect>,
+    ) {
         if self.lookups.is_empty() {
             return;
         }
         let busy: BTreeSet<LogId> = writes.entries().map(|entry| entry.header().log).collect();
         self.lookups.retain(|&(log, from, count_max, stray)| {
-            let waits = busy.contains(&log) && from.saturating_add(count_max as u64) > logs.durable_height(&log);
+            let waits = busy.contains(&log)
+                && from.saturating_add(count_max as u64) > logs.durable_height(&log);
             if !waits {
-                effects.push(Effect::LoadHeaders { log, from, count_max, stray });
+                effects.push(Effect::LoadHeaders {
+                    log,
+                    from,
+                    count_max,
+                    stray,
+                });
             }
             waits
         });
@@ -139,10 +158,21 @@ impl Replica {
         stray: Option<&SignedHeader>,
         effects: &mut Vec<Effect>,
     ) {
-        let HeaderQuery { log, from, count_max } = query;
-        let Some(state) = self.logs.get(&log) else { return };
-        let open = state.fork.as_ref().filter(|fork| fork.is_saved && !fork.is_scanned);
-        if open.is_some_and(|fork| (fork.seq.saturating_sub(1), fork.scan_count()) == (from, count_max)) {
+        let HeaderQuery {
+            log,
+            from,
+            count_max,
+        } = query;
+        let Some(state) = self.logs.get(&log) else {
+            return;
+        };
+        let open = state
+            .fork
+            .as_ref()
+            .filter(|fork| fork.is_saved && !fork.is_scanned);
+        if open.is_some_and(|fork| {
+            (fork.seq.saturating_sub(1), fork.scan_count()) == (from, count_max)
+        }) {
             self.finish_fork_scan(now, log, headers, effects);
         }
         // A single header is a bisection lookup. It cannot decide a fork check, so leave the suspects for their own
@@ -150,19 +180,33 @@ impl Replica {
         if count_max > 1 {
             self.check_for_fork(now, log, from, headers.iter().chain(stray), effects);
         }
-        let ours = headers.first().filter(|header| seq_of(header) == Some(from));
+        let ours = headers
+            .first()
+            .filter(|header| seq_of(header) == Some(from));
         for peer in self.forks.peers_awaiting_comparison(log, from) {
-            if let Some(fork) = self.fork_exchange().step(now, log, peer, from, ours.copied(), effects) {
+            if let Some(fork) =
+                self.fork_exchange()
+                    .step(now, log, peer, from, ours.copied(), effects)
+            {
                 self.accept_fork(fork, effects);
             }
         }
     }
 
-    fn finish_fork_scan(&mut self, now: Now, log: LogId, headers: &[SignedHeader], effects: &mut Vec<Effect>) {
+    fn finish_fork_scan(
+        &mut self,
+        now: Now,
+        log: LogId,
+        headers: &[SignedHeader],
+        effects: &mut Vec<Effect>,
+    ) {
         let fork_seq = self.logs.end(&log);
         let rows: Vec<AheadRow> = headers.iter().filter_map(AheadRow::of).collect();
         let before = fork_seq.checked_sub(1);
-        let trunk = rows.iter().find(|row| Some(row.seq) == before).map(|row| row.hash);
+        let trunk = rows
+            .iter()
+            .find(|row| Some(row.seq) == before)
+            .map(|row| row.hash);
         let waiting = self.logs.finish_fork_scan(&log, trunk, &rows);
         self.forks.check_broken_chain(&log, &mut self.logs);
         self.fetcher().allow_fetch(log);
@@ -172,7 +216,12 @@ impl Replica {
     }
 
     /// Retries entries that were waiting for a store lookup.
-    fn retry_entries(&mut self, now: Now, entries: Vec<Arc<CheckedEntry>>, effects: &mut Vec<Effect>) {
+    fn retry_entries(
+        &mut self,
+        now: Now,
+        entries: Vec<Arc<CheckedEntry>>,
+        effects: &mut Vec<Effect>,
+    ) {
         for entry in entries {
             if let Err(reject) = self.ingest_entry(now, &entry, EntrySource::File, effects) {
                 effects.push(Effect::Event(Event::Rejected { peer: None, reject }));
@@ -194,28 +243,55 @@ impl Replica {
         // A suspect is checked together with its predecessor, so this lookup decides the suspects at `from` only if
         // `from` is 0.
         let first = if from == 0 { 0 } else { next };
-        let suspects = (log, first, EntryHash::ZERO)..(log, next.saturating_add(1), EntryHash::ZERO);
-        let suspects = self.forks.suspects.range(suspects).map(|(key, entry)| (*key, entry.clone()));
+        let suspects =
+            (log, first, EntryHash::ZERO)..(log, next.saturating_add(1), EntryHash::ZERO);
+        let suspects = self
+            .forks
+            .suspects
+            .range(suspects)
+            .map(|(key, entry)| (*key, entry.clone()));
         let suspects: Vec<_> = suspects.collect();
-        let suspected = suspects.iter().map(|(_, entry)| SignedHeader::of(entry.entry()));
+        let suspected = suspects
+            .iter()
+            .map(|(_, entry)| SignedHeader::of(entry.entry()));
         let mut by_seq: BTreeMap<u64, BTreeMap<EntryHash, SignedHeader>> = BTreeMap::new();
         for signed in headers.copied().chain(suspected) {
-            if let Some(fork_seq) = seq_of(&signed).filter(|fork_seq| (from..=next).contains(fork_seq)) {
-                by_seq.entry(fork_seq).or_default().insert(signed.hash(), signed);
+            if let Some(fork_seq) =
+                seq_of(&signed).filter(|fork_seq| (from..=next).contains(fork_seq))
+            {
+                by_seq
+                    .entry(fork_seq)
+                    .or_default()
+                    .insert(signed.hash(), signed);
             }
         }
         for (key, _) in &suspects {
             self.forks.suspects.remove(key);
         }
-        let Some(descriptor) = self.descriptor(&log).cloned() else { return };
-        let Some((fork_seq, a, b)) = find_conflict(&by_seq, from) else { return };
+        let Some(descriptor) = self.descriptor(&log).cloned() else {
+            return;
+        };
+        let Some((fork_seq, a, b)) = find_conflict(&by_seq, from) else {
+            return;
+        };
         if fork_seq < self.logs.end(&log) {
             let proof = ForkProof::new(descriptor, a, b);
-            self.accept_fork(CheckedFork { log, seq: fork_seq, proof }, effects);
+            self.accept_fork(
+                CheckedFork {
+                    log,
+                    seq: fork_seq,
+                    proof,
+                },
+                effects,
+            );
         }
         // Suspects at or after the fork point are now strays. Any suspect below it duplicates a stored entry.
         let end = self.logs.end(&log);
-        let strays = suspects.into_iter().filter(|((_, seq, _), _)| *seq >= end).map(|(_, entry)| entry).collect();
+        let strays = suspects
+            .into_iter()
+            .filter(|((_, seq, _), _)| *seq >= end)
+            .map(|(_, entry)| entry)
+            .collect();
         self.retry_entries(now, strays, effects);
     }
 
@@ -225,7 +301,10 @@ impl Replica {
             return;
         }
         self.forks.bisections.retain(|(log, _), _| *log != fork.log);
-        effects.push(Effect::Event(Event::Forked { log: fork.log, seq: fork.seq }));
+        effects.push(Effect::Event(Event::Forked {
+            log: fork.log,
+            seq: fork.seq,
+        }));
         self.fetch.invalidate_plan();
         if self.is_own(&fork.log) {
             // Another process with this node's key also wrote to the log, so continue in a new one.
@@ -245,13 +324,23 @@ impl Replica {
         Ok(())
     }
 
-    pub(crate) fn handle_proof(&mut self, proof: ForkProof, effects: &mut Vec<Effect>) -> Result<(), Reject> {
+    pub(crate) fn handle_proof(
+        &mut self,
+        proof: ForkProof,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Reject> {
         // Verify signatures only if the proof would lower the end of the log.
         let signed = vatra_model::certificate::SignedCertificate::decode(&proof.log.certificate)
             .map_err(vatra_model::charter::AdmitError::Certificate)?;
         let log = signed.certificate().log(proof.log.incarnation);
-        let fork_seq = proof.fork_point(log).map_err(|source| Reject::Fork { log, source })?;
-        if self.logs.get(&log).is_some_and(|state| state.end() <= fork_seq) {
+        let fork_seq = proof
+            .fork_point(log)
+            .map_err(|source| Reject::Fork { log, source })?;
+        if self
+            .logs
+            .get(&log)
+            .is_some_and(|state| state.end() <= fork_seq)
+        {
             return Ok(());
         }
         let (log, fork) = self.trust.check_fork(proof)?;
@@ -261,12 +350,19 @@ impl Replica {
     /// Sends a durable batch's fork proofs to all peers, and queues a scan of the entries after each fork point.
     pub(crate) fn handle_forks_saved(&mut self, batch: &Batch, effects: &mut Vec<Effect>) {
         for fork in &batch.forks {
-            if let Some(known) = self.logs.get(&fork.log).and_then(|state| state.fork.as_ref()) {
+            if let Some(known) = self
+                .logs
+                .get(&fork.log)
+                .and_then(|state| state.fork.as_ref())
+            {
                 self.forks.queue_fork_scan(fork.log, known);
             }
             for (peer, _) in self.peers.greeted() {
                 let message = Message::Fork(Box::new(fork.proof.clone()));
-                effects.push(Effect::Send { peer: *peer, message });
+                effects.push(Effect::Send {
+                    peer: *peer,
+                    message,
+                });
             }
         }
     }
@@ -289,7 +385,8 @@ fn find_conflict(
     let next = from.checked_add(1)?;
     let broken = || {
         let (hash, first) = at(from).next()?;
-        let unchained = |signed: &SignedHeader| signed.header().is_ok_and(|header| header.prev != *hash);
+        let unchained =
+            |signed: &SignedHeader| signed.header().is_ok_and(|header| header.prev != *hash);
         let (_, second) = at(next).find(|(_, signed)| unchained(signed))?;
         Some((from, *first, *second))
     };

@@ -20,7 +20,10 @@ const ANNOUNCE_MS: u64 = 100;
 /// Minimum interval between requests for a full list, and between responses, per peer and log, in milliseconds.
 const LIST_EVERY_MS: u64 = 2_000;
 /// Interval between requests for a full list that change nothing.
-const LIST_BACKOFF: Backoff = Backoff { min_ms: LIST_EVERY_MS, max_ms: 512_000 };
+const LIST_BACKOFF: Backoff = Backoff {
+    min_ms: LIST_EVERY_MS,
+    max_ms: 512_000,
+};
 /// Interval at which a fork proof is resent to a peer whose head still differs, in milliseconds.
 const PROVE_EVERY_MS: u64 = 60_000;
 /// Maximum number of in-flight stray requests per peer.
@@ -71,55 +74,104 @@ impl ForkExchange<'_> {
             let lists = self.lists(&log, false, &items);
             for (peer, _) in self.peers.greeted() {
                 let messages = lists.iter().cloned().map(Message::StrayList);
-                effects.extend(messages.map(|message| Effect::Send { peer: *peer, message }));
+                effects.extend(messages.map(|message| Effect::Send {
+                    peer: *peer,
+                    message,
+                }));
             }
         }
     }
 
     /// Splits `items` into as many `StrayList` messages as needed, and at least one.
     fn lists(&self, log: &LogId, whole: bool, items: &[Stray]) -> Vec<StrayList> {
-        let Some(state) = self.logs.get(log) else { return Vec::new() };
-        let Some(fork) = state.fork.as_ref() else { return Vec::new() };
-        let (fork_seq, trunk, head) = (fork.seq, state.complete_trunk_hash(), fork.set().unwrap_or(EntryHash::ZERO));
+        let Some(state) = self.logs.get(log) else {
+            return Vec::new();
+        };
+        let Some(fork) = state.fork.as_ref() else {
+            return Vec::new();
+        };
+        let (fork_seq, trunk, head) = (
+            fork.seq,
+            state.complete_trunk_hash(),
+            fork.set().unwrap_or(EntryHash::ZERO),
+        );
         let last = items.len().saturating_sub(1) / MESSAGE_STRAYS_MAX;
         let list = |number: usize| {
-            let items = items.iter().skip(number * MESSAGE_STRAYS_MAX).take(MESSAGE_STRAYS_MAX).copied().collect();
-            StrayList { log: *log, fork_point: fork_seq, trunk, head, complete: whole && number == last, items }
+            let items = items
+                .iter()
+                .skip(number * MESSAGE_STRAYS_MAX)
+                .take(MESSAGE_STRAYS_MAX)
+                .copied()
+                .collect();
+            StrayList {
+                log: *log,
+                fork_point: fork_seq,
+                trunk,
+                head,
+                complete: whole && number == last,
+                items,
+            }
         };
         (0..=last).map(list).collect()
     }
 
     /// Responds to a request for the full list of a log's strays, at most once per `LIST_EVERY_MS`.
-    pub(crate) fn serve_list(&mut self, now: Now, peer: NodeKey, log: LogId, effects: &mut Vec<Effect>) {
+    pub(crate) fn serve_list(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        log: LogId,
+        effects: &mut Vec<Effect>,
+    ) {
         let fork = self.logs.get(&log).and_then(|state| state.fork.as_ref());
-        let Some(fork) = fork.filter(|fork| fork.is_scanned) else { return };
+        let Some(fork) = fork.filter(|fork| fork.is_scanned) else {
+            return;
+        };
         let with_peer = self.forks.strays.peer_state(peer, log);
-        if with_peer.last_served.is_some_and(|served_at| now.mono.since(served_at) < LIST_EVERY_MS) {
+        if with_peer
+            .last_served
+            .is_some_and(|served_at| now.mono.since(served_at) < LIST_EVERY_MS)
+        {
             return;
         }
         with_peer.last_served = Some(now.mono);
         let items: Vec<Stray> = fork.durable_strays().copied().collect();
-        let messages = self.lists(&log, true, &items).into_iter().map(Message::StrayList);
+        let messages = self
+            .lists(&log, true, &items)
+            .into_iter()
+            .map(Message::StrayList);
         effects.extend(messages.map(|message| Effect::Send { peer, message }));
     }
 
     /// Sends the fork proof to a peer whose head of a forked log differs from ours, and schedules a request for its
     /// strays.
-    pub(crate) fn compare_fork(&mut self, now: Now, peer: NodeKey, log: LogId, effects: &mut Vec<Effect>) {
+    pub(crate) fn compare_fork(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        log: LogId,
+        effects: &mut Vec<Effect>,
+    ) {
         if self.peers.get(&peer).is_none() {
             return;
         }
-        let Some(fork) = self.logs.get(&log).and_then(|state| state.fork.as_ref()) else { return };
+        let Some(fork) = self.logs.get(&log).and_then(|state| state.fork.as_ref()) else {
+            return;
+        };
         if !fork.is_saved {
             return;
         }
         let (fork_seq, proof) = (fork.seq, fork.proof.clone());
         let with_peer = self.forks.strays.peer_state(peer, log);
         // Resend periodically, because the peer may have dropped the proof due to a log quota or a rate limit.
-        let is_due = |(proved, at): (u64, MonoMs)| proved > fork_seq || now.mono.since(at) >= PROVE_EVERY_MS;
+        let is_due =
+            |(proved, at): (u64, MonoMs)| proved > fork_seq || now.mono.since(at) >= PROVE_EVERY_MS;
         if with_peer.proved.is_none_or(is_due) {
             with_peer.proved = Some((fork_seq, now.mono));
-            effects.push(Effect::Send { peer, message: Message::Fork(Box::new(proof)) });
+            effects.push(Effect::Send {
+                peer,
+                message: Message::Fork(Box::new(proof)),
+            });
         }
         with_peer.want_list(now.mono);
     }
@@ -133,10 +185,15 @@ impl ForkExchange<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
         if list.items.len() > MESSAGE_STRAYS_MAX {
-            return Err(Reject::Full { what: "strays in a list", limit: MESSAGE_STRAYS_MAX });
+            return Err(Reject::Full {
+                what: "strays in a list",
+                limit: MESSAGE_STRAYS_MAX,
+            });
         }
         let log = list.log;
-        let Some(fork) = self.logs.get(&log).and_then(|state| state.fork.as_ref()) else { return Ok(()) };
+        let Some(fork) = self.logs.get(&log).and_then(|state| state.fork.as_ref()) else {
+            return Ok(());
+        };
         if !fork.is_scanned || fork.is_full() || list.fork_point < fork.seq {
             // The lists are not comparable yet. If the peer knows an earlier fork it sends the proof, and the sets are
             // compared again afterwards.
@@ -146,23 +203,52 @@ impl ForkExchange<'_> {
             self.compare_fork(now, peer, log, effects);
             return Ok(());
         }
-        let (ours, trunk) = (fork.set(), self.logs.get(&log).and_then(LogState::complete_trunk_hash));
+        let (ours, trunk) = (
+            fork.set(),
+            self.logs.get(&log).and_then(LogState::complete_trunk_hash),
+        );
         // A request to a peer with more stalls does not block a request to this peer.
-        let stalls = |peer: NodeKey| self.forks.strays.peers.get(&(peer, log)).map_or(0, |with_peer| with_peer.stalls);
+        let stalls = |peer: NodeKey| {
+            self.forks
+                .strays
+                .peers
+                .get(&(peer, log))
+                .map_or(0, |with_peer| with_peer.stalls)
+        };
         let as_good = stalls(peer);
         let is_requested = |stray: &Stray| {
-            let mut wants = self.forks.strays.wants.values().filter(|want| want.log == log);
+            let mut wants = self
+                .forks
+                .strays
+                .wants
+                .values()
+                .filter(|want| want.log == log);
             wants.any(|want| want.items.contains(stray) && stalls(want.peer) <= as_good)
         };
-        let covers = |stray: &Stray| self.logs.get(&log).is_some_and(|state| state.covers(stray.0, stray.1));
-        let is_missing = |stray: &&Stray| stray.0 >= fork.seq && !fork.contains(stray) && covers(stray);
+        let covers = |stray: &Stray| {
+            self.logs
+                .get(&log)
+                .is_some_and(|state| state.covers(stray.0, stray.1))
+        };
+        let is_missing =
+            |stray: &&Stray| stray.0 >= fork.seq && !fork.contains(stray) && covers(stray);
         let missing: Vec<Stray> = list.items.iter().filter(is_missing).copied().collect();
-        let free: Vec<Stray> = missing.iter().filter(|stray| !is_requested(stray)).copied().collect();
-        self.forks.strays.peer_state(peer, log).update_set(list.head);
+        let free: Vec<Stray> = missing
+            .iter()
+            .filter(|stray| !is_requested(stray))
+            .copied()
+            .collect();
+        self.forks
+            .strays
+            .peer_state(peer, log)
+            .update_set(list.head);
         for items in free.chunks(WANT_STRAYS_MAX) {
             self.want_strays(now, peer, log, items, effects);
         }
-        let trunks_differ = list.trunk.zip(trunk).is_some_and(|(theirs, ours)| theirs != ours);
+        let trunks_differ = list
+            .trunk
+            .zip(trunk)
+            .is_some_and(|(theirs, ours)| theirs != ours);
         if let Some(high) = list.fork_point.checked_sub(1).filter(|_| trunks_differ) {
             self.bisect(now, peer, log, high, effects);
         }
@@ -172,7 +258,10 @@ impl ForkExchange<'_> {
         if list.complete {
             // The peer's set is a subset of ours. An empty list carries our set hash, which prompts it to request the
             // full list.
-            let messages = self.lists(&log, false, &[]).into_iter().map(Message::StrayList);
+            let messages = self
+                .lists(&log, false, &[])
+                .into_iter()
+                .map(Message::StrayList);
             effects.extend(messages.map(|message| Effect::Send { peer, message }));
         } else {
             self.forks.strays.peer_state(peer, log).want_list(now.mono);
@@ -180,15 +269,40 @@ impl ForkExchange<'_> {
         Ok(())
     }
 
-    fn want_strays(&mut self, now: Now, peer: NodeKey, log: LogId, items: &[Stray], effects: &mut Vec<Effect>) {
-        let under_way = self.forks.strays.wants.values().filter(|want| want.peer == peer).count();
+    fn want_strays(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        log: LogId,
+        items: &[Stray],
+        effects: &mut Vec<Effect>,
+    ) {
+        let under_way = self
+            .forks
+            .strays
+            .wants
+            .values()
+            .filter(|want| want.peer == peer)
+            .count();
         if under_way >= WANTS_PER_PEER || !self.is_writable {
             return;
         }
         let request = self.peers.next_request_id();
-        let want = StrayWant { peer, log, items: items.iter().copied().collect(), since: now.mono };
+        let want = StrayWant {
+            peer,
+            log,
+            items: items.iter().copied().collect(),
+            since: now.mono,
+        };
         self.forks.strays.wants.insert(request, want);
-        effects.push(Effect::Send { peer, message: Message::WantStrays { request, log, items: items.to_vec() } });
+        effects.push(Effect::Send {
+            peer,
+            message: Message::WantStrays {
+                request,
+                log,
+                items: items.to_vec(),
+            },
+        });
     }
 
     /// Serves the requested strays that are durable here.
@@ -201,32 +315,64 @@ impl ForkExchange<'_> {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
         if items.len() > WANT_STRAYS_MAX {
-            return Err(Reject::Full { what: "strays in a request", limit: WANT_STRAYS_MAX });
+            return Err(Reject::Full {
+                what: "strays in a request",
+                limit: WANT_STRAYS_MAX,
+            });
         }
-        let fork = self.logs.get(&log).and_then(|state| state.fork.as_ref()).filter(|fork| fork.is_scanned);
+        let fork = self
+            .logs
+            .get(&log)
+            .and_then(|state| state.fork.as_ref())
+            .filter(|fork| fork.is_scanned);
         let is_stored = |item: &Stray| fork.is_some_and(|fork| fork.contains_durable(item));
         let items = items.into_iter().filter(is_stored).collect();
-        effects.push(Effect::ServeStrays { peer, request, log, items });
+        effects.push(Effect::ServeStrays {
+            peer,
+            request,
+            log,
+            items,
+        });
         Ok(())
     }
 
     /// Handles the `Done` that ends a stray response. Returns `false` if the request was not for strays.
     pub(crate) fn finish_request(&mut self, now: Now, peer: NodeKey, request: u32) -> bool {
-        if self.forks.strays.wants.get(&request).is_none_or(|want| want.peer != peer) {
+        if self
+            .forks
+            .strays
+            .wants
+            .get(&request)
+            .is_none_or(|want| want.peer != peer)
+        {
             return false;
         }
-        let Some(want) = self.forks.strays.wants.remove(&request) else { return false };
-        let Some(state) = self.logs.get(&want.log) else { return true };
-        let Some(fork) = state.fork.as_ref() else { return true };
-        let is_served = |stray: &Stray| fork.contains(stray) || stray.0 < fork.seq || !state.covers(stray.0, stray.1);
+        let Some(want) = self.forks.strays.wants.remove(&request) else {
+            return false;
+        };
+        let Some(state) = self.logs.get(&want.log) else {
+            return true;
+        };
+        let Some(fork) = state.fork.as_ref() else {
+            return true;
+        };
+        let is_served = |stray: &Stray| {
+            fork.contains(stray) || stray.0 < fork.seq || !state.covers(stray.0, stray.1)
+        };
         let is_served = want.items.iter().all(is_served);
         let with_peer = self.forks.strays.peer_state(peer, want.log);
-        with_peer.stalls = if is_served { 0 } else { with_peer.stalls.saturating_add(1) };
+        with_peer.stalls = if is_served {
+            0
+        } else {
+            with_peer.stalls.saturating_add(1)
+        };
         // More strays may be missing than one request can name. The list is not requested if the sets are equal by
         // then.
         with_peer.want_list(now.mono.plus(ANNOUNCE_MS));
         if !is_served {
-            self.forks.strays.request_from_others(now.mono, peer, want.log);
+            self.forks
+                .strays
+                .request_from_others(now.mono, peer, want.log);
         }
         true
     }
@@ -242,7 +388,9 @@ impl ForkExchange<'_> {
         head: EntryHash,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(state) = self.logs.get(&log) else { return };
+        let Some(state) = self.logs.get(&log) else {
+            return;
+        };
         let ours = state.durable();
         match &state.fork {
             Some(fork) if state.advertised_head() == Some(Head { height, head }) => {
@@ -267,30 +415,56 @@ impl ForkExchange<'_> {
     }
 
     pub(crate) fn run_timers(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        if self.forks.strays.announce_at.is_some_and(|due| due <= now.mono) {
+        if self
+            .forks
+            .strays
+            .announce_at
+            .is_some_and(|due| due <= now.mono)
+        {
             self.forks.strays.announce_at = None;
             self.send_announcements(effects);
         }
-        let is_over = |want: &StrayWant| now.mono.since(want.since) >= timeout_ms(self.peers, &want.peer);
-        let over: Vec<u32> =
-            self.forks.strays.wants.iter().filter(|(_, want)| is_over(want)).map(|(request, _)| *request).collect();
-        for want in over.into_iter().filter_map(|request| self.forks.strays.wants.remove(&request)).collect::<Vec<_>>()
+        let is_over =
+            |want: &StrayWant| now.mono.since(want.since) >= timeout_ms(self.peers, &want.peer);
+        let over: Vec<u32> = self
+            .forks
+            .strays
+            .wants
+            .iter()
+            .filter(|(_, want)| is_over(want))
+            .map(|(request, _)| *request)
+            .collect();
+        for want in over
+            .into_iter()
+            .filter_map(|request| self.forks.strays.wants.remove(&request))
+            .collect::<Vec<_>>()
         {
             let with_peer = self.forks.strays.peer_state(want.peer, want.log);
             with_peer.stalls = with_peer.stalls.saturating_add(1);
             with_peer.want_list(now.mono);
-            self.forks.strays.request_from_others(now.mono, want.peer, want.log);
+            self.forks
+                .strays
+                .request_from_others(now.mono, want.peer, want.log);
         }
         for ((peer, log), with_peer) in &mut self.forks.strays.peers {
             if with_peer.request_at.is_some_and(|due| due <= now.mono) {
                 with_peer.request_at = None;
                 let ours = self.logs.get(log).and_then(|state| state.fork.as_ref());
-                let differs = |fork: &Fork| !fork.is_full() && (fork.set() != with_peer.set || with_peer.set.is_none());
+                let differs = |fork: &Fork| {
+                    !fork.is_full() && (fork.set() != with_peer.set || with_peer.set.is_none())
+                };
                 if let Some(fork) = ours.filter(|fork| differs(fork)) {
                     let both = Some((fork.set(), with_peer.set));
-                    with_peer.tries = if with_peer.tried == both { with_peer.tries.saturating_add(1) } else { 0 };
+                    with_peer.tries = if with_peer.tried == both {
+                        with_peer.tries.saturating_add(1)
+                    } else {
+                        0
+                    };
                     (with_peer.last_requested, with_peer.tried) = (Some(now.mono), both);
-                    effects.push(Effect::Send { peer: *peer, message: Message::WantStrayList { log: *log } });
+                    effects.push(Effect::Send {
+                        peer: *peer,
+                        message: Message::WantStrayList { log: *log },
+                    });
                 }
             }
         }
@@ -321,22 +495,39 @@ impl StraySync {
 
     /// Resets the backoff once the store accepts writes again, so that dropped strays are requested promptly.
     pub(crate) fn reset_backoff(&mut self) {
-        for with_peer in self.peers.values_mut().filter(|with_peer| with_peer.tries > 0) {
+        for with_peer in self
+            .peers
+            .values_mut()
+            .filter(|with_peer| with_peer.tries > 0)
+        {
             (with_peer.tried, with_peer.tries) = (None, 0);
-            with_peer.request_at = with_peer.last_requested.map(|requested_at| requested_at.plus(LIST_EVERY_MS));
+            with_peer.request_at = with_peer
+                .last_requested
+                .map(|requested_at| requested_at.plus(LIST_EVERY_MS));
         }
     }
 
     /// Returns the time of the next announcement, list request or request timeout.
     pub(crate) fn deadline(&self, peers: &Peers) -> Option<MonoMs> {
-        let list_requests = self.peers.values().filter_map(|with_peer| with_peer.request_at);
-        let wants = self.wants.values().map(|want| want.since.plus(timeout_ms(peers, &want.peer)));
+        let list_requests = self
+            .peers
+            .values()
+            .filter_map(|with_peer| with_peer.request_at);
+        let wants = self
+            .wants
+            .values()
+            .map(|want| want.since.plus(timeout_ms(peers, &want.peer)));
         list_requests.chain(wants).chain(self.announce_at).min()
     }
 
     /// Returns whether `peer` is known to have the same strays of `log` as this node.
     pub(crate) fn are_shared(&self, peer: &NodeKey, log: &LogId, logs: &Logs) -> bool {
-        let (ours, theirs) = (logs.stray_set(log), self.peers.get(&(*peer, *log)).and_then(|with_peer| with_peer.set));
+        let (ours, theirs) = (
+            logs.stray_set(log),
+            self.peers
+                .get(&(*peer, *log))
+                .and_then(|with_peer| with_peer.set),
+        );
         ours.is_some() && ours == theirs
     }
 
@@ -347,7 +538,10 @@ impl StraySync {
 
     /// Requests the lists of the other peers that track `log`, after `peer` failed to serve strays that it announced.
     fn request_from_others(&mut self, now: MonoMs, peer: NodeKey, log: LogId) {
-        let others = self.peers.iter_mut().filter(|((other, of), _)| *other != peer && *of == log);
+        let others = self
+            .peers
+            .iter_mut()
+            .filter(|((other, of), _)| *other != peer && *of == log);
         others.for_each(|(_, with_peer)| with_peer.want_list_again(now));
     }
 }
@@ -363,7 +557,9 @@ impl PeerStrayState {
     /// Schedules a list request at the earliest time that the backoff allows.
     fn want_list(&mut self, now: MonoMs) {
         let wait = LIST_BACKOFF.delay_ms(self.tries);
-        let earliest = self.last_requested.map_or(now, |requested_at| requested_at.plus(wait).max(now));
+        let earliest = self
+            .last_requested
+            .map_or(now, |requested_at| requested_at.plus(wait).max(now));
         self.request_at = Some(self.request_at.map_or(earliest, |due| due.min(earliest)));
     }
 

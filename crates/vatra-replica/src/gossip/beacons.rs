@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use vatra_model::limits::{LINKS_MAX, MEMBERS_MAX, UNKNOWN_LOGS_MAX};
 use vatra_model::wire::{
-    BEACON_ADDRESSES_MAX, Beacon, MESSAGE_LOGS_MAX, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon,
-    SignedPulse,
+    BEACON_ADDRESSES_MAX, Beacon, MESSAGE_LOGS_MAX, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse,
+    SignedBeacon, SignedPulse,
 };
 use vatra_model::{Frontier, LogId, MemberCode, MonoMs, NodeKey};
 
@@ -41,27 +41,43 @@ pub(crate) struct KnownBeacon {
 impl KnownBeacon {
     /// Returns the highest beacon or pulse counter received since the node last started.
     fn counter(&self) -> u64 {
-        self.pulse.as_ref().map_or(self.beacon.counter, |(pulse, _)| pulse.counter)
+        self.pulse
+            .as_ref()
+            .map_or(self.beacon.counter, |(pulse, _)| pulse.counter)
     }
 
     /// Returns the frontier hash that the node last advertised.
     pub(crate) fn frontier_hash(&self) -> [u8; 32] {
-        self.pulse.as_ref().map_or(self.beacon.frontier_hash, |(pulse, _)| pulse.frontier_hash)
+        self.pulse
+            .as_ref()
+            .map_or(self.beacon.frontier_hash, |(pulse, _)| pulse.frontier_hash)
     }
 
     /// Returns whether the node last advertised its store as writable.
     pub(crate) fn writable(&self) -> bool {
-        self.pulse.as_ref().map_or(self.beacon.writable, |(pulse, _)| pulse.writable)
+        self.pulse
+            .as_ref()
+            .map_or(self.beacon.writable, |(pulse, _)| pulse.writable)
     }
 
     /// Returns a non-cryptographic hash of the node's incarnation, boot count, addresses, neighbours and link costs.
     pub(crate) fn links_digest(&self) -> u64 {
-        let mut digest = (self.beacon.incarnation.0 ^ self.beacon.boot).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut digest =
+            (self.beacon.incarnation.0 ^ self.beacon.boot).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut add = |byte: u8| digest = (digest ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         for link in &self.beacon.neighbours {
-            link.node.0.iter().chain([&link.cost]).for_each(|byte| add(*byte));
+            link.node
+                .0
+                .iter()
+                .chain([&link.cost])
+                .for_each(|byte| add(*byte));
         }
-        for address in self.beacon.addresses.iter().chain(&self.beacon.lan_addresses) {
+        for address in self
+            .beacon
+            .addresses
+            .iter()
+            .chain(&self.beacon.lan_addresses)
+        {
             address.to_string().bytes().for_each(&mut add);
         }
         digest
@@ -101,15 +117,20 @@ impl Beacons {
         now: MonoMs,
         member: impl Fn(&NodeKey) -> Option<MemberCode>,
     ) -> bool {
-        let too_long = beacon.heights.len() > MESSAGE_LOGS_MAX || beacon.neighbours.len() > LINKS_MAX;
-        if too_long || beacon.addresses.len().max(beacon.lan_addresses.len()) > BEACON_ADDRESSES_MAX {
+        let too_long =
+            beacon.heights.len() > MESSAGE_LOGS_MAX || beacon.neighbours.len() > LINKS_MAX;
+        if too_long || beacon.addresses.len().max(beacon.lan_addresses.len()) > BEACON_ADDRESSES_MAX
+        {
             return false;
         }
-        if !self.nodes.contains_key(&beacon.node) && !self.reserve_slot(&beacon.node, direct, member) {
+        if !self.nodes.contains_key(&beacon.node)
+            && !self.reserve_slot(&beacon.node, direct, member)
+        {
             return false;
         }
         let known = self.nodes.get(&beacon.node);
-        let same_incarnation = known.is_some_and(|known| known.beacon.incarnation == beacon.incarnation);
+        let same_incarnation =
+            known.is_some_and(|known| known.beacon.incarnation == beacon.incarnation);
         let is_newer = match known {
             None => true,
             Some(known) if same_incarnation => {
@@ -124,14 +145,35 @@ impl Beacons {
             return false;
         }
         // A pulse follows the broadcast tree and may overtake the flooded beacon. Keep it if it is newer.
-        let overtook = |(pulse, _): &(Pulse, SignedPulse)| pulse.boot == beacon.boot && pulse.counter > beacon.counter;
-        let pulse = known.filter(|_| same_incarnation).and_then(|known| known.pulse.clone()).filter(overtook);
-        let ahead = known.filter(|_| same_incarnation).map(|known| known.ahead.clone()).unwrap_or_default();
+        let overtook = |(pulse, _): &(Pulse, SignedPulse)| {
+            pulse.boot == beacon.boot && pulse.counter > beacon.counter
+        };
+        let pulse = known
+            .filter(|_| same_incarnation)
+            .and_then(|known| known.pulse.clone())
+            .filter(overtook);
+        let ahead = known
+            .filter(|_| same_incarnation)
+            .map(|known| known.ahead.clone())
+            .unwrap_or_default();
         // A new incarnation may have started from an older store, so its predecessor's heights do not carry over.
-        let earlier = self.nodes.remove(&beacon.node).filter(|_| same_incarnation && !beacon.complete);
-        let (heights, adopted) = earlier.map(|known| (known.heights, known.adopted)).unwrap_or_default();
+        let earlier = self
+            .nodes
+            .remove(&beacon.node)
+            .filter(|_| same_incarnation && !beacon.complete);
+        let (heights, adopted) = earlier
+            .map(|known| (known.heights, known.adopted))
+            .unwrap_or_default();
         let (node, advertised) = (beacon.node, beacon.heights.clone());
-        let mut latest = KnownBeacon { beacon, signed, pulse: None, heights, adopted, ahead, last_seen: now };
+        let mut latest = KnownBeacon {
+            beacon,
+            signed,
+            pulse: None,
+            heights,
+            adopted,
+            ahead,
+            last_seen: now,
+        };
         latest.add_heights(&advertised, self.local_logs);
         if let Some((pulse, _)) = &pulse {
             latest.add_heights(&pulse.heights, self.local_logs);
@@ -146,7 +188,9 @@ impl Beacons {
     /// Start times and initial counters come from the node's clock. Without this, a beacon from a clock that was ahead
     /// would outrank all later ones.
     pub(crate) fn forget_if_outdated(&mut self, beacon: &Beacon, now: Now) {
-        let Some(known) = self.nodes.get(&beacon.node) else { return };
+        let Some(known) = self.nodes.get(&beacon.node) else {
+            return;
+        };
         let ranks_lower = match known.beacon.incarnation == beacon.incarnation {
             true => (beacon.boot, beacon.counter) < (known.beacon.boot, known.beacon.counter),
             false => beacon.opened < known.beacon.opened,
@@ -159,13 +203,24 @@ impl Beacons {
 
     /// Ensures capacity for another node, and returns whether that succeeded. Only a direct peer may evict a node: the
     /// least recently seen one of the same member.
-    fn reserve_slot(&mut self, node: &NodeKey, direct: bool, member: impl Fn(&NodeKey) -> Option<MemberCode>) -> bool {
+    fn reserve_slot(
+        &mut self,
+        node: &NodeKey,
+        direct: bool,
+        member: impl Fn(&NodeKey) -> Option<MemberCode>,
+    ) -> bool {
         let owner = member(node);
-        let same = || self.nodes.iter().filter(|(other, _)| member(other) == owner);
+        let same = || {
+            self.nodes
+                .iter()
+                .filter(|(other, _)| member(other) == owner)
+        };
         if same().count() < NODES_PER_MEMBER_MAX && self.nodes.len() < NODES_MAX {
             return true;
         }
-        let oldest = same().min_by_key(|(key, latest)| (latest.last_seen, **key)).map(|(key, _)| *key);
+        let oldest = same()
+            .min_by_key(|(key, latest)| (latest.last_seen, **key))
+            .map(|(key, _)| *key);
         match oldest.filter(|_| direct) {
             Some(oldest) => self.nodes.remove(&oldest).is_some(),
             None => false,
@@ -185,7 +240,9 @@ impl Beacons {
 
     /// Stores a pulse. The caller must have checked `is_new_pulse` and verified the signature.
     pub(crate) fn accept_pulse(&mut self, pulse: Pulse, signed: SignedPulse, now: MonoMs) {
-        let Some(known) = self.nodes.get_mut(&pulse.node) else { return };
+        let Some(known) = self.nodes.get_mut(&pulse.node) else {
+            return;
+        };
         known.add_heights(&pulse.heights, self.local_logs);
         known.ahead.clone_from(&pulse.ahead);
         known.last_seen = now;
@@ -196,9 +253,17 @@ impl Beacons {
     /// so this is how the heights of old logs become known without waiting for a full rotation.
     pub(crate) fn adopt_equal_frontiers(&mut self, frontier: &Frontier, hash: [u8; 32]) {
         self.local_logs = frontier.0.len();
-        for known in self.nodes.values_mut().filter(|known| known.frontier_hash() == hash) {
+        for known in self
+            .nodes
+            .values_mut()
+            .filter(|known| known.frontier_hash() == hash)
+        {
             if known.adopted.replace(hash) != Some(hash) {
-                known.heights = frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
+                known.heights = frontier
+                    .0
+                    .iter()
+                    .map(|(log, head)| (*log, head.height))
+                    .collect();
             }
         }
     }
@@ -218,7 +283,9 @@ impl Beacons {
 
     /// Returns the nodes seen within the last `SILENT_MS`.
     pub(crate) fn live(&self, now: MonoMs) -> impl Iterator<Item = (&NodeKey, &KnownBeacon)> {
-        self.nodes.iter().filter(move |(_, latest)| now.since(latest.last_seen) < SILENT_MS)
+        self.nodes
+            .iter()
+            .filter(move |(_, latest)| now.since(latest.last_seen) < SILENT_MS)
     }
 
     /// Keeps only the nodes for which `admitted` returns `true`.
@@ -239,7 +306,14 @@ mod tests {
     }
 
     /// Builds a beacon that reports `counter` as the height of one log.
-    fn beacon(opened: u64, incarnation: u64, boot: u64, counter: u64, log: u8, complete: bool) -> Beacon {
+    fn beacon(
+        opened: u64,
+        incarnation: u64,
+        boot: u64,
+        counter: u64,
+        log: u8,
+        complete: bool,
+    ) -> Beacon {
         Beacon {
             node: secret().node_key(),
             incarnation: Incarnation(incarnation),
@@ -262,12 +336,24 @@ mod tests {
     }
 
     fn accept(beacons: &mut Beacons, beacon: &Beacon, direct: bool) -> bool {
-        beacons.accept(beacon.clone(), SignedBeacon::sign(beacon, &secret()), direct, MonoMs(5), |_| None)
+        beacons.accept(
+            beacon.clone(),
+            SignedBeacon::sign(beacon, &secret()),
+            direct,
+            MonoMs(5),
+            |_| None,
+        )
     }
 
     fn heights(beacons: &Beacons) -> Vec<(u8, u64)> {
-        let latest = beacons.get(&secret().node_key()).expect("beacon was accepted");
-        latest.heights.iter().map(|(log, height)| (log.0[0], *height)).collect()
+        let latest = beacons
+            .get(&secret().node_key())
+            .expect("beacon was accepted");
+        latest
+            .heights
+            .iter()
+            .map(|(log, height)| (log.0[0], *height))
+            .collect()
     }
 
     #[test]
@@ -279,8 +365,15 @@ mod tests {
         for stale in [beacon(10, 1, 1, 3, 9, true), beacon(10, 1, 1, 2, 9, true)] {
             assert!(!accept(&mut beacons, &stale, true));
         }
-        assert!(accept(&mut beacons, &beacon(10, 1, 2, 1, 3, true), false), "the counter resets after a restart");
-        assert_eq!(heights(&beacons), [(3, 1)], "a complete beacon replaces all known heights");
+        assert!(
+            accept(&mut beacons, &beacon(10, 1, 2, 1, 3, true), false),
+            "the counter resets after a restart"
+        );
+        assert_eq!(
+            heights(&beacons),
+            [(3, 1)],
+            "a complete beacon replaces all known heights"
+        );
     }
 
     #[test]
@@ -302,13 +395,21 @@ mod tests {
         };
         let mut beacons = Beacons::default();
         let (early, signed) = pulse(1, 4, 2);
-        assert!(!beacons.is_new_pulse(&early), "a pulse requires a beacon from its node");
+        assert!(
+            !beacons.is_new_pulse(&early),
+            "a pulse requires a beacon from its node"
+        );
         assert!(accept(&mut beacons, &beacon(10, 1, 1, 1, 1, true), true));
         assert!(beacons.is_new_pulse(&early));
         beacons.accept_pulse(early.clone(), signed, MonoMs(9));
         assert_eq!(heights(&beacons), [(1, 1), (2, 4)]);
-        let latest = beacons.get(&secret().node_key()).expect("beacon was accepted");
-        assert_eq!((latest.writable(), latest.frontier_hash(), latest.last_seen), (false, [1; 32], MonoMs(9)));
+        let latest = beacons
+            .get(&secret().node_key())
+            .expect("beacon was accepted");
+        assert_eq!(
+            (latest.writable(), latest.frontier_hash(), latest.last_seen),
+            (false, [1; 32], MonoMs(9))
+        );
         for stale in [pulse(1, 4, 9).0, pulse(1, 3, 9).0, pulse(2, 9, 9).0] {
             assert!(!beacons.is_new_pulse(&stale), "{stale:?}");
         }
@@ -316,10 +417,19 @@ mod tests {
             accept(&mut beacons, &beacon(10, 1, 1, 3, 3, true), true),
             "a beacon overtaken by a pulse still updates the links"
         );
-        assert_eq!(heights(&beacons), [(2, 4), (3, 3)], "the pulse is newer than the complete beacon");
+        assert_eq!(
+            heights(&beacons),
+            [(2, 4), (3, 3)],
+            "the pulse is newer than the complete beacon"
+        );
         assert!(accept(&mut beacons, &beacon(10, 1, 1, 5, 1, true), true));
         assert_eq!(heights(&beacons), [(1, 5)]);
-        assert!(beacons.get(&secret().node_key()).expect("beacon was accepted").writable());
+        assert!(
+            beacons
+                .get(&secret().node_key())
+                .expect("beacon was accepted")
+                .writable()
+        );
     }
 
     #[test]
@@ -340,42 +450,86 @@ mod tests {
     #[test]
     fn current_beacon_replaces_silent_one_from_a_clock_that_was_ahead() {
         let wall = WallMs(10 * CURRENT_MS);
-        for (clock, silent_ms, is_accepted) in
-            [(wall, 3 * CURRENT_MS, true), (wall, CURRENT_MS, false), (WallMs(0), 3 * CURRENT_MS, false)]
-        {
+        for (clock, silent_ms, is_accepted) in [
+            (wall, 3 * CURRENT_MS, true),
+            (wall, CURRENT_MS, false),
+            (WallMs(0), 3 * CURRENT_MS, false),
+        ] {
             let mut beacons = Beacons::default();
-            assert!(accept(&mut beacons, &beacon(u64::MAX, 1, 1, 1, 1, true), false));
-            let corrected = Beacon { clock, ..beacon(10, 2, 1, 1, 2, true) };
-            beacons.forget_if_outdated(&corrected, Now { mono: MonoMs(silent_ms), wall });
-            assert_eq!(accept(&mut beacons, &corrected, false), is_accepted, "{clock} after {silent_ms} ms");
+            assert!(accept(
+                &mut beacons,
+                &beacon(u64::MAX, 1, 1, 1, 1, true),
+                false
+            ));
+            let corrected = Beacon {
+                clock,
+                ..beacon(10, 2, 1, 1, 2, true)
+            };
+            beacons.forget_if_outdated(
+                &corrected,
+                Now {
+                    mono: MonoMs(silent_ms),
+                    wall,
+                },
+            );
+            assert_eq!(
+                accept(&mut beacons, &corrected, false),
+                is_accepted,
+                "{clock} after {silent_ms} ms"
+            );
         }
     }
 
     #[test]
     fn beacon_size_and_node_count_are_bounded() {
         let mut beacons = Beacons::default();
-        let link = Neighbour { node: NodeKey([1; 32]), rtt_ms: 1, cost: 0 };
-        let oversized = Beacon { neighbours: vec![link; LINKS_MAX + 1], ..beacon(1, 1, 1, 1, 1, true) };
+        let link = Neighbour {
+            node: NodeKey([1; 32]),
+            rtt_ms: 1,
+            cost: 0,
+        };
+        let oversized = Beacon {
+            neighbours: vec![link; LINKS_MAX + 1],
+            ..beacon(1, 1, 1, 1, 1, true)
+        };
         assert!(!accept(&mut beacons, &oversized, true));
-        let long = Beacon { heights: vec![(LogId([1; 16]), 1); MESSAGE_LOGS_MAX + 1], ..beacon(1, 1, 1, 1, 1, true) };
+        let long = Beacon {
+            heights: vec![(LogId([1; 16]), 1); MESSAGE_LOGS_MAX + 1],
+            ..beacon(1, 1, 1, 1, 1, true)
+        };
         assert!(!accept(&mut beacons, &long, true));
         let of = |number: usize| {
             let mut key = [7; 32];
             key[..8].copy_from_slice(&(number as u64).to_le_bytes());
-            Beacon { node: NodeKey(key), ..beacon(1, 1, 1, 1, 1, true) }
+            Beacon {
+                node: NodeKey(key),
+                ..beacon(1, 1, 1, 1, 1, true)
+            }
         };
         for number in 0..=NODES_PER_MEMBER_MAX {
-            assert_eq!(accept(&mut beacons, &of(number), false), number < NODES_PER_MEMBER_MAX);
+            assert_eq!(
+                accept(&mut beacons, &of(number), false),
+                number < NODES_PER_MEMBER_MAX
+            );
         }
         let other: MemberCode = "LT".parse().expect("valid");
         let lt = |node: &NodeKey| (node.0[0] >= 100).then_some(other);
         let theirs = of(100);
         let signed = SignedBeacon::sign(&theirs, &secret());
-        assert!(beacons.accept(theirs, signed, false, MonoMs(5), lt), "one member's nodes do not displace another's");
-        assert!(accept(&mut beacons, &of(90), true), "a direct peer evicts another node");
+        assert!(
+            beacons.accept(theirs, signed, false, MonoMs(5), lt),
+            "one member's nodes do not displace another's"
+        );
+        assert!(
+            accept(&mut beacons, &of(90), true),
+            "a direct peer evicts another node"
+        );
         assert_eq!(beacons.len(), NODES_PER_MEMBER_MAX + 1);
         beacons.retain(|node| node.0[0] != 90);
-        assert_eq!(beacons.live(MonoMs(4 + SILENT_MS)).count(), beacons.iter().count());
+        assert_eq!(
+            beacons.live(MonoMs(4 + SILENT_MS)).count(),
+            beacons.iter().count()
+        );
         assert_eq!(beacons.live(MonoMs(5 + SILENT_MS)).count(), 0);
     }
 }

@@ -3,7 +3,9 @@
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
 
-use vatra_model::wire::{Beacon, FRAME_ENTRIES_BYTES, Message, PULSES_MAX, Pulse, SignedBeacon, SignedPulse};
+use vatra_model::wire::{
+    Beacon, FRAME_ENTRIES_BYTES, Message, PULSES_MAX, Pulse, SignedBeacon, SignedPulse,
+};
 use vatra_model::{LogId, NodeKey};
 
 use super::{Cost, Gossiper, KnownBeacon};
@@ -27,7 +29,12 @@ impl Gossiper<'_> {
     /// for a newly greeted peer.
     pub(crate) fn introduce(&mut self, now: Now, peer: NodeKey) {
         self.gossip.schedule.beacon_changed(now.mono);
-        let nodes: Vec<NodeKey> = self.gossip.beacons.live(now.mono).map(|(node, _)| *node).collect();
+        let nodes: Vec<NodeKey> = self
+            .gossip
+            .beacons
+            .live(now.mono)
+            .map(|(node, _)| *node)
+            .collect();
         self.peers.queue_gossip(now, &peer, INTRODUCE_MS, |peer| {
             peer.outgoing.pulses.extend(&nodes);
             peer.outgoing.beacons.extend(nodes);
@@ -37,26 +44,43 @@ impl Gossiper<'_> {
 
     /// Sends the queued beacons that `peer` does not have yet, followed by the queued pulses.
     pub(crate) fn send_gossip(&mut self, now: Now, peer: NodeKey, effects: &mut Vec<Effect>) {
-        let Some(state) = self.peers.get_mut(&peer) else { return };
+        let Some(state) = self.peers.get_mut(&peer) else {
+            return;
+        };
         let metered = state.path.cost() == Cost::Metered;
         let (mut nodes, pulses) = state.outgoing.take_gossip(now.mono);
-        let mut left = if metered { METERED_BEACONS_MAX } else { usize::MAX };
+        let mut left = if metered {
+            METERED_BEACONS_MAX
+        } else {
+            usize::MAX
+        };
         // Send our own beacon first: a link counts in the topology only once both ends report it.
         let ours = nodes.take(&self.identity.key());
         for node in ours.into_iter().chain(nodes) {
             if left == 0 {
-                self.peers.queue_gossip(now, &peer, 0, |peer| peer.outgoing.beacons.insert(node));
+                self.peers
+                    .queue_gossip(now, &peer, 0, |peer| peer.outgoing.beacons.insert(node));
             } else if let Some(signed) = self.unseen_beacon(now, peer, node, metered) {
                 left -= 1;
-                effects.push(Effect::Send { peer, message: Message::Beacon(signed) });
+                effects.push(Effect::Send {
+                    peer,
+                    message: Message::Beacon(signed),
+                });
             }
         }
         let signed = |node: &NodeKey| match self.gossip.beacons.get(node) {
             Some(latest) => latest.pulse.as_ref().map(|(_, signed)| signed.clone()),
-            None => self.gossip.schedule.pulse.clone().filter(|_| *node == self.identity.key()),
+            None => self
+                .gossip
+                .schedule
+                .pulse
+                .clone()
+                .filter(|_| *node == self.identity.key()),
         };
         let pulses: Vec<SignedPulse> = pulses.iter().filter_map(signed).collect();
-        let messages = chunk_pulses(pulses).into_iter().map(|pulses| Message::Pulses { pulses });
+        let messages = chunk_pulses(pulses)
+            .into_iter()
+            .map(|pulses| Message::Pulses { pulses });
         effects.extend(messages.map(|message| Effect::Send { peer, message }));
     }
 
@@ -64,12 +88,23 @@ impl Gossiper<'_> {
     ///
     /// Returns `None` if the peer already has it or is linked directly to the node, or if the link is metered and the
     /// beacon's links digest is unchanged.
-    fn unseen_beacon(&mut self, now: Now, peer: NodeKey, node: NodeKey, metered: bool) -> Option<SignedBeacon> {
+    fn unseen_beacon(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        node: NodeKey,
+        metered: bool,
+    ) -> Option<SignedBeacon> {
         if node == self.identity.key() {
             return self.gossip.schedule.beacon.clone();
         }
         let latest = self.gossip.beacons.get(&node).filter(|_| node != peer)?;
-        if latest.beacon.neighbours.iter().any(|link| link.node == peer) {
+        if latest
+            .beacon
+            .neighbours
+            .iter()
+            .any(|link| link.node == peer)
+        {
             return None;
         }
         let mark = beacon_version(latest);
@@ -83,58 +118,132 @@ impl Gossiper<'_> {
     }
 
     /// Stores a beacon received from `peer` and queues it for the other peers. Returns `false` if it was not stored.
-    fn accept_beacon(&mut self, now: Now, peer: NodeKey, checked: CheckedBeacon, effects: &mut Vec<Effect>) -> bool {
+    fn accept_beacon(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        checked: CheckedBeacon,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
         let node = checked.beacon.node;
         let addresses = |beacon: &Beacon| [&beacon.addresses[..], &beacon.lan_addresses].concat();
         let links = |beacon: &Beacon| (beacon.neighbours.clone(), addresses(beacon));
-        let (had_links, was_at) = self.gossip.beacons.get(&node).map(|latest| links(&latest.beacon)).unzip();
+        let (had_links, was_at) = self
+            .gossip
+            .beacons
+            .get(&node)
+            .map(|latest| links(&latest.beacon))
+            .unzip();
         let trust = self.trust;
         let is_direct = node == peer;
         self.gossip.beacons.forget_if_outdated(&checked.beacon, now);
-        if !self.gossip.beacons.accept(checked.beacon, checked.signed, is_direct, now.mono, |node| trust.member(node)) {
+        if !self.gossip.beacons.accept(
+            checked.beacon,
+            checked.signed,
+            is_direct,
+            now.mono,
+            |node| trust.member(node),
+        ) {
             return false;
         }
-        let latest = self.gossip.beacons.get(&node).expect("beacon was just stored");
+        let latest = self
+            .gossip
+            .beacons
+            .get(&node)
+            .expect("beacon was just stored");
         self.gossip.is_topology_fresh &= had_links.as_ref() == Some(&latest.beacon.neighbours);
         if was_at.unwrap_or_default() != addresses(&latest.beacon) {
             effects.push(Effect::TrustChanged);
         }
-        let ours = latest.beacon.neighbours.iter().find(|link| link.node == self.identity.key());
+        let ours = latest
+            .beacon
+            .neighbours
+            .iter()
+            .find(|link| link.node == self.identity.key());
         if let Some(state) = self.peers.get_mut(&node).filter(|_| is_direct) {
-            state.path.set_their_cost(ours.map(|link| Cost::from_u8(link.cost)));
+            state
+                .path
+                .set_their_cost(ours.map(|link| Cost::from_u8(link.cost)));
         }
-        self.peers.cache.entry(peer, now.mono).record_beacon(node, beacon_version(latest), now.mono);
+        self.peers.cache.entry(peer, now.mono).record_beacon(
+            node,
+            beacon_version(latest),
+            now.mono,
+        );
         let others: Vec<NodeKey> = self.peers.iter().map(|(key, _)| *key).collect();
-        for other in others.into_iter().filter(|other| *other != peer && *other != node) {
-            self.peers.queue_gossip(now, &other, BEACON_HOLD_MS, |peer| peer.outgoing.beacons.insert(node));
+        for other in others
+            .into_iter()
+            .filter(|other| *other != peer && *other != node)
+        {
+            self.peers
+                .queue_gossip(now, &other, BEACON_HOLD_MS, |peer| {
+                    peer.outgoing.beacons.insert(node)
+                });
         }
         true
     }
 
     /// Verifies and stores a pulse, and queues it for our children in its node's tree. Returns it if it is new.
-    fn handle_pulse(&mut self, now: Now, peer: NodeKey, signed: SignedPulse) -> Result<Option<Pulse>, Reject> {
-        let malformed = |detail: String| Reject::Malformed { what: "pulse", detail };
+    fn handle_pulse(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        signed: SignedPulse,
+    ) -> Result<Option<Pulse>, Reject> {
+        let malformed = |detail: String| Reject::Malformed {
+            what: "pulse",
+            detail,
+        };
         let pulse = signed.pulse().map_err(|e| malformed(e.to_string()))?;
         let (node, me) = (pulse.node, self.identity.key());
-        if node == me || !self.gossip.beacons.is_new_pulse(&pulse) || !self.trust.check_pulse(&signed, &node)? {
+        if node == me
+            || !self.gossip.beacons.is_new_pulse(&pulse)
+            || !self.trust.check_pulse(&signed, &node)?
+        {
             return Ok(None);
         }
         let has_update = !pulse.heights.is_empty() || !pulse.writable;
-        self.gossip.beacons.accept_pulse(pulse.clone(), signed, now.mono);
-        for child in self.gossip.topology(me, self.peers).children(&node).iter().filter(|child| **child != peer) {
+        self.gossip
+            .beacons
+            .accept_pulse(pulse.clone(), signed, now.mono);
+        for child in self
+            .gossip
+            .topology(me, self.peers)
+            .children(&node)
+            .iter()
+            .filter(|child| **child != peer)
+        {
             // Do not spend metered bandwidth on idle pulses.
             let wants = |peer: &Peer| has_update || peer.path.cost() != Cost::Metered;
-            self.peers.queue_gossip(now, child, PULSE_HOLD_MS, |peer| wants(peer) && peer.outgoing.pulses.insert(node));
+            self.peers.queue_gossip(now, child, PULSE_HOLD_MS, |peer| {
+                wants(peer) && peer.outgoing.pulses.insert(node)
+            });
         }
         Ok(Some(pulse))
     }
 }
 
 impl Replica {
-    pub(crate) fn handle_beacon(&mut self, now: Now, peer: NodeKey, checked: CheckedBeacon, effects: &mut Vec<Effect>) {
-        let Some(is_greeted) = self.peers.get(&peer).map(|peer| peer.greeted) else { return };
-        if let Err(reject) = self.peers.cache.rate_limiter(peer, now.mono).admit_beacon(now.mono) {
-            return effects.push(Effect::Event(Event::Rejected { peer: Some(peer), reject }));
+    pub(crate) fn handle_beacon(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        checked: CheckedBeacon,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(is_greeted) = self.peers.get(&peer).map(|peer| peer.greeted) else {
+            return;
+        };
+        if let Err(reject) = self
+            .peers
+            .cache
+            .rate_limiter(peer, now.mono)
+            .admit_beacon(now.mono)
+        {
+            return effects.push(Effect::Event(Event::Rejected {
+                peer: Some(peer),
+                reject,
+            }));
         }
         if let Some(certificate) = &checked.certificate
             && self.trust.learn_from_node(certificate) == Ok(true)
@@ -150,9 +259,18 @@ impl Replica {
             self.compare_charter(peer, &checked.beacon, effects);
         }
         if self.gossiper().accept_beacon(now, peer, checked, effects) {
-            let listed = self.gossip.beacons.get(&node).into_iter().flat_map(|latest| {
-                latest.beacon.heights.iter().chain(latest.pulse.iter().flat_map(|(pulse, _)| &pulse.heights))
-            });
+            let listed = self
+                .gossip
+                .beacons
+                .get(&node)
+                .into_iter()
+                .flat_map(|latest| {
+                    latest
+                        .beacon
+                        .heights
+                        .iter()
+                        .chain(latest.pulse.iter().flat_map(|(pulse, _)| &pulse.heights))
+                });
             self.learn_heights(now, node, &listed.copied().collect::<Vec<_>>(), effects);
             if node == peer {
                 self.fetch.invalidate_plan();
@@ -168,7 +286,10 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
         if pulses.len() > PULSES_MAX {
-            return Err(Reject::Full { what: "pulses in a message", limit: PULSES_MAX });
+            return Err(Reject::Full {
+                what: "pulses in a message",
+                limit: PULSES_MAX,
+            });
         }
         for signed in pulses {
             if let Some(pulse) = self.gossiper().handle_pulse(now, peer, signed)? {
@@ -180,7 +301,13 @@ impl Replica {
 
     /// Records the heights that a node advertised. If the node is a peer, entries may be requested from it, whichever
     /// peer relayed the advertisement.
-    fn learn_heights(&mut self, now: Now, node: NodeKey, heights: &[(LogId, u64)], effects: &mut Vec<Effect>) {
+    fn learn_heights(
+        &mut self,
+        now: Now,
+        node: NodeKey,
+        heights: &[(LogId, u64)],
+        effects: &mut Vec<Effect>,
+    ) {
         if self.peers.is_greeted(&node) {
             return self.learn_peer_heights(now, node, heights.iter().copied(), effects);
         }
@@ -193,9 +320,16 @@ impl Replica {
     /// Returns the addresses that each known node advertises in its beacon, best first.
     ///
     /// LAN addresses are included only for the nodes that `is_sibling` selects.
-    pub fn addresses(&self, is_sibling: impl Fn(&NodeKey) -> bool) -> impl Iterator<Item = (NodeKey, Vec<SocketAddr>)> {
+    pub fn addresses(
+        &self,
+        is_sibling: impl Fn(&NodeKey) -> bool,
+    ) -> impl Iterator<Item = (NodeKey, Vec<SocketAddr>)> {
         self.gossip.beacons.iter().map(move |(node, latest)| {
-            let lan = if is_sibling(node) { &latest.beacon.lan_addresses[..] } else { &[] };
+            let lan = if is_sibling(node) {
+                &latest.beacon.lan_addresses[..]
+            } else {
+                &[]
+            };
             (*node, [lan, &latest.beacon.addresses].concat())
         })
     }
@@ -207,10 +341,15 @@ impl Replica {
         let mut links = BTreeMap::new();
         for (from, others) in &self.gossip.reported_links(self.identity.key(), &self.peers) {
             for (to, (rtt_ms, cost)) in others {
-                links.entry((*from.min(to), *from.max(to))).or_insert((*rtt_ms, *cost));
+                links
+                    .entry((*from.min(to), *from.max(to)))
+                    .or_insert((*rtt_ms, *cost));
             }
         }
-        links.into_iter().map(|((from, to), (rtt_ms, cost))| (from, to, rtt_ms, cost)).collect()
+        links
+            .into_iter()
+            .map(|((from, to), (rtt_ms, cost))| (from, to, rtt_ms, cost))
+            .collect()
     }
 }
 
@@ -220,7 +359,9 @@ fn chunk_pulses(pulses: Vec<SignedPulse>) -> Vec<Vec<SignedPulse>> {
     for pulse in pulses {
         bytes += pulse.body.len();
         match groups.last_mut() {
-            Some(group) if group.len() < PULSES_MAX && bytes <= FRAME_ENTRIES_BYTES => group.push(pulse),
+            Some(group) if group.len() < PULSES_MAX && bytes <= FRAME_ENTRIES_BYTES => {
+                group.push(pulse)
+            }
             _ => {
                 bytes = pulse.body.len();
                 groups.push(vec![pulse]);
@@ -231,7 +372,11 @@ fn chunk_pulses(pulses: Vec<SignedPulse>) -> Vec<Vec<SignedPulse>> {
 }
 
 fn beacon_version(latest: &KnownBeacon) -> BeaconVersion {
-    BeaconVersion { boot: latest.beacon.boot, counter: latest.beacon.counter, links: latest.links_digest() }
+    BeaconVersion {
+        boot: latest.beacon.boot,
+        counter: latest.beacon.counter,
+        links: latest.links_digest(),
+    }
 }
 
 #[cfg(test)]
@@ -242,13 +387,19 @@ mod tests {
 
     #[test]
     fn pulse_chunks_respect_message_limits() {
-        let pulse = |bytes: usize| SignedPulse { body: vec![7; bytes], signature: [0; 64] };
+        let pulse = |bytes: usize| SignedPulse {
+            body: vec![7; bytes],
+            signature: [0; 64],
+        };
         for (bytes, count) in [(PULSE_BYTES_MAX, 300), (10, 1_000), (10, 0)] {
             let groups = chunk_pulses(vec![pulse(bytes); count]);
             assert_eq!(groups.iter().map(Vec::len).sum::<usize>(), count);
             for group in groups {
                 assert!(!group.is_empty() && group.len() <= PULSES_MAX);
-                assert!(group.iter().map(|pulse| pulse.body.len()).sum::<usize>() <= FRAME_ENTRIES_BYTES);
+                assert!(
+                    group.iter().map(|pulse| pulse.body.len()).sum::<usize>()
+                        <= FRAME_ENTRIES_BYTES
+                );
             }
         }
     }

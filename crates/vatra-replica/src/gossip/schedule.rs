@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 
 use vatra_model::limits::LINKS_MAX;
 use vatra_model::wire::{
-    BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse,
+    BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse,
+    SignedBeacon, SignedPulse,
 };
 use vatra_model::{Frontier, LogId, MonoMs, NodeKey};
 
@@ -120,7 +121,12 @@ impl BeaconSchedule {
     }
 
     /// Sets this node's addresses, and schedules a beacon if they changed.
-    pub(crate) fn set_addresses(&mut self, now: MonoMs, mut observed: Vec<SocketAddr>, mut lan: Vec<SocketAddr>) {
+    pub(crate) fn set_addresses(
+        &mut self,
+        now: MonoMs,
+        mut observed: Vec<SocketAddr>,
+        mut lan: Vec<SocketAddr>,
+    ) {
         observed.truncate(BEACON_ADDRESSES_MAX);
         lan.truncate(BEACON_ADDRESSES_MAX);
         if self.addresses != observed || self.lan_addresses != lan {
@@ -175,7 +181,10 @@ impl Gossip {
     fn beacon_at(&self, peers: &Peers, logs: &Logs) -> MonoMs {
         let gap = self.all_beacon_bytes(peers, logs) * 1000 / BEACON_BYTES_PER_S;
         let gap = gap.clamp(BEACON_MS.0, BEACON_MS.1);
-        let spaced = self.schedule.last_beacon.map_or(MonoMs(0), |last| last.plus(gap));
+        let spaced = self
+            .schedule
+            .last_beacon
+            .map_or(MonoMs(0), |last| last.plus(gap));
         self.schedule.beacon_due.max(spaced)
     }
 
@@ -196,7 +205,12 @@ impl Gossiper<'_> {
             self.gossip.schedule.recent.insert(log, now.mono);
         }
         let gap = self.pulse_gap_ms(self.gossip.schedule.recent.len());
-        let due = self.gossip.schedule.last_pulse.plus(gap).max(now.mono.plus(PULSE_DELAY_MS));
+        let due = self
+            .gossip
+            .schedule
+            .last_pulse
+            .plus(gap)
+            .max(now.mono.plus(PULSE_DELAY_MS));
         self.gossip.schedule.pulse_due = self.gossip.schedule.pulse_due.min(due);
     }
 
@@ -208,18 +222,32 @@ impl Gossiper<'_> {
     /// Returns the interval between pulses with `heights` heights that keeps total pulse traffic near its target.
     fn pulse_gap_ms(&self, heights: usize) -> u64 {
         let bytes = PULSE_BYTES + LOG_BYTES * heights as u64;
-        let gap = (self.gossip.node_count() * bytes * 1000 / PULSE_BYTES_PER_S).clamp(PULSE_MS.0, PULSE_MS.1);
-        if self.is_metered() { gap.max(METERED_MS) } else { gap }
+        let gap = (self.gossip.node_count() * bytes * 1000 / PULSE_BYTES_PER_S)
+            .clamp(PULSE_MS.0, PULSE_MS.1);
+        if self.is_metered() {
+            gap.max(METERED_MS)
+        } else {
+            gap
+        }
     }
 
     fn idle_gap_ms(&self) -> u64 {
         let gap = (self.gossip.node_count() * PULSE_BYTES * 1000 / IDLE_BYTES_PER_S).max(IDLE_MS);
-        if self.is_metered() { gap.max(METERED_MS) } else { gap }
+        if self.is_metered() {
+            gap.max(METERED_MS)
+        } else {
+            gap
+        }
     }
 
     fn refresh_ms(&self) -> u64 {
-        let min_ms = if self.is_metered() { REFRESH_METERED_MS } else { REFRESH_MS };
-        (self.gossip.all_beacon_bytes(self.peers, self.logs) * 1000 / REFRESH_BYTES_PER_S).max(min_ms)
+        let min_ms = if self.is_metered() {
+            REFRESH_METERED_MS
+        } else {
+            REFRESH_MS
+        };
+        (self.gossip.all_beacon_bytes(self.peers, self.logs) * 1000 / REFRESH_BYTES_PER_S)
+            .max(min_ms)
     }
 
     /// Sends this node's beacon and queues its pulse, if they are due.
@@ -236,10 +264,14 @@ impl Gossiper<'_> {
     /// rotates through all logs.
     fn beacon_heights(&mut self, now: Now, frontier: &Frontier) -> Vec<(LogId, u64)> {
         let is_refresh = now.mono.since(self.gossip.schedule.last_refresh) >= self.refresh_ms();
-        let (window, schedule) = (usize::try_from(self.gossip.window_logs()).unwrap_or(0), &mut self.gossip.schedule);
+        let (window, schedule) = (
+            usize::try_from(self.gossip.window_logs()).unwrap_or(0),
+            &mut self.gossip.schedule,
+        );
         let height = |(log, head): (&LogId, &vatra_model::Head)| (*log, head.height);
         let all = || frontier.0.iter().map(height);
-        let changed = all().filter(|(log, height)| schedule.advertised_heights.get(log) != Some(height));
+        let changed =
+            all().filter(|(log, height)| schedule.advertised_heights.get(log) != Some(height));
         let mut listed: BTreeMap<LogId, u64> = changed.take(CHANGED_LOGS_MAX).collect();
         // Idle nodes have equal frontiers, from which they already know each other's heights.
         let is_idle = listed.is_empty() && frontier.0.len() as u64 > WINDOW_LOGS_MIN;
@@ -247,9 +279,15 @@ impl Gossiper<'_> {
         let start = schedule.window_start.unwrap_or(LogId([0; 16]));
         let mut rotation = frontier.0.range(start..).map(height).chain(all());
         listed.extend(rotation.by_ref().take(window));
-        listed.extend(frontier.0.get_key_value(&self.identity.own_log()).map(height));
+        listed.extend(
+            frontier
+                .0
+                .get_key_value(&self.identity.own_log())
+                .map(height),
+        );
         if is_refresh {
-            (schedule.last_refresh, schedule.window_start) = (now.mono, rotation.next().map(|(log, _)| log));
+            (schedule.last_refresh, schedule.window_start) =
+                (now.mono, rotation.next().map(|(log, _)| log));
             schedule.advertised_heights = all().collect();
         }
         listed.into_iter().collect()
@@ -261,11 +299,17 @@ impl Gossiper<'_> {
         let frontier_hash = frontier.hash();
         let heights = self.beacon_heights(now, &frontier);
         let complete = heights.len() == frontier.0.len();
-        let neighbours = self.gossip.schedule.links.iter().take(LINKS_MAX).map(|(node, (rtt_ms, cost))| Neighbour {
-            node: *node,
-            rtt_ms: *rtt_ms,
-            cost: *cost as u8,
-        });
+        let neighbours =
+            self.gossip
+                .schedule
+                .links
+                .iter()
+                .take(LINKS_MAX)
+                .map(|(node, (rtt_ms, cost))| Neighbour {
+                    node: *node,
+                    rtt_ms: *rtt_ms,
+                    cost: *cost as u8,
+                });
         let charter = self.trust.charter();
         let beacon = Beacon {
             node: self.identity.key(),
@@ -275,7 +319,9 @@ impl Gossiper<'_> {
             counter: self.gossip.schedule.counter,
             clock: now.wall,
             charter_epoch: charter.current().epoch,
-            charter_hash: charter.short_hash(charter.current().epoch).unwrap_or_default(),
+            charter_hash: charter
+                .short_hash(charter.current().epoch)
+                .unwrap_or_default(),
             charter_state: charter.short_state_hash(),
             addresses: self.gossip.schedule.addresses.clone(),
             lan_addresses: self.gossip.schedule.lan_addresses.clone(),
@@ -292,7 +338,11 @@ impl Gossiper<'_> {
     /// Signs a beacon and sends it to all peers. An unchanged beacon goes over metered links only every
     /// `REFRESH_METERED_MS`.
     fn send_beacon(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        self.gossip.schedule.links = self.peers.greeted().map(|(key, peer)| (*key, peer.path.advertised())).collect();
+        self.gossip.schedule.links = self
+            .peers
+            .greeted()
+            .map(|(key, peer)| (*key, peer.path.advertised()))
+            .collect();
         self.gossip.links_changed();
         self.gossip.topology(self.identity.key(), self.peers);
         self.gossip.schedule.beacon_due = now.mono.plus(self.refresh_ms());
@@ -304,15 +354,26 @@ impl Gossiper<'_> {
         let schedule = &mut self.gossip.schedule;
         schedule.beacon = Some(beacon);
         // Pace per link: a node that also has fast links must not repeat its beacon over a metered link at their rate.
-        let is_repeat = schedule.last_over_metered.is_some_and(|last| now.mono.since(last) < REFRESH_METERED_MS);
+        let is_repeat = schedule
+            .last_over_metered
+            .is_some_and(|last| now.mono.since(last) < REFRESH_METERED_MS);
         if !is_repeat {
             schedule.last_over_metered = Some(now.mono);
         }
         let me = self.identity.key();
-        let recipients = self.peers.iter().filter(|(_, peer)| !is_repeat || peer.path.cost() != Cost::Metered);
+        let recipients = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| !is_repeat || peer.path.cost() != Cost::Metered);
         for peer in recipients.map(|(key, _)| *key).collect::<Vec<_>>() {
-            self.peers.queue_gossip(now, &peer, 0, |peer| peer.outgoing.beacons.insert(me));
-            if self.peers.get(&peer).and_then(|peer| peer.outgoing.gossip_at()).is_some_and(|at| at <= now.mono) {
+            self.peers
+                .queue_gossip(now, &peer, 0, |peer| peer.outgoing.beacons.insert(me));
+            if self
+                .peers
+                .get(&peer)
+                .and_then(|peer| peer.outgoing.gossip_at())
+                .is_some_and(|at| at <= now.mono)
+            {
                 self.send_gossip(now, peer, effects);
             }
         }
@@ -321,9 +382,14 @@ impl Gossiper<'_> {
     /// Signs a pulse with recent heights, writability and clock, and queues it for this node's children in its own
     /// tree.
     fn send_pulse(&mut self, now: Now) {
-        self.gossip.schedule.recent.retain(|_, changed| now.mono.since(*changed) < RECENT_MS);
+        self.gossip
+            .schedule
+            .recent
+            .retain(|_, changed| now.mono.since(*changed) < RECENT_MS);
         self.gossip.schedule.last_pulse = now.mono;
-        let idle = self.idle_gap_ms().max(self.pulse_gap_ms(self.gossip.schedule.recent.len()));
+        let idle = self
+            .idle_gap_ms()
+            .max(self.pulse_gap_ms(self.gossip.schedule.recent.len()));
         self.gossip.schedule.pulse_due = now.mono.plus(idle);
         let me = self.identity.key();
         let children = self.gossip.topology(me, self.peers).children(&me);
@@ -332,10 +398,17 @@ impl Gossiper<'_> {
         }
         self.gossip.schedule.counter += 1;
         self.gossip.schedule.ahead.retain(|(log, seq)| {
-            self.logs.get(log).is_some_and(|state| *seq >= state.durable().height && state.contains_durable(*seq))
+            self.logs
+                .get(log)
+                .is_some_and(|state| *seq >= state.durable().height && state.contains_durable(*seq))
         });
-        let mut newest: Vec<(MonoMs, &LogId)> =
-            self.gossip.schedule.recent.iter().map(|(log, changed)| (*changed, log)).collect();
+        let mut newest: Vec<(MonoMs, &LogId)> = self
+            .gossip
+            .schedule
+            .recent
+            .iter()
+            .map(|(log, changed)| (*changed, log))
+            .collect();
         newest.sort_unstable_by_key(|recent| std::cmp::Reverse(*recent));
         newest.truncate(PULSE_HEIGHTS_MAX);
         let height = |log: &LogId| Some((*log, self.logs.get(log)?.durable().height));
@@ -348,12 +421,17 @@ impl Gossiper<'_> {
             charter_epoch: self.trust.charter().current().epoch,
             writable: self.is_writable,
             frontier_hash: self.logs.frontier().hash(),
-            heights: newest.into_iter().filter_map(|(_, log)| height(log)).filter(|(_, height)| *height > 0).collect(),
+            heights: newest
+                .into_iter()
+                .filter_map(|(_, log)| height(log))
+                .filter(|(_, height)| *height > 0)
+                .collect(),
             ahead: self.gossip.schedule.ahead.clone(),
         };
         self.gossip.schedule.pulse = Some(SignedPulse::sign(&pulse, &self.identity.secret));
         for child in children.iter() {
-            self.peers.queue_gossip(now, child, 0, |peer| peer.outgoing.pulses.insert(me));
+            self.peers
+                .queue_gossip(now, child, 0, |peer| peer.outgoing.pulses.insert(me));
         }
     }
 }

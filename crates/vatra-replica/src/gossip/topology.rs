@@ -97,19 +97,34 @@ impl Topology {
         self.me = self.index_of(&me);
         self.edges = vec![Vec::new(); self.nodes.len()];
         for (from, links) in &reported {
-            let Some(at) = self.index_of(from) else { continue };
+            let Some(at) = self.index_of(from) else {
+                continue;
+            };
             for (to, (rtt, cost)) in links {
-                let Some(other) = self.index_of(to) else { continue };
+                let Some(other) = self.index_of(to) else {
+                    continue;
+                };
                 match reported.get(to) {
                     Some(back) => {
-                        let Ok(back) = back.binary_search_by_key(from, |(to, _)| *to).map(|found| back[found].1) else {
+                        let Ok(back) = back
+                            .binary_search_by_key(from, |(to, _)| *to)
+                            .map(|found| back[found].1)
+                        else {
                             continue;
                         };
                         let cost = (*cost).max(back.1);
-                        self.edges[at].push(Edge { to: other, weight: weight((*rtt).max(back.0), cost), cost });
+                        self.edges[at].push(Edge {
+                            to: other,
+                            weight: weight((*rtt).max(back.0), cost),
+                            cost,
+                        });
                     }
                     None if *from == me => {
-                        let edge = Edge { to: other, weight: weight(*rtt, *cost), cost: *cost };
+                        let edge = Edge {
+                            to: other,
+                            weight: weight(*rtt, *cost),
+                            cost: *cost,
+                        };
                         self.edges[at].push(edge);
                         self.edges[other].push(Edge { to: at, ..edge });
                     }
@@ -118,8 +133,11 @@ impl Topology {
             }
         }
         let own = self.me.map_or(&[][..], |me| &self.edges[me]);
-        self.watched =
-            own.iter().map(|edge| edge.to).filter(|to| self.watchers(*to).any(|w| Some(w) == self.me)).collect();
+        self.watched = own
+            .iter()
+            .map(|edge| edge.to)
+            .filter(|to| self.watchers(*to).any(|w| Some(w) == self.me))
+            .collect();
     }
 
     fn index_of(&self, node: &NodeKey) -> Option<usize> {
@@ -134,8 +152,14 @@ impl Topology {
         if self.children.len() >= TREES_MAX {
             self.children.clear();
         }
-        let parents = self.index_of(origin).map(|origin| self.parents(origin)).unwrap_or_default();
-        let of_me = parents.iter().zip(&self.nodes).filter(|(parent, _)| parent.is_some() && **parent == self.me);
+        let parents = self
+            .index_of(origin)
+            .map(|origin| self.parents(origin))
+            .unwrap_or_default();
+        let of_me = parents
+            .iter()
+            .zip(&self.nodes)
+            .filter(|(parent, _)| parent.is_some() && **parent == self.me);
         let children: Arc<[NodeKey]> = of_me.map(|(_, child)| *child).collect();
         self.children.insert(*origin, children.clone());
         children
@@ -144,19 +168,32 @@ impl Topology {
     /// Returns whether this node must announce heights to a neighbour. Every node watches a neighbour that has no links
     /// in the graph.
     pub(crate) fn watches(&self, neighbour: &NodeKey) -> bool {
-        self.index_of(neighbour).is_none_or(|index| self.edges[index].is_empty() || self.watched.contains(&index))
+        self.index_of(neighbour)
+            .is_none_or(|index| self.edges[index].is_empty() || self.watched.contains(&index))
     }
 
     /// Returns whether two nodes are directly linked.
     pub(crate) fn linked(&self, a: &NodeKey, b: &NodeKey) -> bool {
-        let (Some(a), Some(b)) = (self.index_of(a), self.index_of(b)) else { return false };
-        self.edges[a].binary_search_by_key(&b, |edge| edge.to).is_ok()
+        let (Some(a), Some(b)) = (self.index_of(a), self.index_of(b)) else {
+            return false;
+        };
+        self.edges[a]
+            .binary_search_by_key(&b, |edge| edge.to)
+            .is_ok()
     }
 
     /// Returns all other nodes that are reachable from `from`.
     pub(crate) fn reachable(&self, from: &NodeKey) -> BTreeSet<NodeKey> {
-        let parents = self.index_of(from).map(|from| self.parents(from)).unwrap_or_default();
-        parents.iter().zip(&self.nodes).filter(|(parent, _)| parent.is_some()).map(|(_, node)| *node).collect()
+        let parents = self
+            .index_of(from)
+            .map(|from| self.parents(from))
+            .unwrap_or_default();
+        parents
+            .iter()
+            .zip(&self.nodes)
+            .filter(|(parent, _)| parent.is_some())
+            .map(|(_, node)| *node)
+            .collect()
     }
 
     /// Selects the watchers of a node from its nearest neighbours.
@@ -165,14 +202,31 @@ impl Topology {
     /// parent whose push was lost.
     fn watchers(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
         let edges = &self.edges[node];
-        let others = edges.iter().filter(|edge| edge.cost != Cost::Metered).count();
-        let count = if others == 0 { WATCHERS } else { others.clamp(WATCHERS_MIN, WATCHERS) };
+        let others = edges
+            .iter()
+            .filter(|edge| edge.cost != Cost::Metered)
+            .count();
+        let count = if others == 0 {
+            WATCHERS
+        } else {
+            others.clamp(WATCHERS_MIN, WATCHERS)
+        };
         // Break near-ties with a hash of both keys, so that no single node watches the whole mesh.
         let tiebreak = |edge: &Edge| mix(&self.nodes[node], &self.nodes[edge.to]);
-        let rank = |edge: &Edge| (edge.cost == Cost::Metered, edge.weight.next_power_of_two(), tiebreak(edge), edge.to);
+        let rank = |edge: &Edge| {
+            (
+                edge.cost == Cost::Metered,
+                edge.weight.next_power_of_two(),
+                tiebreak(edge),
+                edge.to,
+            )
+        };
         let mut ranked: Vec<_> = edges.iter().map(rank).collect();
         ranked.sort_unstable();
-        ranked.into_iter().take(count).map(|(.., neighbour)| neighbour)
+        ranked
+            .into_iter()
+            .take(count)
+            .map(|(.., neighbour)| neighbour)
     }
 
     /// Runs Dijkstra's algorithm from `origin` and returns each node's parent. Ties go to the parent with the smaller
@@ -218,8 +272,14 @@ fn weight(rtt_ms: u32, cost: Cost) -> u64 {
 
 /// Returns a pseudo-random number derived from two keys, identical on every node.
 fn mix(a: &NodeKey, b: &NodeKey) -> u64 {
-    let part = |key: &NodeKey| key.0.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-    (part(a) ^ part(b).rotate_left(23)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
+    let part = |key: &NodeKey| {
+        key.0
+            .first_chunk()
+            .map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    };
+    (part(a) ^ part(b).rotate_left(23))
+        .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+        .rotate_left(29)
 }
 
 #[cfg(test)]
@@ -235,8 +295,14 @@ mod tests {
     fn map(links: &[(u8, u8, u32)]) -> ReportedLinks {
         let mut reported = ReportedLinks::new();
         for &(a, b, rtt) in links {
-            reported.entry(key(a)).or_default().push((key(b), (rtt, Cost::Wan)));
-            reported.entry(key(b)).or_default().push((key(a), (rtt, Cost::Wan)));
+            reported
+                .entry(key(a))
+                .or_default()
+                .push((key(b), (rtt, Cost::Wan)));
+            reported
+                .entry(key(b))
+                .or_default()
+                .push((key(a), (rtt, Cost::Wan)));
         }
         reported
     }
@@ -259,7 +325,10 @@ mod tests {
     #[test]
     fn tree_prefers_detour_over_metered_link() {
         let mut reported = map(&[(1, 2, 300), (1, 3, 20), (3, 2, 20)]);
-        reported.get_mut(&key(1)).expect("node is in the map").push((key(2), (300, Cost::Metered)));
+        reported
+            .get_mut(&key(1))
+            .expect("node is in the map")
+            .push((key(2), (300, Cost::Metered)));
         assert_eq!(children(&reported, 1, 3), [key(2)]);
         assert_eq!(children(&reported, 1, 1), [key(3)]);
     }
@@ -271,14 +340,21 @@ mod tests {
         let reported = |to_1: u32, to_3: u32| {
             let mut reported = map(&[(1, 3, 10), (1, 4, 10), (3, 4, 20)]);
             for (from, to, rtt) in [(1, 2, to_1), (2, 1, to_1), (3, 2, to_3), (2, 3, to_3)] {
-                reported.entry(key(from)).or_default().push((key(to), (rtt, Cost::Metered)));
+                reported
+                    .entry(key(from))
+                    .or_default()
+                    .push((key(to), (rtt, Cost::Metered)));
             }
             reported
         };
         for (origin, parent) in [(1, 1), (3, 3), (4, 1)] {
-            for (known_by_1, known_by_3) in [((600, 5_000), (5_000, 600)), ((5_000, 600), (600, 5_000))] {
+            for (known_by_1, known_by_3) in
+                [((600, 5_000), (5_000, 600)), ((5_000, 600), (600, 5_000))]
+            {
                 let known = |by: u8| if by == 1 { known_by_1 } else { known_by_3 };
-                let pushes = |by: u8| children(&reported(known(by).0, known(by).1), origin, by).contains(&key(2));
+                let pushes = |by: u8| {
+                    children(&reported(known(by).0, known(by).1), origin, by).contains(&key(2))
+                };
                 let pushing: Vec<u8> = [1, 3].into_iter().filter(|by| pushes(*by)).collect();
                 assert_eq!(pushing, [parent], "tree rooted at {origin}");
             }
@@ -288,7 +364,10 @@ mod tests {
     #[test]
     fn link_reported_by_one_end_counts_only_locally() {
         let mut reported = map(&[(1, 2, 5)]);
-        reported.entry(key(1)).or_default().push((key(3), (5, Cost::Wan)));
+        reported
+            .entry(key(1))
+            .or_default()
+            .push((key(3), (5, Cost::Wan)));
         let mut topology = Topology::default();
         topology.rebuild(key(2), reported.clone());
         assert!(!topology.reachable(&key(1)).contains(&key(3)));
@@ -303,8 +382,12 @@ mod tests {
     fn self_links_are_ignored_and_last_duplicate_wins() {
         let plain = map(&[(1, 2, 5), (2, 3, 5), (1, 3, 9)]);
         let mut odd = plain.clone();
-        odd.entry(key(1)).or_default().push((key(1), (1, Cost::Lan)));
-        odd.entry(key(1)).or_default().insert(0, (key(2), (5_000, Cost::Metered)));
+        odd.entry(key(1))
+            .or_default()
+            .push((key(1), (1, Cost::Lan)));
+        odd.entry(key(1))
+            .or_default()
+            .insert(0, (key(2), (5_000, Cost::Metered)));
         for (origin, of) in [(1, 1), (1, 2), (2, 2), (3, 2)] {
             assert_eq!(
                 children(&odd, origin, of),
@@ -313,26 +396,37 @@ mod tests {
             );
         }
         let mut topology = Topology::default();
-        topology.rebuild(key(1), ReportedLinks::from([(key(1), vec![(key(1), (1, Cost::Lan))])]));
+        topology.rebuild(
+            key(1),
+            ReportedLinks::from([(key(1), vec![(key(1), (1, Cost::Lan))])]),
+        );
         assert!(
-            topology.watches(&key(1)) && topology.reachable(&key(1)).is_empty() && !topology.linked(&key(1), &key(1))
+            topology.watches(&key(1))
+                && topology.reachable(&key(1)).is_empty()
+                && !topology.linked(&key(1), &key(1))
         );
     }
 
     #[test]
     fn each_node_has_three_watchers_and_load_is_spread() {
-        let pairs = (0..60_u8).flat_map(|a| (a + 1..60).map(move |b| (a, b, 20 + u32::from(a ^ b) % 4)));
+        let pairs =
+            (0..60_u8).flat_map(|a| (a + 1..60).map(move |b| (a, b, 20 + u32::from(a ^ b) % 4)));
         let links = map(&pairs.collect::<Vec<_>>());
         let mut watchers = BTreeMap::new();
         for me in 0..60 {
             let mut topology = Topology::default();
             topology.rebuild(key(me), links.clone());
-            let watched = (0..60).filter(|node| *node != me && topology.watches(&key(*node))).count();
+            let watched = (0..60)
+                .filter(|node| *node != me && topology.watches(&key(*node)))
+                .count();
             assert!(watched <= 12, "node {me} watches {watched} nodes");
             for node in (0..60).filter(|node| *node != me && topology.watches(&key(*node))) {
                 *watchers.entry(node).or_insert(0) += 1;
             }
-            assert!(topology.watches(&key(99)), "every node watches a neighbour that is not in the graph");
+            assert!(
+                topology.watches(&key(99)),
+                "every node watches a neighbour that is not in the graph"
+            );
         }
         assert_eq!(watchers, (0..60).map(|node| (node, WATCHERS)).collect());
     }
@@ -342,7 +436,10 @@ mod tests {
         let metered = |links: &[(u8, u8, u32)]| {
             let mut reported = map(links);
             for (a, b) in [(1, 2), (2, 1), (3, 4), (4, 3)] {
-                reported.get_mut(&key(a)).expect("node is in the map").push((key(b), (300, Cost::Metered)));
+                reported
+                    .get_mut(&key(a))
+                    .expect("node is in the map")
+                    .push((key(b), (300, Cost::Metered)));
             }
             reported
         };
@@ -357,8 +454,19 @@ mod tests {
             "one watcher is not enough: node 3 may be the parent that loses a push"
         );
         assert!(watches(3, 4, &one_unmetered), "node 4 has no other link");
-        let two_unmetered = metered(&[(1, 2, 300), (1, 3, 20), (3, 2, 500), (3, 4, 300), (5, 2, 500), (5, 3, 20)]);
-        assert!(watches(3, 2, &two_unmetered) && watches(5, 2, &two_unmetered) && !watches(1, 2, &two_unmetered));
+        let two_unmetered = metered(&[
+            (1, 2, 300),
+            (1, 3, 20),
+            (3, 2, 500),
+            (3, 4, 300),
+            (5, 2, 500),
+            (5, 3, 20),
+        ]);
+        assert!(
+            watches(3, 2, &two_unmetered)
+                && watches(5, 2, &two_unmetered)
+                && !watches(1, 2, &two_unmetered)
+        );
     }
 
     proptest! {

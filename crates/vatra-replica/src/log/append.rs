@@ -46,7 +46,11 @@ impl Logs {
             return Err(Reject::NotEntitled { log, seq });
         }
         if !state.removals.permits_omissions(entry) {
-            return Err(Reject::Entry { log, seq, source: EntryError::Erased });
+            return Err(Reject::Entry {
+                log,
+                seq,
+                source: EntryError::Erased,
+            });
         }
         let (height, count) = (state.next_kept(state.accepted.height), state.ahead.len());
         // Check the member's quota only periodically, because the check iterates over all logs.
@@ -56,8 +60,13 @@ impl Logs {
             && !state.ahead.contains_key(&seq)
         {
             let member = state.member();
-            if self.member_ahead(member) >= MEMBER_AHEAD_MAX + if is_reserved(entry) { AHEAD_RESERVE } else { 0 } {
-                return Err(Reject::Full { what: "entries beyond gaps of one member", limit: MEMBER_AHEAD_MAX });
+            if self.member_ahead(member)
+                >= MEMBER_AHEAD_MAX + if is_reserved(entry) { AHEAD_RESERVE } else { 0 }
+            {
+                return Err(Reject::Full {
+                    what: "entries beyond gaps of one member",
+                    limit: MEMBER_AHEAD_MAX,
+                });
             }
         }
         let state = self.get_mut(&log).ok_or(Reject::UndescribedLog(log))?;
@@ -71,12 +80,16 @@ impl Logs {
 
     fn member_ahead(&self, member: MemberCode) -> usize {
         let of_member = self.logs.values().filter(|log| log.member() == member);
-        of_member.map(|log| log.ahead.len().saturating_sub(AHEAD_FREE_MAX)).sum()
+        of_member
+            .map(|log| log.ahead.len().saturating_sub(AHEAD_FREE_MAX))
+            .sum()
     }
 
     /// Records a proved fork. Returns `false` if the log is unknown or already ends at or below the fork point.
     pub(crate) fn set_fork(&mut self, log: &LogId, fork_seq: u64, proof: ForkProof) -> bool {
-        let Some(state) = self.get_mut(log) else { return false };
+        let Some(state) = self.get_mut(log) else {
+            return false;
+        };
         let is_new = fork_seq < state.end();
         if is_new {
             state.set_fork(fork_seq, proof);
@@ -93,17 +106,28 @@ impl Logs {
         trunk: Option<EntryHash>,
         stored: &[AheadRow],
     ) -> Vec<Arc<CheckedEntry>> {
-        let Some(state) = self.get_mut(log) else { return Vec::new() };
-        let covered: Vec<AheadRow> = stored.iter().copied().filter(|row| state.covers(row.seq, row.hash)).collect();
+        let Some(state) = self.get_mut(log) else {
+            return Vec::new();
+        };
+        let covered: Vec<AheadRow> = stored
+            .iter()
+            .copied()
+            .filter(|row| state.covers(row.seq, row.hash))
+            .collect();
         let trunk = trunk.or(state.ends_in_pruned().then_some(EntryHash::ZERO));
-        let Some(fork) = &mut state.fork else { return Vec::new() };
+        let Some(fork) = &mut state.fork else {
+            return Vec::new();
+        };
         let waiting = fork.finish_scan(&covered);
         let fork_seq = fork.seq;
         for head in [&mut state.accepted, &mut state.durable] {
             if head.height == fork_seq && fork_seq > 0 && head.head == EntryHash::ZERO {
                 // Without that hash, the last trunk entry is corrupt or missing. Reset the head so that the trunk is
                 // fetched again.
-                *head = trunk.map_or(Head::EMPTY, |head| Head { height: fork_seq, head });
+                *head = trunk.map_or(Head::EMPTY, |head| Head {
+                    height: fork_seq,
+                    head,
+                });
             }
         }
         state.skip_pruned_end();
@@ -136,7 +160,11 @@ impl LogState {
             });
         }
         if let Some(stored) = self.ahead.get(&seq) {
-            return Ok(if stored.hash == hash { InsertOutcome::Duplicate } else { InsertOutcome::Suspect });
+            return Ok(if stored.hash == hash {
+                InsertOutcome::Duplicate
+            } else {
+                InsertOutcome::Suspect
+            });
         }
         if seq == self.next_kept(self.accepted.height) {
             if !self.follows(seq, header.prev) {
@@ -146,11 +174,22 @@ impl LogState {
             self.close_gap();
             return Ok(InsertOutcome::New);
         }
-        let fits_reserve = || self.ahead.len() < AHEAD_ENTRIES_MAX + AHEAD_RESERVE && is_reserved(entry);
+        let fits_reserve =
+            || self.ahead.len() < AHEAD_ENTRIES_MAX + AHEAD_RESERVE && is_reserved(entry);
         if seq == u64::MAX || (self.ahead.len() >= AHEAD_ENTRIES_MAX && !fits_reserve()) {
-            return Err(Reject::Full { what: "entries beyond a gap", limit: AHEAD_ENTRIES_MAX });
+            return Err(Reject::Full {
+                what: "entries beyond a gap",
+                limit: AHEAD_ENTRIES_MAX,
+            });
         }
-        self.ahead.insert(seq, Ahead { hash, prev: header.prev, durable: false });
+        self.ahead.insert(
+            seq,
+            Ahead {
+                hash,
+                prev: header.prev,
+                durable: false,
+            },
+        );
         Ok(InsertOutcome::New)
     }
 
@@ -167,11 +206,17 @@ impl LogState {
     /// Returns whether an entry chains to the contiguous prefix. After a pruned entry there is no hash to compare, so
     /// the signature suffices.
     fn follows(&self, seq: u64, prev: EntryHash) -> bool {
-        prev == self.accepted.head || seq.checked_sub(1).is_some_and(|before| self.is_pruned(before))
+        prev == self.accepted.head
+            || seq
+                .checked_sub(1)
+                .is_some_and(|before| self.is_pruned(before))
     }
 
     fn append(&mut self, seq: u64, hash: EntryHash) {
-        self.accepted = Head { height: seq + 1, head: hash };
+        self.accepted = Head {
+            height: seq + 1,
+            head: hash,
+        };
         self.recent.push_back((seq, hash));
         if self.recent.len() > RECENT_MAX {
             self.recent.pop_front();
@@ -210,7 +255,10 @@ impl LogState {
         for head in [&mut self.accepted, &mut self.durable] {
             if head.height > fork_seq {
                 // Use a placeholder until the scan supplies the hash of the last trunk entry.
-                *head = Head { height: fork_seq, head: EntryHash::ZERO };
+                *head = Head {
+                    height: fork_seq,
+                    head: EntryHash::ZERO,
+                };
             }
         }
     }

@@ -34,33 +34,56 @@ impl LogState {
     pub(super) fn skip_pruned_end(&mut self) {
         let (height, end) = (self.accepted.height, self.end());
         if self.ends_in_pruned() && height < end && self.next_kept(height) >= end {
-            let named = self.revocation.and_then(|revocation| revocation.end.last).filter(|_| self.fork.is_none());
-            self.accepted = Head { height: end, head: named.map_or(EntryHash::ZERO, |(_, hash)| hash) };
+            let named = self
+                .revocation
+                .and_then(|revocation| revocation.end.last)
+                .filter(|_| self.fork.is_none());
+            self.accepted = Head {
+                height: end,
+                head: named.map_or(EntryHash::ZERO, |(_, hash)| hash),
+            };
         }
     }
 
     fn is_fully_pruned(&self) -> bool {
-        self.next_kept(0) >= self.accepted.height.max(1) && self.ahead.is_empty() && self.fork.is_none()
+        self.next_kept(0) >= self.accepted.height.max(1)
+            && self.ahead.is_empty()
+            && self.fork.is_none()
     }
 }
 
 impl Logs {
     /// Records the erasure and pruning statements in `entry` if its origin may issue them. Returns whether any was new.
-    fn learn(&mut self, entry: &CheckedEntry, charter: &Charter, effects: &mut Vec<Effect>) -> bool {
-        let may_issue = |state: &&LogState| state.checked.role == MemberRole::Member && self.covers(entry);
+    fn learn(
+        &mut self,
+        entry: &CheckedEntry,
+        charter: &Charter,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let may_issue =
+            |state: &&LogState| state.checked.role == MemberRole::Member && self.covers(entry);
         let (log, seq) = (entry.header().log, entry.header().seq);
-        let Some(state) = self.logs.get(&log).filter(may_issue) else { return false };
-        let (has_changed, invalid) = self.removals.apply_entry(state.checked.writer(), entry, charter);
+        let Some(state) = self.logs.get(&log).filter(may_issue) else {
+            return false;
+        };
+        let (has_changed, invalid) =
+            self.removals
+                .apply_entry(state.checked.writer(), entry, charter);
         if !state.contains(seq.0) {
-            effects
-                .extend(invalid.into_iter().map(|reason| Effect::Event(Event::InvalidStatement { log, seq, reason })));
+            effects.extend(
+                invalid
+                    .into_iter()
+                    .map(|reason| Effect::Event(Event::InvalidStatement { log, seq, reason })),
+            );
         }
         has_changed
     }
 
     /// Remembers the changes that a peer omitted from `entry` without a valid statement, for the operator to confirm.
     pub(crate) fn record_omissions(&mut self, entry: &CheckedEntry) {
-        let Some(state) = self.logs.get(&entry.header().log) else { return };
+        let Some(state) = self.logs.get(&entry.header().log) else {
+            return;
+        };
         for (_, index, _) in entry.changes().filter(|(_, _, bytes)| bytes.is_none()) {
             let change = ChangeRef::of(entry.entry(), &entry.hash(), index);
             if !state.removals.contains(&change) && self.omitted.len() < ERASED_MAX {
@@ -72,7 +95,9 @@ impl Logs {
     fn apply_statements(&mut self) {
         for (log, state) in &mut self.logs {
             state.removals = self.removals.for_member(state.member()).clone();
-            state.ahead.retain(|seq, _| !state.removals.pruned.has_entry(*log, *seq));
+            state
+                .ahead
+                .retain(|seq, _| !state.removals.pruned.has_entry(*log, *seq));
             state.close_gap();
             state.fork.iter_mut().for_each(Fork::invalidate_head);
             state.update_fork_head();
@@ -80,14 +105,18 @@ impl Logs {
         }
         let is_absent = |change: &ChangeRef| {
             let state = self.logs.get(&change.log);
-            state.is_some_and(|state| !state.contains(change.seq.0) && !state.removals.contains(change))
+            state.is_some_and(|state| {
+                !state.contains(change.seq.0) && !state.removals.contains(change)
+            })
         };
         self.omitted.retain(is_absent);
     }
 
     /// Returns the fully pruned logs whose bytes are not deleted yet.
     pub(crate) fn dormant(&self) -> impl Iterator<Item = (&LogId, &LogState)> {
-        self.dormant.iter().filter(|(log, _)| !self.logs.contains_key(log))
+        self.dormant
+            .iter()
+            .filter(|(log, _)| !self.logs.contains_key(log))
     }
 
     /// Reinstates the logs that are no longer fully pruned and returns their IDs. Drops those that are deleted.
@@ -98,7 +127,13 @@ impl Logs {
             if !state.is_fully_pruned() {
                 self.logs.entry(log).or_insert(state);
                 woken.push(log);
-            } else if self.removals.deleted(state.member()).pruned.next_kept(log, 0) < state.accepted.height {
+            } else if self
+                .removals
+                .deleted(state.member())
+                .pruned
+                .next_kept(log, 0)
+                < state.accepted.height
+            {
                 self.dormant.insert(log, state);
             }
         }
@@ -140,8 +175,17 @@ impl Replica {
     ///
     /// Statements take effect before any entry of the same frame is ingested, even if their own entry then exceeds a
     /// quota.
-    pub(crate) fn learn_statements(&mut self, entries: &[Arc<CheckedEntry>], effects: &mut Vec<Effect>) {
-        if entries.iter().filter(|entry| self.logs.learn(entry, self.trust.charter(), effects)).count() > 0 {
+    pub(crate) fn learn_statements(
+        &mut self,
+        entries: &[Arc<CheckedEntry>],
+        effects: &mut Vec<Effect>,
+    ) {
+        if entries
+            .iter()
+            .filter(|entry| self.logs.learn(entry, self.trust.charter(), effects))
+            .count()
+            > 0
+        {
             self.logs.has_new_statements = true;
             self.apply_removals(effects);
         }
@@ -187,7 +231,8 @@ impl Replica {
         let pruned = &self.logs.removals.for_member(self.identity.member()).pruned;
         let is_passed = |log: LogId| {
             let next = self.logs.next(&log).0.0;
-            pruned.next_touched(log, next).is_some() || pruned.has_entry(log, next.saturating_sub(1))
+            pruned.next_touched(log, next).is_some()
+                || pruned.has_entry(log, next.saturating_sub(1))
         };
         if is_passed(self.own_log()) {
             self.begin_incarnation(IncarnationReason::Pruned, effects);
@@ -195,7 +240,11 @@ impl Replica {
     }
 
     fn remove_fully_pruned_logs(&mut self) {
-        let closed = self.logs.iter().filter(|(_, state)| state.is_fully_pruned()).map(|(log, _)| *log);
+        let closed = self
+            .logs
+            .iter()
+            .filter(|(_, state)| state.is_fully_pruned())
+            .map(|(log, _)| *log);
         for log in Vec::from_iter(closed) {
             if let Some(mut state) = self.logs.logs.remove(&log) {
                 // Its staged entries are dropped below.
@@ -214,7 +263,11 @@ impl Replica {
         self.remove_fully_pruned_logs();
         self.fetch.clear_responses();
         for (peer, heights) in self.peers.last_frontiers() {
-            let known = Vec::from_iter(heights.into_iter().filter(|(log, _)| self.logs.get(log).is_some()));
+            let known = Vec::from_iter(
+                heights
+                    .into_iter()
+                    .filter(|(log, _)| self.logs.get(log).is_some()),
+            );
             self.fetcher().learn_heights(now, peer, known);
         }
         self.announce_logs(now, &Vec::from_iter(self.known_logs()));

@@ -58,8 +58,12 @@ impl Fork {
     /// Creates the state for a newly proved fork. `before` is the previously known fork at a higher sequence number, if
     /// any.
     pub(crate) fn proved(fork_seq: u64, proof: ForkProof, before: Option<Fork>) -> Fork {
-        let scanned_from = before.as_ref().map_or(u64::MAX, |before| before.scanned_from);
-        let (strays, waiting) = before.map(|before| (before.strays, before.waiting)).unwrap_or_default();
+        let scanned_from = before
+            .as_ref()
+            .map_or(u64::MAX, |before| before.scanned_from);
+        let (strays, waiting) = before
+            .map(|before| (before.strays, before.waiting))
+            .unwrap_or_default();
         Fork {
             seq: fork_seq,
             proof,
@@ -94,7 +98,9 @@ impl Fork {
     pub(crate) fn insert(&mut self, entry: &CheckedEntry) -> Result<InsertOutcome, Reject> {
         let stray = (entry.header().seq.0, entry.hash());
         if !self.is_scanned {
-            if self.waiting.len() < WAITING_MAX && self.waiting.iter().all(|known| known.hash() != stray.1) {
+            if self.waiting.len() < WAITING_MAX
+                && self.waiting.iter().all(|known| known.hash() != stray.1)
+            {
                 self.waiting.push(Arc::new(entry.clone()));
             }
             return Ok(InsertOutcome::Deferred);
@@ -105,9 +111,18 @@ impl Fork {
         // Keep only the first strays, so that a malicious origin cannot fill the disk. A full set is no longer
         // reconciled with peers.
         if self.is_full() {
-            return Err(Reject::Full { what: "strays of a log", limit: STRAYS_MAX });
+            return Err(Reject::Full {
+                what: "strays of a log",
+                limit: STRAYS_MAX,
+            });
         }
-        self.strays.insert(stray, Stray { prev: entry.header().prev, is_durable: false });
+        self.strays.insert(
+            stray,
+            Stray {
+                prev: entry.header().prev,
+                is_durable: false,
+            },
+        );
         Ok(InsertOutcome::Stray)
     }
 
@@ -117,13 +132,21 @@ impl Fork {
     /// The result is at least 3, which distinguishes a scan from a lookup of one header or a pair.
     pub(crate) fn scan_count(&self) -> usize {
         let unknown = self.scanned_from.saturating_sub(self.seq).saturating_add(1);
-        usize::try_from(unknown).unwrap_or(usize::MAX).clamp(3, STRAYS_MAX + 1)
+        usize::try_from(unknown)
+            .unwrap_or(usize::MAX)
+            .clamp(3, STRAYS_MAX + 1)
     }
 
     /// Adds the entries found by the scan as strays, and returns the entries that were buffered meanwhile.
     pub(crate) fn finish_scan(&mut self, stored: &[AheadRow]) -> Vec<Arc<CheckedEntry>> {
         let capacity = STRAYS_MAX.saturating_sub(self.strays.len());
-        self.strays.extend(stored.iter().filter(|row| row.seq >= self.seq).take(capacity).map(durable));
+        self.strays.extend(
+            stored
+                .iter()
+                .filter(|row| row.seq >= self.seq)
+                .take(capacity)
+                .map(durable),
+        );
         self.is_scanned = true;
         self.scanned_from = self.seq;
         self.invalidate_set();
@@ -132,8 +155,10 @@ impl Fork {
 
     /// Drops the strays and buffered entries that a revocation invalidates.
     pub(crate) fn end_at(&mut self, end: &LogEnd) {
-        self.strays.retain(|(seq, hash), _| end.covers(Seq(*seq), *hash));
-        self.waiting.retain(|entry| end.covers(entry.header().seq, entry.hash()));
+        self.strays
+            .retain(|(seq, hash), _| end.covers(Seq(*seq), *hash));
+        self.waiting
+            .retain(|entry| end.covers(entry.header().seq, entry.hash()));
         self.invalidate_set();
     }
 
@@ -162,13 +187,19 @@ impl Fork {
 
     /// Returns the durable strays, ordered by sequence number and hash.
     pub(crate) fn durable_strays(&self) -> impl Iterator<Item = &(u64, EntryHash)> {
-        self.strays.iter().filter(|(_, stray)| stray.is_durable).map(|(id, _)| id)
+        self.strays
+            .iter()
+            .filter(|(_, stray)| stray.is_durable)
+            .map(|(id, _)| id)
     }
 
     /// Returns a durable stray at the fork point whose `prev` is not `trunk`. Such a stray proves an earlier fork.
     pub(crate) fn unchained_stray(&self, trunk: EntryHash) -> Option<EntryHash> {
         let first = (self.seq, EntryHash::ZERO)..(self.seq.saturating_add(1), EntryHash::ZERO);
-        let unchained = self.strays.range(first).find(|(_, stray)| stray.is_durable && stray.prev != trunk);
+        let unchained = self
+            .strays
+            .range(first)
+            .find(|(_, stray)| stray.is_durable && stray.prev != trunk);
         unchained.map(|((_, hash), _)| *hash)
     }
 
@@ -197,7 +228,12 @@ impl Fork {
             self.head = Some(fork_head(log, self.seq, trunk, self.durable_strays()));
         }
         if self.set.is_none() {
-            self.set = Some(fork_head(log, self.seq, EntryHash::ZERO, self.durable_strays()));
+            self.set = Some(fork_head(
+                log,
+                self.seq,
+                EntryHash::ZERO,
+                self.durable_strays(),
+            ));
         }
     }
 
@@ -222,7 +258,13 @@ impl Fork {
 }
 
 fn durable(row: &AheadRow) -> ((u64, EntryHash), Stray) {
-    ((row.seq, row.hash), Stray { prev: row.prev, is_durable: true })
+    (
+        (row.seq, row.hash),
+        Stray {
+            prev: row.prev,
+            is_durable: true,
+        },
+    )
 }
 
 #[cfg(test)]
@@ -243,18 +285,30 @@ mod tests {
             expires_hours: 0,
             key: None,
         };
-        Entry::sign(&draft, vec![b"a stray".to_vec()], &Secret::from_seed(&[5; 32])).expect("entry is within limits")
+        Entry::sign(
+            &draft,
+            vec![b"a stray".to_vec()],
+            &Secret::from_seed(&[5; 32]),
+        )
+        .expect("entry is within limits")
     }
 
     #[test]
     fn stray_limit_applies_at_any_sequence_number() {
         let signed = SignedHeader::of(entry(5).entry());
         let incarnation = Incarnation(1);
-        let log = LogDescriptor { certificate: [].into(), incarnation };
+        let log = LogDescriptor {
+            certificate: [].into(),
+            incarnation,
+        };
         let stray_row = |number: usize| {
             let mut hash = EntryHash([9; 32]);
             hash.0[..8].copy_from_slice(&(number as u64).to_be_bytes());
-            AheadRow { seq: 100, hash, prev: EntryHash([1; 32]) }
+            AheadRow {
+                seq: 100,
+                hash,
+                prev: EntryHash([1; 32]),
+            }
         };
         let mut rows: Vec<AheadRow> = (1..STRAYS_MAX).map(stray_row).collect();
         let proof = ForkProof::new(log, signed, signed);
@@ -262,7 +316,10 @@ mod tests {
         assert_eq!(fork.insert(&entry(6)), Ok(InsertOutcome::Stray));
         assert_eq!(fork.insert(&entry(6)), Ok(InsertOutcome::Duplicate));
         for lower_or_higher in [5, 200] {
-            assert!(matches!(fork.insert(&entry(lower_or_higher)), Err(Reject::Full { .. })));
+            assert!(matches!(
+                fork.insert(&entry(lower_or_higher)),
+                Err(Reject::Full { .. })
+            ));
         }
         rows.truncate(3);
         let fork = Fork::restored(5, fork.proof, &rows);
@@ -278,19 +335,36 @@ mod tests {
     fn lower_fork_scans_only_unscanned_entries() {
         let signed = SignedHeader::of(entry(5).entry());
         let incarnation = Incarnation(1);
-        let log = LogDescriptor { certificate: [].into(), incarnation };
+        let log = LogDescriptor {
+            certificate: [].into(),
+            incarnation,
+        };
         let proof = ForkProof::new(log, signed, signed);
         let mut fork = Fork::proved(15, proof.clone(), None);
         assert_eq!(fork.scan_count(), STRAYS_MAX + 1);
-        let row = |seq: u64| AheadRow { seq, hash: EntryHash([seq as u8; 32]), prev: EntryHash([9; 32]) };
+        let row = |seq: u64| AheadRow {
+            seq,
+            hash: EntryHash([seq as u8; 32]),
+            prev: EntryHash([9; 32]),
+        };
         fork.finish_scan(&[14, 15, 16].map(row));
         let lower = Fork::proved(12, proof.clone(), Some(fork.clone()));
         assert_eq!(lower.scan_count(), 4, "entries 11 to 14");
         let lowest = Fork::proved(5, proof.clone(), Some(lower.clone()));
-        assert_eq!(lowest.scan_count(), 11, "the intermediate fork was never scanned");
+        assert_eq!(
+            lowest.scan_count(),
+            11,
+            "the intermediate fork was never scanned"
+        );
         let mut scanned = lower;
         scanned.finish_scan(&[11, 12, 13, 14].map(row));
-        assert_eq!(scanned.durable_strays().map(|(seq, _)| *seq).collect::<Vec<_>>(), [12, 13, 14, 15, 16]);
+        assert_eq!(
+            scanned
+                .durable_strays()
+                .map(|(seq, _)| *seq)
+                .collect::<Vec<_>>(),
+            [12, 13, 14, 15, 16]
+        );
         assert_eq!(
             Fork::proved(11, proof.clone(), Some(scanned)).scan_count(),
             3,

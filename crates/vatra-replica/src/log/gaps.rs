@@ -9,7 +9,12 @@ impl LogState {
     pub(crate) fn gaps(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = SeqRange> {
         let from = from.max(self.accepted.height).min(to);
         let after_stored = self.ahead.range(from..to).map(|(seq, _)| seq + 1);
-        let next_stored = move |from| self.ahead.range(from..).next().map_or(to, |(seq, _)| to.min(*seq));
+        let next_stored = move |from| {
+            self.ahead
+                .range(from..)
+                .next()
+                .map_or(to, |(seq, _)| to.min(*seq))
+        };
         std::iter::once(from)
             .chain(after_stored)
             .map(move |from| SeqRange::new(from, next_stored(from)))

@@ -19,7 +19,11 @@ impl Growth {
 
     fn next(self, now: MonoMs) -> Growth {
         let gap = now.since(self.at);
-        let every_ms = if gap > Growth::IDLE_MS { 0 } else { gap.max(self.every_ms * 7 / 8) };
+        let every_ms = if gap > Growth::IDLE_MS {
+            0
+        } else {
+            gap.max(self.every_ms * 7 / 8)
+        };
         Growth { at: now, every_ms }
     }
 }
@@ -41,7 +45,10 @@ impl Logs {
     /// Records that a push extended the contiguous prefix of `log`.
     pub(crate) fn record_growth(&mut self, log: &LogId, now: MonoMs) {
         if let Some(state) = self.logs.get_mut(log) {
-            let first = Growth { at: now, every_ms: 0 };
+            let first = Growth {
+                at: now,
+                every_ms: 0,
+            };
             state.growth = Some(state.growth.map_or(first, |growth| growth.next(now)));
         }
     }

@@ -47,13 +47,26 @@ pub(crate) struct Usage {
 
 impl Usage {
     /// Checks that `bytes` more fit both the share of `owner` and the quota of its member.
-    pub(crate) fn check(&self, owner: Owner, tier: QuotaTier, bytes: u64) -> Result<(), QuotaExceeded> {
+    pub(crate) fn check(
+        &self,
+        owner: Owner,
+        tier: QuotaTier,
+        bytes: u64,
+    ) -> Result<(), QuotaExceeded> {
         let scopes = [
             (self.quota.member_bytes, self.members.get(&owner.0), None),
             (self.quota.node_bytes, self.nodes.get(&owner), Some(owner.1)),
         ];
-        let full = scopes.into_iter().find(|(limit, used, _)| !tier.admits(*limit, *used.unwrap_or(&0), bytes));
-        full.map_or(Ok(()), |(limit_bytes, _, node)| Err(QuotaExceeded { member: owner.0, node, limit_bytes }))
+        let full = scopes
+            .into_iter()
+            .find(|(limit, used, _)| !tier.admits(*limit, *used.unwrap_or(&0), bytes));
+        full.map_or(Ok(()), |(limit_bytes, _, node)| {
+            Err(QuotaExceeded {
+                member: owner.0,
+                node,
+                limit_bytes,
+            })
+        })
     }
 
     /// Checks that one more log of `owner` fits.
@@ -62,7 +75,10 @@ impl Usage {
     }
 
     fn add(&mut self, owner: Owner, bytes: i64) {
-        for total in [self.nodes.entry(owner).or_default(), self.members.entry(owner.0).or_default()] {
+        for total in [
+            self.nodes.entry(owner).or_default(),
+            self.members.entry(owner.0).or_default(),
+        ] {
             *total = total.saturating_add_signed(bytes);
         }
     }
@@ -81,9 +97,16 @@ pub struct QuotaExceeded {
 
 impl std::fmt::Display for QuotaExceeded {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (member, limit) = (self.member, vatra_model::charter::format_bytes(self.limit_bytes));
+        let (member, limit) = (
+            self.member,
+            vatra_model::charter::format_bytes(self.limit_bytes),
+        );
         match self.node {
-            Some(node) => write!(f, "node {} of {member} has reached its storage quota of {limit}", node.short()),
+            Some(node) => write!(
+                f,
+                "node {} of {member} has reached its storage quota of {limit}",
+                node.short()
+            ),
             None => write!(f, "{member} has reached its storage quota of {limit}"),
         }
     }
@@ -94,7 +117,8 @@ impl std::error::Error for QuotaExceeded {}
 /// Returns whether a received entry may use the reserve, both of the quota and of the room beyond a gap.
 pub(super) fn is_reserved(entry: &CheckedEntry) -> bool {
     let header = entry.header();
-    let is_statement = |slot: &vatra_model::entry::Slot| slot.bytes().and_then(Statement::decode).is_some();
+    let is_statement =
+        |slot: &vatra_model::entry::Slot| slot.bytes().and_then(Statement::decode).is_some();
     header.class == Class::Flash
         || header.seq.0 == 0
         || header.is_announcement()
@@ -109,7 +133,9 @@ impl LogState {
     /// Returns whether the current charter allows no entries in this log. Such a log uses no quota.
     fn is_void(&self) -> bool {
         self.checked.role == MemberRole::Observer
-            || self.revocation.is_some_and(|revocation| revocation.end.height() == 0)
+            || self
+                .revocation
+                .is_some_and(|revocation| revocation.end.height() == 0)
     }
 
     /// Returns whether inserting `entry` would store it.
@@ -135,19 +161,31 @@ impl Logs {
         }
         if !self.dormant.contains_key(&checked.id) {
             let stored = self.usage.stored.get(&checked.id).copied().unwrap_or(0);
-            self.usage.add(owner, signed(self.usage.quota.log_bytes() + stored));
+            self.usage
+                .add(owner, signed(self.usage.quota.log_bytes() + stored));
         }
         self.touched.insert(checked.id);
-        self.logs.insert(checked.id, LogState::new(checked, Head::EMPTY, true, &self.removals));
+        self.logs.insert(
+            checked.id,
+            LogState::new(checked, Head::EMPTY, true, &self.removals),
+        );
         Ok(())
     }
 
     /// Checks that a received entry fits its origin's quota, and blocks the origin if it does not.
     pub(crate) fn check_quota(&mut self, entry: &CheckedEntry) -> Result<(), Reject> {
-        let Some(state) = self.logs.get(&entry.header().log) else { return Ok(()) };
+        let Some(state) = self.logs.get(&entry.header().log) else {
+            return Ok(());
+        };
         let (owner, bytes) = (state.owner(), entry.entry().charged_bytes());
-        let Err(full) = self.usage.check(owner, QuotaTier::Receive, bytes) else { return Ok(()) };
-        let fits_reserve = is_reserved(entry) && self.usage.check(owner, QuotaTier::ReceiveUrgent, bytes).is_ok();
+        let Err(full) = self.usage.check(owner, QuotaTier::Receive, bytes) else {
+            return Ok(());
+        };
+        let fits_reserve = is_reserved(entry)
+            && self
+                .usage
+                .check(owner, QuotaTier::ReceiveUrgent, bytes)
+                .is_ok();
         if fits_reserve || !state.would_store(entry) {
             return Ok(());
         }
@@ -177,7 +215,11 @@ impl Logs {
     /// Returns whether only the urgent entries of `log` are worth requesting, because its origin is over its quota.
     pub(crate) fn is_blocked(&self, log: &LogId) -> bool {
         let blocked = &self.usage.blocked;
-        !blocked.is_empty() && self.logs.get(log).is_some_and(|state| blocked.contains(&state.owner()))
+        !blocked.is_empty()
+            && self
+                .logs
+                .get(log)
+                .is_some_and(|state| blocked.contains(&state.owner()))
     }
 }
 
@@ -201,7 +243,9 @@ impl Replica {
             self.logs.usage.stored.remove(&log);
         }
         let state = self.logs.get(&log).or_else(|| self.logs.dormant.get(&log));
-        let Some(owner) = state.filter(|state| !state.is_void()).map(LogState::owner) else { return };
+        let Some(owner) = state.filter(|state| !state.is_void()).map(LogState::owner) else {
+            return;
+        };
         self.logs.usage.add(owner, bytes);
         if bytes < 0 {
             self.resume_blocked(|member| member == owner.0);
@@ -210,14 +254,28 @@ impl Replica {
 
     /// Recomputes the totals, after the charter or the set of logs has changed.
     pub(crate) fn recount_usage(&mut self) {
-        let Logs { logs, dormant, usage, .. } = &mut self.logs;
+        let Logs {
+            logs,
+            dormant,
+            usage,
+            ..
+        } = &mut self.logs;
         usage.quota = self.trust.charter().current().quota;
         (usage.nodes, usage.members) = Default::default();
         // A fully pruned log counts until its bytes are deleted.
-        let is_kept = |(log, _): &(&LogId, &LogState)| !logs.contains_key(log) && usage.stored.contains_key(log);
+        let is_kept = |(log, _): &(&LogId, &LogState)| {
+            !logs.contains_key(log) && usage.stored.contains_key(log)
+        };
         let kept = Vec::from_iter(dormant.iter().filter(is_kept));
-        for (log, state) in logs.iter().chain(kept).filter(|(_, state)| !state.is_void()) {
-            let entries: u64 = [&usage.stored, &usage.staged].iter().filter_map(|bytes| bytes.get(log)).sum();
+        for (log, state) in logs
+            .iter()
+            .chain(kept)
+            .filter(|(_, state)| !state.is_void())
+        {
+            let entries: u64 = [&usage.stored, &usage.staged]
+                .iter()
+                .filter_map(|bytes| bytes.get(log))
+                .sum();
             usage.add(state.owner(), signed(entries + usage.quota.log_bytes()));
         }
         self.resume_blocked(|_| true);
@@ -243,17 +301,24 @@ impl Replica {
     /// Returns [`QuotaExceeded`] if this node's share or its member's quota has no room at `tier`.
     pub fn check_local_quota(&self, tier: QuotaTier, bytes: u64) -> Result<(), QuotaExceeded> {
         let (usage, me) = (&self.logs.usage, self.identity.owner());
-        usage.check(me, tier, bytes.saturating_add(self.writes.outbox.charged_bytes()))
+        usage.check(
+            me,
+            tier,
+            bytes.saturating_add(self.writes.outbox.charged_bytes()),
+        )
     }
 
     /// Returns the usage of every node key that has a valid log, sorted by member and key.
     pub fn quota_usage(&self) -> impl Iterator<Item = OriginUsage> {
         let usage = &self.logs.usage;
-        usage.nodes.iter().map(|(&(member, node), &bytes)| OriginUsage {
-            member,
-            node,
-            bytes,
-            is_blocked: usage.blocked.contains(&(member, node)),
-        })
+        usage
+            .nodes
+            .iter()
+            .map(|(&(member, node), &bytes)| OriginUsage {
+                member,
+                node,
+                bytes,
+                is_blocked: usage.blocked.contains(&(member, node)),
+            })
     }
 }

@@ -46,7 +46,8 @@ impl Replica {
         }
         self.recount_usage();
         for log in &reopened {
-            self.forks.queue_reopened_scan(*log, self.logs.durable_height(log));
+            self.forks
+                .queue_reopened_scan(*log, self.logs.durable_height(log));
         }
         if !reopened.is_empty() {
             // The heights that peers reported were capped at the old ends.
@@ -77,10 +78,17 @@ impl Replica {
 
     /// Truncates a log at the end that the charter sets, if a cut applies to it.
     pub(crate) fn end_log(&mut self, log: &LogId) {
-        let Some(writer) = self.logs.get(log).map(|state| state.checked.writer()) else { return };
-        let Some(end) = self.trust.charter().log_end(writer, log) else { return };
-        let Some(lookup) = self.logs.end_at(log, end) else { return };
-        self.writes.retain_of(log, |entry| end.covers(entry.header().seq, entry.hash()));
+        let Some(writer) = self.logs.get(log).map(|state| state.checked.writer()) else {
+            return;
+        };
+        let Some(end) = self.trust.charter().log_end(writer, log) else {
+            return;
+        };
+        let Some(lookup) = self.logs.end_at(log, end) else {
+            return;
+        };
+        self.writes
+            .retain_of(log, |entry| end.covers(entry.header().seq, entry.hash()));
         let is_other_last = |entry: &CheckedEntry| {
             let header = entry.header();
             header.log == *log
@@ -89,26 +97,45 @@ impl Replica {
         };
         // Staged entries were dropped above, but an in-flight batch cannot be cancelled and will reach the disk.
         if self.writes.in_flight().any(|entry| is_other_last(entry)) {
-            self.logs.get_mut(log).into_iter().for_each(LogState::mark_last_conflicting);
+            self.logs
+                .get_mut(log)
+                .into_iter()
+                .for_each(LogState::mark_last_conflicting);
         }
         self.forks.end_log(log, &end, lookup);
         self.cap_peer_heights(log, end.height());
     }
 
     /// Resolves the head of a revoked log, if `headers` are the result of the lookup of its last valid entry.
-    pub(crate) fn learn_end(&mut self, log: LogId, from: u64, count_max: usize, headers: &[SignedHeader]) {
-        let Some(last) = self.logs.get(&log).and_then(LogState::unresolved_end) else { return };
+    pub(crate) fn learn_end(
+        &mut self,
+        log: LogId,
+        from: u64,
+        count_max: usize,
+        headers: &[SignedHeader],
+    ) {
+        let Some(last) = self.logs.get(&log).and_then(LogState::unresolved_end) else {
+            return;
+        };
         if (from, count_max) != (last.0.saturating_sub(1), PAIR) {
             return;
         }
         let rows = headers.iter().filter_map(AheadRow::of);
         let stored: Vec<AheadRow> = rows.filter(|row| row.seq <= last.0).collect();
-        if stored.iter().all(|row| row.seq != last.0) && self.writes.entries().any(|entry| entry.header().log == log) {
+        if stored.iter().all(|row| row.seq != last.0)
+            && self.writes.entries().any(|entry| entry.header().log == log)
+        {
             // The entry may not have been written when the lookup ran, so repeat the lookup after the write.
             return self.forks.defer_lookup(log);
         }
-        self.logs.get_mut(&log).into_iter().for_each(|state| state.resolve_end(&stored));
-        let left = self.logs.get(&log).map_or(0, |state| state.accepted().height);
+        self.logs
+            .get_mut(&log)
+            .into_iter()
+            .for_each(|state| state.resolve_end(&stored));
+        let left = self
+            .logs
+            .get(&log)
+            .map_or(0, |state| state.accepted().height);
         if left < last.0.saturating_add(1) {
             // Peers that have the named entry will announce it again.
             self.cap_peer_heights(&log, left);
@@ -127,8 +154,12 @@ impl Replica {
         self.logs.adopt_stored(&log, &stored);
         self.forks.check_broken_chain(&log, &mut self.logs);
         self.fetch.log_changed(log);
-        if let Some(last) = stored.last().filter(|last| last.seq.saturating_add(1) < self.logs.end(&log)) {
-            self.forks.queue_reopened_scan(log, last.seq.saturating_add(1));
+        if let Some(last) = stored
+            .last()
+            .filter(|last| last.seq.saturating_add(1) < self.logs.end(&log))
+        {
+            self.forks
+                .queue_reopened_scan(log, last.seq.saturating_add(1));
         }
     }
 

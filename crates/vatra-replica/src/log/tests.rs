@@ -4,7 +4,9 @@ use proptest::prelude::*;
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::MemberRole;
 use vatra_model::limits::{AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, MEMBER_AHEAD_MAX};
-use vatra_model::{CheckedEntry, Class, Entry, EntryDraft, Hlc, Incarnation, Public, Realm, Secret, WallMs};
+use vatra_model::{
+    CheckedEntry, Class, Entry, EntryDraft, Hlc, Incarnation, Public, Realm, Secret, WallMs,
+};
 
 use super::*;
 use crate::input::Reject;
@@ -23,7 +25,10 @@ fn checked_log() -> CheckedLog {
         not_before: WallMs(0),
         serial: 1,
     };
-    let descriptor = LogDescriptor { certificate: [].into(), incarnation: Incarnation(1) };
+    let descriptor = LogDescriptor {
+        certificate: [].into(),
+        incarnation: Incarnation(1),
+    };
     CheckedLog {
         id: LogId::derive(certificate.member, &key, Incarnation(1)),
         descriptor,
@@ -47,8 +52,12 @@ fn chain(count: u64, label: &str) -> Vec<CheckedEntry> {
             expires_hours: 0,
             key: None,
         };
-        let entry = Entry::sign(&draft, vec![format!("{label} {seq}").into_bytes()], &secret())
-            .expect("entry is within limits");
+        let entry = Entry::sign(
+            &draft,
+            vec![format!("{label} {seq}").into_bytes()],
+            &secret(),
+        )
+        .expect("entry is within limits");
         prev = entry.hash();
         entry
     };
@@ -61,7 +70,11 @@ fn empty() -> LogState {
 
 fn insert_all(state: &mut LogState, chain: &[CheckedEntry], seqs: &[usize]) {
     for seq in seqs {
-        assert_eq!(state.insert(&chain[*seq]), Ok(InsertOutcome::New), "entry {seq}");
+        assert_eq!(
+            state.insert(&chain[*seq]),
+            Ok(InsertOutcome::New),
+            "entry {seq}"
+        );
     }
 }
 
@@ -72,12 +85,26 @@ fn entries_beyond_gap_become_contiguous_when_gap_closes() {
     insert_all(&mut state, &chain, &[0, 3, 4, 6]);
     assert_eq!((state.accepted().height, state.ahead_count()), (1, 3));
     assert!(state.contains(4) && !state.contains(5));
-    let gaps = |from, to| state.gaps(from, to).map(|gap| (gap.from, gap.to)).collect::<Vec<_>>();
+    let gaps = |from, to| {
+        state
+            .gaps(from, to)
+            .map(|gap| (gap.from, gap.to))
+            .collect::<Vec<_>>()
+    };
     assert_eq!(gaps(0, 8), [(1, 3), (5, 6), (7, 8)]);
     assert_eq!(gaps(2, 6), [(2, 3), (5, 6)]);
     assert_eq!(gaps(3, 5), []);
     insert_all(&mut state, &chain, &[1, 2]);
-    assert_eq!((state.accepted(), state.ahead_count()), (Head { height: 5, head: chain[4].hash() }, 1));
+    assert_eq!(
+        (state.accepted(), state.ahead_count()),
+        (
+            Head {
+                height: 5,
+                head: chain[4].hash()
+            },
+            1
+        )
+    );
     insert_all(&mut state, &chain, &[5]);
     assert_eq!((state.accepted().height, state.ahead_count()), (7, 0));
     assert_eq!(state.insert(&chain[3]), Ok(InsertOutcome::Duplicate));
@@ -90,7 +117,11 @@ fn conflicting_entry_is_suspect_and_leaves_log_unchanged() {
     let mut state = empty();
     insert_all(&mut state, &ours, &[0, 1, 2, 4]);
     for seq in [0, 2, 3, 4] {
-        assert_eq!(state.insert(&theirs[seq]), Ok(InsertOutcome::Suspect), "entry {seq}");
+        assert_eq!(
+            state.insert(&theirs[seq]),
+            Ok(InsertOutcome::Suspect),
+            "entry {seq}"
+        );
     }
     assert_eq!(state.accepted().head, ours[2].hash());
     insert_all(&mut state, &ours, &[3, 5]);
@@ -104,14 +135,24 @@ fn unchained_entry_beyond_gap_stops_contiguous_prefix() {
     insert_all(&mut state, &ours, &[0]);
     insert_all(&mut state, &theirs, &[2, 3]);
     insert_all(&mut state, &ours, &[1]);
-    assert_eq!((state.accepted().height, state.take_broken()), (2, Some((2, None))));
+    assert_eq!(
+        (state.accepted().height, state.take_broken()),
+        (2, Some((2, None)))
+    );
 }
 
 #[test]
 fn entries_beyond_gap_are_bounded_per_log() {
     let mut state = empty();
     for seq in 0..AHEAD_ENTRIES_MAX as u64 {
-        state.ahead.insert(seq + 10, Ahead { hash: EntryHash([1; 32]), prev: EntryHash([2; 32]), durable: true });
+        state.ahead.insert(
+            seq + 10,
+            Ahead {
+                hash: EntryHash([1; 32]),
+                prev: EntryHash([2; 32]),
+                durable: true,
+            },
+        );
     }
     let chain = chain(6, "a");
     assert!(matches!(state.insert(&chain[5]), Err(Reject::Full { .. })));
@@ -122,13 +163,27 @@ fn entries_beyond_gap_are_bounded_per_log() {
 fn only_written_entries_become_durable() {
     let chain = chain(5, "a");
     let (mut logs, log) = (Logs::default(), checked_log().id);
-    logs.register(checked_log(), (checked_log().certificate.member, NodeKey([9; 32]))).expect("log is within quota");
+    logs.register(
+        checked_log(),
+        (checked_log().certificate.member, NodeKey([9; 32])),
+    )
+    .expect("log is within quota");
     let offer = |logs: &mut Logs, seqs: &[usize]| -> Vec<Arc<CheckedEntry>> {
-        insert_all(logs.logs.get_mut(&log).expect("log is registered"), &chain, seqs);
-        seqs.iter().map(|seq| Arc::new(chain[*seq].clone())).collect()
+        insert_all(
+            logs.logs.get_mut(&log).expect("log is registered"),
+            &chain,
+            seqs,
+        );
+        seqs.iter()
+            .map(|seq| Arc::new(chain[*seq].clone()))
+            .collect()
     };
     let entries = offer(&mut logs, &[0, 1, 3]);
-    let first = Batch { entries, logs: logs.unsaved().0, ..Batch::default() };
+    let first = Batch {
+        entries,
+        logs: logs.unsaved().0,
+        ..Batch::default()
+    };
     // This entry arrives while the first batch is in flight.
     offer(&mut logs, &[2]);
     assert_eq!(logs.frontier(), Frontier::default());
@@ -136,7 +191,11 @@ fn only_written_entries_become_durable() {
     let state = logs.get(&log).expect("log is registered");
     assert_eq!((state.durable().height, state.accepted().height), (2, 4));
     assert!(state.contains_durable(1) && !state.contains_durable(2));
-    assert_eq!(logs.unsaved().0.len(), 1, "the remaining entries are still unwritten");
+    assert_eq!(
+        logs.unsaved().0.len(),
+        1,
+        "the remaining entries are still unwritten"
+    );
     logs.reset_entries();
     assert_eq!(logs.frontier(), Frontier::default());
     assert!(logs.get(&log).is_some(), "the log stays registered");
@@ -149,7 +208,8 @@ fn logs_count_against_the_quota_except_that_own_logs_always_fit() {
     let me = (template.certificate.member, NodeKey([1; 32]));
     let mut register = |member: &str, key: u8, count: u32| {
         let mut checked = template.clone();
-        (checked.certificate.member, checked.certificate.key) = (member.parse().expect("valid"), NodeKey([key; 32]));
+        (checked.certificate.member, checked.certificate.key) =
+            (member.parse().expect("valid"), NodeKey([key; 32]));
         let fits = |number: &u32| {
             checked.id = LogId([key; 16]);
             checked.id.0[..4].copy_from_slice(&number.to_be_bytes());
@@ -157,9 +217,20 @@ fn logs_count_against_the_quota_except_that_own_logs_always_fit() {
         };
         (0..count).take_while(fits).count()
     };
-    assert_eq!(register("UA", 2, 50_000), 20_480, "the share of a node key, with its reserve");
-    assert_eq!((register("UA", 3, 50_000), register("UA", 4, 1)), (20_480, 0), "the quota of the member");
-    assert_eq!((register("LT", 5, 5_000), register("UA", 1, 10)), (5_000, 10));
+    assert_eq!(
+        register("UA", 2, 50_000),
+        20_480,
+        "the share of a node key, with its reserve"
+    );
+    assert_eq!(
+        (register("UA", 3, 50_000), register("UA", 4, 1)),
+        (20_480, 0),
+        "the quota of the member"
+    );
+    assert_eq!(
+        (register("LT", 5, 5_000), register("UA", 1, 10)),
+        (5_000, 10)
+    );
 }
 
 proptest! {
@@ -208,22 +279,31 @@ fn entries_beyond_gaps_are_bounded_per_member() {
         for seq in 1..=16_000 {
             match logs.insert(&entry(id, seq)) {
                 Ok(_) => accepted += 1,
-                Err(Reject::Full { what: "entries beyond gaps of one member", .. }) => rejected += 1,
+                Err(Reject::Full {
+                    what: "entries beyond gaps of one member",
+                    ..
+                }) => rejected += 1,
                 Err(other) => panic!("{other:?}"),
             }
         }
     }
     let limit = MEMBER_AHEAD_MAX + 5 * AHEAD_FREE_MAX;
-    assert!((limit..limit + 64).contains(&accepted) && rejected > 10_000, "accepted {accepted}, rejected {rejected}");
+    assert!(
+        (limit..limit + 64).contains(&accepted) && rejected > 10_000,
+        "accepted {accepted}, rejected {rejected}"
+    );
     // Earlier logs keep their entries, and every new log still gets its first `AHEAD_FREE_MAX` entries.
     let first = of_incarnation(0).id;
     assert_eq!(logs.get(&first).map(LogState::ahead_count), Some(16_000));
     let other = of_incarnation(9);
     let id = other.id;
     logs.register(other, me).expect("log is within quota");
-    let admitted = (1..=1_000).filter(|seq| logs.insert(&entry(id, *seq)).is_ok()).count();
+    let admitted = (1..=1_000)
+        .filter(|seq| logs.insert(&entry(id, *seq)).is_ok())
+        .count();
     assert_eq!(admitted, AHEAD_FREE_MAX);
     assert!(
-        logs.is_ahead_quota_reached(me.0) && !logs.is_ahead_quota_reached("LT".parse().expect("valid member code"))
+        logs.is_ahead_quota_reached(me.0)
+            && !logs.is_ahead_quota_reached("LT".parse().expect("valid member code"))
     );
 }

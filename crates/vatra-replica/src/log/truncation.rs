@@ -29,7 +29,10 @@ impl Logs {
     pub(crate) fn reopen(&mut self, charter: &Charter) -> BTreeSet<LogId> {
         let mut reopened = BTreeSet::new();
         for (log, state) in &mut self.logs {
-            if state.revocation.is_some_and(|old| old.end.is_raised_by(charter.log_end(state.checked.writer(), log))) {
+            if state.revocation.is_some_and(|old| {
+                old.end
+                    .is_raised_by(charter.log_end(state.checked.writer(), log))
+            }) {
                 if state.unresolved_end().is_some() {
                     (state.accepted, state.durable) = (Head::EMPTY, Head::EMPTY);
                 }
@@ -43,11 +46,20 @@ impl Logs {
 
     /// Adds the valid entries among `stored` to a reopened log. They were on disk, past its old end.
     pub(crate) fn adopt_stored(&mut self, log: &LogId, stored: &[AheadRow]) {
-        let Some(state) = self.get_mut(log) else { return };
+        let Some(state) = self.get_mut(log) else {
+            return;
+        };
         for row in stored {
             let is_valid = row.seq < state.end() && state.covers(row.seq, row.hash);
             if is_valid && !state.contains(row.seq) && !state.is_pruned(row.seq) {
-                state.ahead.insert(row.seq, Ahead { hash: row.hash, prev: row.prev, durable: true });
+                state.ahead.insert(
+                    row.seq,
+                    Ahead {
+                        hash: row.hash,
+                        prev: row.prev,
+                        durable: true,
+                    },
+                );
             }
         }
         state.close_gap();
@@ -69,12 +81,17 @@ impl Logs {
 impl LogState {
     /// Returns whether no revocation invalidates the entry with this sequence number and hash.
     pub(crate) fn covers(&self, seq: u64, hash: EntryHash) -> bool {
-        self.revocation.is_none_or(|revocation| revocation.end.covers(Seq(seq), hash))
+        self.revocation
+            .is_none_or(|revocation| revocation.end.covers(Seq(seq), hash))
     }
 
     /// Returns the last valid sequence number while its store lookup is pending.
     pub(crate) fn unresolved_end(&self) -> Option<Seq> {
-        self.revocation.filter(|revocation| revocation.is_unresolved)?.end.last.map(|(seq, _)| seq)
+        self.revocation
+            .filter(|revocation| revocation.is_unresolved)?
+            .end
+            .last
+            .map(|(seq, _)| seq)
     }
 
     pub(super) fn end_at(&mut self, end: LogEnd) {
@@ -86,25 +103,37 @@ impl LogState {
         }
         let last = end.last.map(|(seq, _)| seq.0);
         // Only a durable entry can conflict. A staged one is dropped before it reaches the disk.
-        let is_other =
-            |(seq, ahead): (&u64, &Ahead)| ahead.durable && Some(*seq) == last && !end.covers(Seq(*seq), ahead.hash);
+        let is_other = |(seq, ahead): (&u64, &Ahead)| {
+            ahead.durable && Some(*seq) == last && !end.covers(Seq(*seq), ahead.hash)
+        };
         let is_other = self.ahead.iter().any(is_other);
-        self.ahead.retain(|seq, ahead| end.covers(Seq(*seq), ahead.hash));
+        self.ahead
+            .retain(|seq, ahead| end.covers(Seq(*seq), ahead.hash));
         self.closing.retain(|seq| *seq < end_seq);
         self.broken = self.broken.filter(|broken| *broken < end_seq);
-        let named = end.last.map_or(Head::EMPTY, |(_, hash)| Head { height: end_seq, head: hash });
+        let named = end.last.map_or(Head::EMPTY, |(_, hash)| Head {
+            height: end_seq,
+            head: hash,
+        });
         let mut is_open = false;
         for head in [&mut self.accepted, &mut self.durable] {
             if head.height >= end_seq && *head != named {
                 // Use a placeholder hash until the store lookup completes.
-                *head = Head { height: end_seq, head: EntryHash::ZERO };
+                *head = Head {
+                    height: end_seq,
+                    head: EntryHash::ZERO,
+                };
                 is_open |= end_seq > 0;
             }
         }
         if is_open {
             self.recent.clear();
         }
-        self.revocation = Some(RevokedEnd { end, is_unresolved: is_open, is_conflicting: is_other });
+        self.revocation = Some(RevokedEnd {
+            end,
+            is_unresolved: is_open,
+            is_conflicting: is_other,
+        });
         self.update_fork_head();
     }
 
@@ -118,22 +147,39 @@ impl LogState {
 
     /// Sets the head from the stored headers at the last valid sequence number and the one before it.
     pub(super) fn resolve_end(&mut self, stored: &[AheadRow]) {
-        let Some(revocation) = self.revocation.as_mut().filter(|revocation| revocation.is_unresolved) else { return };
+        let Some(revocation) = self
+            .revocation
+            .as_mut()
+            .filter(|revocation| revocation.is_unresolved)
+        else {
+            return;
+        };
         revocation.is_unresolved = false;
-        let Some((last, named)) = revocation.end.last else { return };
+        let Some((last, named)) = revocation.end.last else {
+            return;
+        };
         let end_seq = revocation.end.height();
         let at = |seq: Option<u64>| stored.iter().find(|row| Some(row.seq) == seq);
         let left = match (at(Some(last.0)), at(last.0.checked_sub(1))) {
             (Some(row), _) if row.hash == named => {
                 revocation.is_conflicting = false;
-                Head { height: end_seq, head: named }
+                Head {
+                    height: end_seq,
+                    head: named,
+                }
             }
             (Some(row), _) => {
                 revocation.is_conflicting = true;
-                Head { height: last.0, head: row.prev }
+                Head {
+                    height: last.0,
+                    head: row.prev,
+                }
             }
             // The last valid entry is corrupt or missing, and will be fetched again.
-            (None, Some(before)) => Head { height: last.0, head: before.hash },
+            (None, Some(before)) => Head {
+                height: last.0,
+                head: before.hash,
+            },
             (None, None) => Head::EMPTY,
         };
         for head in [&mut self.accepted, &mut self.durable] {
@@ -149,8 +195,10 @@ impl LogState {
 
     /// Returns whether `seq` is the last valid sequence number and a conflicting entry occupies it in the store.
     pub(super) fn has_conflict_at(&self, seq: u64) -> bool {
-        let last = |revocation: RevokedEnd| revocation.end.last.is_some_and(|(last, _)| last.0 == seq);
-        self.revocation.is_some_and(|revocation| revocation.is_conflicting && last(revocation))
+        let last =
+            |revocation: RevokedEnd| revocation.end.last.is_some_and(|(last, _)| last.0 == seq);
+        self.revocation
+            .is_some_and(|revocation| revocation.is_conflicting && last(revocation))
     }
 
     /// Clears the pending lookup and the conflict flag, because a fork below the revocation end now determines the

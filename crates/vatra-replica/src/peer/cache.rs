@@ -56,7 +56,10 @@ pub(crate) struct PeerCache {
 
 impl Snapshot {
     pub(super) fn of(frontier: Frontier) -> Arc<Snapshot> {
-        Arc::new(Snapshot { hash: frontier.hash(), frontier })
+        Arc::new(Snapshot {
+            hash: frontier.hash(),
+            frontier,
+        })
     }
 }
 
@@ -89,7 +92,8 @@ impl CachedPeer {
 
     /// Drops the record of beacons exchanged shortly before the link failed, because they may not have arrived.
     pub(crate) fn drop_recent_beacons(&mut self, now: MonoMs) {
-        self.beacons.retain(|_, (_, at)| now.since(*at) > UNCERTAIN_MS);
+        self.beacons
+            .retain(|_, (_, at)| now.since(*at) > UNCERTAIN_MS);
     }
 
     /// Returns the recently sent frontier with this hash, if any.
@@ -102,8 +106,13 @@ impl PeerCache {
     /// Returns the cached state of `peer`, creating it and evicting the least recently used peer if necessary.
     pub(crate) fn entry(&mut self, peer: NodeKey, now: MonoMs) -> &mut CachedPeer {
         if !self.peers.contains_key(&peer) && self.peers.len() >= LINKS_MAX {
-            let oldest = self.peers.iter().min_by_key(|(key, known)| (known.last_used, **key)).map(|(key, _)| *key);
-            self.peers.remove(&oldest.expect("a full cache is not empty"));
+            let oldest = self
+                .peers
+                .iter()
+                .min_by_key(|(key, known)| (known.last_used, **key))
+                .map(|(key, _)| *key);
+            self.peers
+                .remove(&oldest.expect("a full cache is not empty"));
         }
         let known = self.peers.entry(peer).or_default();
         known.last_used = now;
@@ -118,14 +127,18 @@ impl PeerCache {
     /// Returns the rate limiter of `node`. Creating one also drops the limiters that have refilled.
     pub(crate) fn rate_limiter(&mut self, node: NodeKey, now: MonoMs) -> &mut RateLimiter {
         if !self.rate_limiters.contains_key(&node) {
-            self.rate_limiters.retain(|_, limiter| !limiter.is_refilled(now));
+            self.rate_limiters
+                .retain(|_, limiter| !limiter.is_refilled(now));
         }
         self.rate_limiters.entry(node).or_default()
     }
 
     /// Returns the number of nodes that sent a range request within the last `ms` milliseconds.
     pub(super) fn requester_count(&self, now: MonoMs, ms: u64) -> u64 {
-        self.rate_limiters.values().filter(|limiter| limiter.requested_within(now, ms)).count() as u64
+        self.rate_limiters
+            .values()
+            .filter(|limiter| limiter.requested_within(now, ms))
+            .count() as u64
     }
 
     /// Returns the number of rate limiters.
@@ -136,10 +149,16 @@ impl PeerCache {
     /// Returns the number of heads in all distinct cached frontiers, and the number of recorded beacon versions.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let peers = || self.peers.values();
-        let snapshots = peers().flat_map(|known| known.sent.iter().chain(&known.received)).chain(&self.last);
-        let different: BTreeMap<*const Snapshot, usize> =
-            snapshots.map(|snapshot| (Arc::as_ptr(snapshot), snapshot.frontier.0.len())).collect();
-        (different.values().sum(), peers().map(|known| known.beacons.len()).sum())
+        let snapshots = peers()
+            .flat_map(|known| known.sent.iter().chain(&known.received))
+            .chain(&self.last);
+        let different: BTreeMap<*const Snapshot, usize> = snapshots
+            .map(|snapshot| (Arc::as_ptr(snapshot), snapshot.frontier.0.len()))
+            .collect();
+        (
+            different.values().sum(),
+            peers().map(|known| known.beacons.len()).sum(),
+        )
     }
 
     /// Returns a snapshot of `frontier`, reusing the previous snapshot if it is equal.
@@ -161,7 +180,16 @@ mod tests {
     use super::*;
 
     fn frontier(height: u64) -> Frontier {
-        Frontier([(LogId([1; 16]), Head { height, head: EntryHash([2; 32]) })].into())
+        Frontier(
+            [(
+                LogId([1; 16]),
+                Head {
+                    height,
+                    head: EntryHash([2; 32]),
+                },
+            )]
+            .into(),
+        )
     }
 
     #[test]
@@ -172,15 +200,27 @@ mod tests {
             let snapshot = cache.snapshot(frontier(height));
             cache.entry(peer, MonoMs(0)).record_sent(snapshot);
         }
-        let is_kept = |height| cache.get(&peer).expect("peer is cached").find_sent(&frontier(height).hash()).is_some();
-        assert_eq!([1, 2, 3, 4, 5].map(is_kept), [false, false, true, true, true]);
+        let is_kept = |height| {
+            cache
+                .get(&peer)
+                .expect("peer is cached")
+                .find_sent(&frontier(height).hash())
+                .is_some()
+        };
+        assert_eq!(
+            [1, 2, 3, 4, 5].map(is_kept),
+            [false, false, true, true, true]
+        );
     }
 
     #[test]
     fn cache_evicts_least_recently_used_peer() {
         let mut cache = PeerCache::default();
         for number in 0..=LINKS_MAX {
-            cache.entry(NodeKey([u8::try_from(number).expect("index fits in a byte"); 32]), MonoMs(number as u64));
+            cache.entry(
+                NodeKey([u8::try_from(number).expect("index fits in a byte"); 32]),
+                MonoMs(number as u64),
+            );
         }
         assert_eq!(cache.peers.len(), LINKS_MAX);
         assert!(cache.get(&NodeKey([0; 32])).is_none() && cache.get(&NodeKey([1; 32])).is_some());
@@ -190,9 +230,18 @@ mod tests {
     fn rate_limiter_is_dropped_only_after_refill() {
         let (mut cache, charter) = (PeerCache::default(), Message::Charter { bytes: vec![] });
         let (flooder, now) = (NodeKey([1; 32]), MonoMs(1_000));
-        while cache.rate_limiter(flooder, now).admit(now, &charter).is_ok() {}
+        while cache
+            .rate_limiter(flooder, now)
+            .admit(now, &charter)
+            .is_ok()
+        {}
         cache.rate_limiter(NodeKey([2; 32]), now);
-        assert!(cache.rate_limiter(flooder, now).admit(now, &charter).is_err());
+        assert!(
+            cache
+                .rate_limiter(flooder, now)
+                .admit(now, &charter)
+                .is_err()
+        );
         cache.rate_limiter(NodeKey([3; 32]), now.plus(60_000));
         assert_eq!(cache.rate_limiter_count(), 1);
     }

@@ -25,7 +25,10 @@ impl Replica {
         if bytes.len() <= CHARTER_PART_BYTES_MAX {
             return Message::Charter { bytes };
         }
-        let from = usize::try_from(offset).ok().filter(|from| *from < bytes.len()).unwrap_or(0);
+        let from = usize::try_from(offset)
+            .ok()
+            .filter(|from| *from < bytes.len())
+            .unwrap_or(0);
         let to = bytes.len().min(from + CHARTER_PART_BYTES_MAX);
         Message::CharterPart(CharterPart {
             state: charter.state_hash(),
@@ -43,18 +46,26 @@ impl Replica {
         part: CharterPart,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
-        let Some(link) = self.peers.get_mut(&peer) else { return Ok(()) };
+        let Some(link) = self.peers.get_mut(&peer) else {
+            return Ok(());
+        };
         let mut partial = std::mem::take(&mut link.partial_charter);
         if part.state == self.trust.charter().state_hash() {
             return Ok(());
         }
         if partial.state != part.state {
-            partial = PartialCharter { state: part.state, bytes: Vec::new() };
+            partial = PartialCharter {
+                state: part.state,
+                bytes: Vec::new(),
+            };
         }
         let is_next = part.offset == partial.bytes.len() as u64;
         if is_next {
             if partial.bytes.len() + part.bytes.len() > CHARTER_BYTES_MAX {
-                return Err(Reject::Full { what: "charter bytes", limit: CHARTER_BYTES_MAX });
+                return Err(Reject::Full {
+                    what: "charter bytes",
+                    limit: CHARTER_BYTES_MAX,
+                });
             }
             partial.bytes.extend(part.bytes);
             if part.is_last {
@@ -65,8 +76,12 @@ impl Replica {
         }
         // A repeated first part resumes a transfer that has lost a message. Any other duplicate needs no response.
         if is_next || part.offset == 0 || partial.bytes.is_empty() {
-            effects
-                .push(Effect::Send { peer, message: Message::WantCharterPart { offset: partial.bytes.len() as u64 } });
+            effects.push(Effect::Send {
+                peer,
+                message: Message::WantCharterPart {
+                    offset: partial.bytes.len() as u64,
+                },
+            });
         }
         link.partial_charter = partial;
         Ok(())

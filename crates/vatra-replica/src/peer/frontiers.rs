@@ -23,24 +23,48 @@ const POLL_METERED_MS: u64 = 300_000;
 impl Peers {
     /// Sends a peer the hash of the last frontier received from it, so that it can reply with a delta.
     pub(super) fn send_resume(&self, peer: NodeKey, effects: &mut Vec<Effect>) {
-        if let Some(received) = self.cache.get(&peer).and_then(|known| known.received.as_ref()) {
-            effects.push(Effect::Send { peer, message: Message::Resume { last_frontier: received.hash } });
+        if let Some(received) = self
+            .cache
+            .get(&peer)
+            .and_then(|known| known.received.as_ref())
+        {
+            effects.push(Effect::Send {
+                peer,
+                message: Message::Resume {
+                    last_frontier: received.hash,
+                },
+            });
         }
     }
 
     /// Returns the heights in the last frontier received from each linked peer.
     pub(crate) fn last_frontiers(&self) -> Vec<(NodeKey, Vec<(vatra_model::LogId, u64)>)> {
-        let received =
-            self.greeted().filter_map(|(key, _)| Some((*key, &self.cache.get(key)?.received.as_ref()?.frontier)));
+        let received = self
+            .greeted()
+            .filter_map(|(key, _)| Some((*key, &self.cache.get(key)?.received.as_ref()?.frontier)));
         received
-            .map(|(key, frontier)| (key, frontier.0.iter().map(|(log, head)| (*log, head.height)).collect()))
+            .map(|(key, frontier)| {
+                (
+                    key,
+                    frontier
+                        .0
+                        .iter()
+                        .map(|(log, head)| (*log, head.height))
+                        .collect(),
+                )
+            })
             .collect()
     }
 
     /// Returns the highest height of `log` in the last frontier received from any linked peer.
     pub(crate) fn highest_in_frontiers(&self, log: &vatra_model::LogId) -> u64 {
-        let received = self.greeted().filter_map(|(key, _)| self.cache.get(key)?.received.as_ref());
-        received.filter_map(|received| Some(received.frontier.0.get(log)?.height)).max().unwrap_or(0)
+        let received = self
+            .greeted()
+            .filter_map(|(key, _)| self.cache.get(key)?.received.as_ref());
+        received
+            .filter_map(|received| Some(received.frontier.0.get(log)?.height))
+            .max()
+            .unwrap_or(0)
     }
 
     /// Records that the peer has the same frontier as this node.
@@ -52,27 +76,62 @@ impl Peers {
     }
 
     /// Sends one page of our frontier, as a delta if the peer's `Resume` named a frontier that we still remember.
-    pub(super) fn send_frontier(&mut self, now: Now, peer: NodeKey, ours: Frontier, effects: &mut Vec<Effect>) {
-        let Some(state) = self.links.get_mut(&peer) else { return };
+    pub(super) fn send_frontier(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        ours: Frontier,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(state) = self.links.get_mut(&peer) else {
+            return;
+        };
         let resume_from = state.resume_from.take();
         let ours = self.cache.snapshot(ours);
         let known = self.cache.entry(peer, now.mono);
         let base = resume_from.and_then(|hash| known.find_sent(&hash));
         // A delta cannot express that a log has disappeared, as can happen after a failed write.
-        let base = base.filter(|base| base.frontier.0.keys().all(|log| ours.frontier.0.contains_key(log)));
-        let same = |log, head: &Head| base.as_ref().is_some_and(|base| base.frontier.0.get(log) == Some(head));
-        let changed = ours.frontier.0.iter().filter(|(log, head)| !same(*log, head));
-        let page: Vec<_> = changed.take(FRONTIER_PAGE_LOGS).map(|(log, head)| (*log, *head)).collect();
-        let heads = page.iter().map(|(log, head)| (*log, head.height, head.head)).collect();
+        let base = base.filter(|base| {
+            base.frontier
+                .0
+                .keys()
+                .all(|log| ours.frontier.0.contains_key(log))
+        });
+        let same = |log, head: &Head| {
+            base.as_ref()
+                .is_some_and(|base| base.frontier.0.get(log) == Some(head))
+        };
+        let changed = ours
+            .frontier
+            .0
+            .iter()
+            .filter(|(log, head)| !same(*log, head));
+        let page: Vec<_> = changed
+            .take(FRONTIER_PAGE_LOGS)
+            .map(|(log, head)| (*log, *head))
+            .collect();
+        let heads = page
+            .iter()
+            .map(|(log, head)| (*log, head.height, head.head))
+            .collect();
         if page.len() < FRONTIER_PAGE_LOGS {
             known.record_sent(ours);
         } else {
-            let mut sent = base.as_ref().map(|base| base.frontier.clone()).unwrap_or_default();
+            let mut sent = base
+                .as_ref()
+                .map(|base| base.frontier.clone())
+                .unwrap_or_default();
             sent.0.extend(page);
             known.record_sent(super::cache::Snapshot::of(sent));
         }
-        let digest = FrontierDigest { complete: base.is_none(), heads };
-        effects.push(Effect::Send { peer, message: Message::Frontier(digest) });
+        let digest = FrontierDigest {
+            complete: base.is_none(),
+            heads,
+        };
+        effects.push(Effect::Send {
+            peer,
+            message: Message::Frontier(digest),
+        });
     }
 }
 
@@ -91,10 +150,23 @@ impl Replica {
             Some(received) if !digest.complete => received.frontier.clone(),
             _ => Frontier::default(),
         };
-        theirs.0.extend(digest.heads.iter().map(|(log, height, head)| (*log, Head { height: *height, head: *head })));
+        theirs
+            .0
+            .extend(digest.heads.iter().map(|(log, height, head)| {
+                (
+                    *log,
+                    Head {
+                        height: *height,
+                        head: *head,
+                    },
+                )
+            }));
         if theirs.0.len() > limit {
             known.received = None;
-            return Err(Reject::Full { what: "logs in a frontier", limit });
+            return Err(Reject::Full {
+                what: "logs in a frontier",
+                limit,
+            });
         }
         let wait = self.peers.push_wait_ms();
         let snapshot = self.peers.cache.snapshot(theirs.clone());
@@ -105,7 +177,8 @@ impl Replica {
             self.peers.send_resume(peer, effects);
         }
         for (log, head) in &theirs.0 {
-            self.fork_exchange().compare_heads(now, peer, *log, head.height, head.head, effects);
+            self.fork_exchange()
+                .compare_heads(now, peer, *log, head.height, head.head, effects);
             self.learn_peer_heights(now, peer, [(*log, head.height)], effects);
             let state = self.logs.get(log);
             // If pushes are still arriving, leave the grace period running rather than fetch immediately.
@@ -115,8 +188,9 @@ impl Replica {
         }
         // A peer that is unaware of a fork at entry 0 may have no head for the log, so the loop above never compared
         // it.
-        let forked =
-            self.logs.iter().filter(|(log, state)| !is_partial && state.fork.is_some() && !theirs.0.contains_key(*log));
+        let forked = self.logs.iter().filter(|(log, state)| {
+            !is_partial && state.fork.is_some() && !theirs.0.contains_key(*log)
+        });
         for log in forked.map(|(log, _)| *log).collect::<Vec<_>>() {
             self.fork_exchange().compare_fork(now, peer, log, effects);
         }
@@ -135,17 +209,31 @@ impl Replica {
         let frontier = self.logs.frontier();
         let ours = frontier.hash();
         self.gossip.adopt_equal_frontiers(&frontier, ours);
-        let differs =
-            |peer: &NodeKey| self.gossip.beacons().get(peer).is_some_and(|latest| latest.frontier_hash() != ours);
+        let differs = |peer: &NodeKey| {
+            self.gossip
+                .beacons()
+                .get(peer)
+                .is_some_and(|latest| latest.frontier_hash() != ours)
+        };
         let eligible = self.peers.greeted().filter(|(key, peer)| {
             let is_throttled = peer.path.cost() == Cost::Metered
-                && peer.outgoing.frontier_polled.is_some_and(|polled_at| now.mono.since(polled_at) < POLL_METERED_MS);
+                && peer
+                    .outgoing
+                    .frontier_polled
+                    .is_some_and(|polled_at| now.mono.since(polled_at) < POLL_METERED_MS);
             // If a frontier changes during the handshake, one side may find the hashes equal and send nothing.
-            let is_unknown = self.peers.cache.get(key).is_none_or(|known| known.received.is_none());
+            let is_unknown = self
+                .peers
+                .cache
+                .get(key)
+                .is_none_or(|known| known.received.is_none());
             peer.requests.iter().len() == 0 && !is_throttled && (differs(key) || is_unknown)
         });
         let mut candidates: Vec<NodeKey> = eligible.map(|(key, _)| *key).collect();
-        let begin = candidates.iter().position(|key| Some(*key) > self.peers.last_polled).unwrap_or(0);
+        let begin = candidates
+            .iter()
+            .position(|key| Some(*key) > self.peers.last_polled)
+            .unwrap_or(0);
         candidates.rotate_left(begin);
         for peer in candidates.into_iter().take(POLLS_PER_ROUND) {
             self.peers.last_polled = Some(peer);
@@ -158,7 +246,12 @@ impl Replica {
                 .get(&peer)
                 .and_then(|known| known.received.as_ref())
                 .map_or([0; 32], |latest| latest.hash);
-            effects.push(Effect::Send { peer, message: Message::Resume { last_frontier: latest } });
+            effects.push(Effect::Send {
+                peer,
+                message: Message::Resume {
+                    last_frontier: latest,
+                },
+            });
         }
     }
 }

@@ -68,7 +68,10 @@ impl ReportedHeights {
 
     /// Returns the reported height of `log`, or 0 if the peer has repeatedly failed to serve it.
     pub(crate) fn credible(&self, log: &LogId) -> u64 {
-        let is_discredited = self.failures.get(log).is_some_and(|times| *times >= FAILURES_MAX);
+        let is_discredited = self
+            .failures
+            .get(log)
+            .is_some_and(|times| *times >= FAILURES_MAX);
         if is_discredited { 0 } else { self.of(log) }
     }
 
@@ -84,7 +87,11 @@ impl ReportedHeights {
     pub(crate) fn record_failure(&mut self, want: &Want, is_final: bool) {
         if want.from < self.of(&want.log) {
             let times = self.failures.entry(want.log).or_default();
-            *times = if is_final { FAILURES_MAX } else { times.saturating_add(1) };
+            *times = if is_final {
+                FAILURES_MAX
+            } else {
+                times.saturating_add(1)
+            };
         }
     }
 

@@ -45,7 +45,10 @@ impl Outgoing {
 
     /// Schedules the queued gossip for `due`, or later if the link is metered. Returns the resulting time.
     pub(super) fn schedule_gossip(&mut self, due: MonoMs, cost: Cost) -> MonoMs {
-        let earliest = self.last_gossip.filter(|_| cost == Cost::Metered).map(|last| last.plus(METERED_MS));
+        let earliest = self
+            .last_gossip
+            .filter(|_| cost == Cost::Metered)
+            .map(|last| last.plus(METERED_MS));
         let due = earliest.map_or(due, |earliest| earliest.max(due));
         self.gossip_at = Some(self.gossip_at.map_or(due, |at| at.min(due)));
         due
@@ -54,7 +57,10 @@ impl Outgoing {
     /// Removes and returns the nodes whose beacons are queued and the nodes whose pulses are queued.
     pub(crate) fn take_gossip(&mut self, now: MonoMs) -> (BTreeSet<NodeKey>, BTreeSet<NodeKey>) {
         (self.gossip_at, self.last_gossip) = (None, Some(now));
-        (std::mem::take(&mut self.beacons), std::mem::take(&mut self.pulses))
+        (
+            std::mem::take(&mut self.beacons),
+            std::mem::take(&mut self.pulses),
+        )
     }
 
     pub(crate) fn gossip_at(&self) -> Option<MonoMs> {

@@ -66,8 +66,8 @@ impl Path {
         self.rtt_ms = rtt_ms;
         self.min_rtt_ms = self.min_rtt_ms.min(rtt_ms);
         let advertised = self.advertised_rtt_ms;
-        let changed =
-            rtt_ms > advertised + advertised / 3 + RTT_MS_NOISE || rtt_ms + advertised / 4 + RTT_MS_NOISE < advertised;
+        let changed = rtt_ms > advertised + advertised / 3 + RTT_MS_NOISE
+            || rtt_ms + advertised / 4 + RTT_MS_NOISE < advertised;
         if changed {
             self.advertised_rtt_ms = rtt_ms;
         }
@@ -76,7 +76,11 @@ impl Path {
 
     /// Returns how long to wait for any response on this link, in milliseconds.
     pub(super) fn timeout_ms(&self) -> u64 {
-        let base = if self.cost() == Cost::Metered { 20_000 } else { 5_000 };
+        let base = if self.cost() == Cost::Metered {
+            20_000
+        } else {
+            5_000
+        };
         base + 8 * u64::from(self.rtt_ms)
     }
 

@@ -52,17 +52,26 @@ pub(crate) struct RateLimiter {
 impl RateLimiter {
     /// Charges `cost` tokens to the message bucket, unless its usage would exceed `limit`.
     fn spend(&mut self, now: MonoMs, cost: u64, limit: u64) -> Result<(), Reject> {
-        let rate = Rate { burst: MESSAGES_BURST, per_second: MESSAGES_PER_S };
+        let rate = Rate {
+            burst: MESSAGES_BURST,
+            per_second: MESSAGES_PER_S,
+        };
         let reserve = MESSAGES_BURST.saturating_sub(limit);
         self.messages
             .take_if_available(now, rate, cost, cost + reserve)
-            .map_err(|_| Reject::Full { what: "messages from a peer", limit: MESSAGES_BURST as usize })
+            .map_err(|_| Reject::Full {
+                what: "messages from a peer",
+                limit: MESSAGES_BURST as usize,
+            })
     }
 
     /// Charges for `message`, or fails if the peer has exceeded its rate limit.
     pub(super) fn admit(&mut self, now: MonoMs, message: &Message) -> Result<(), Reject> {
         let (cost, limit) = match message {
-            Message::Have { heights } => (HAVE * (1 + (heights.len() / HAVE_HEIGHTS) as u64), SMALL_MAX),
+            Message::Have { heights } => (
+                HAVE * (1 + (heights.len() / HAVE_HEIGHTS) as u64),
+                SMALL_MAX,
+            ),
             Message::Frontier(_) | Message::Resume { .. } => (FRONTIER, MESSAGES_BURST),
             Message::Charter { .. } | Message::WantCharter { .. } | Message::Rejected { .. } => {
                 (CHARTER, MESSAGES_BURST)
@@ -80,7 +89,9 @@ impl RateLimiter {
             Message::Beacon(_) => (SMALL, RELAYED_MAX),
             // These are bounded elsewhere: one hello is accepted per link, responses follow our own requests, and
             // `admit_response` limits range requests, which need a reply even when rejected.
-            Message::Hello(_) | Message::Entries(_) | Message::Done { .. } | Message::Want(_) => (0, u64::MAX),
+            Message::Hello(_) | Message::Entries(_) | Message::Done { .. } | Message::Want(_) => {
+                (0, u64::MAX)
+            }
         };
         self.spend(now, cost, limit)
     }
@@ -91,13 +102,24 @@ impl RateLimiter {
     }
 
     /// Charges for a response of up to `bytes` bytes, while `requesters` peers share the total response rate.
-    pub(super) fn admit_response(&mut self, now: MonoMs, bytes: u64, requesters: u64) -> Result<(), Reject> {
+    pub(super) fn admit_response(
+        &mut self,
+        now: MonoMs,
+        bytes: u64,
+        requesters: u64,
+    ) -> Result<(), Reject> {
         self.last_request = Some(now);
         self.spend(now, WANT, SMALL_MAX)?;
-        let rate = Rate { burst: RESPONSE_BURST_BYTES, per_second: RESPONSE_BYTES_PER_S / requesters.max(1) };
+        let rate = Rate {
+            burst: RESPONSE_BURST_BYTES,
+            per_second: RESPONSE_BYTES_PER_S / requesters.max(1),
+        };
         self.responses
             .take(now, rate, bytes)
-            .map_err(|_| Reject::Full { what: "response bytes for a peer", limit: RESPONSE_BURST_BYTES as usize })
+            .map_err(|_| Reject::Full {
+                what: "response bytes for a peer",
+                limit: RESPONSE_BURST_BYTES as usize,
+            })
     }
 
     /// Returns whether the message bucket has been idle long enough to be full.
@@ -107,7 +129,8 @@ impl RateLimiter {
 
     /// Returns whether the peer sent a range request within the last `ms` milliseconds.
     pub(super) fn requested_within(&self, now: MonoMs, ms: u64) -> bool {
-        self.last_request.is_some_and(|requested_at| now.since(requested_at) < ms)
+        self.last_request
+            .is_some_and(|requested_at| now.since(requested_at) < ms)
     }
 }
 
@@ -120,8 +143,14 @@ mod tests {
     #[test]
     fn flood_is_limited_and_bucket_refills() {
         let mut limiter = RateLimiter::default();
-        let have = Message::Have { heights: vec![(LogId([1; 16]), 1)] };
-        let mut admitted = |now| (0..10_000).filter(|_| limiter.admit(now, &have).is_ok()).count() as u64;
+        let have = Message::Have {
+            heights: vec![(LogId([1; 16]), 1)],
+        };
+        let mut admitted = |now| {
+            (0..10_000)
+                .filter(|_| limiter.admit(now, &have).is_ok())
+                .count() as u64
+        };
         let now = MonoMs(1_000_000);
         assert_eq!(admitted(now), SMALL_MAX / HAVE);
         assert_eq!(admitted(now.plus(1_000)), MESSAGES_PER_S / HAVE);
@@ -138,12 +167,22 @@ mod tests {
         let served_bytes = |requesters| {
             let mut limiter = RateLimiter::default();
             let bytes = 4 * 1024 * 1024;
-            let is_admitted = |ms: &u64| limiter.admit_response(MonoMs(*ms), bytes, requesters).is_ok();
+            let is_admitted = |ms: &u64| {
+                limiter
+                    .admit_response(MonoMs(*ms), bytes, requesters)
+                    .is_ok()
+            };
             (0..60_000).filter(is_admitted).count() as u64 * bytes
         };
         let (alone, shared) = (served_bytes(1), served_bytes(4));
-        assert!(alone <= RESPONSE_BURST_BYTES + 60 * RESPONSE_BYTES_PER_S, "{alone}");
-        assert!(shared <= RESPONSE_BURST_BYTES + 15 * RESPONSE_BYTES_PER_S, "{shared}");
+        assert!(
+            alone <= RESPONSE_BURST_BYTES + 60 * RESPONSE_BYTES_PER_S,
+            "{alone}"
+        );
+        assert!(
+            shared <= RESPONSE_BURST_BYTES + 15 * RESPONSE_BYTES_PER_S,
+            "{shared}"
+        );
         assert!(shared >= 15 * RESPONSE_BYTES_PER_S, "{shared}");
     }
 }

@@ -34,7 +34,10 @@ const BUSY_BACKOFF_MS: u64 = 1_000;
 /// Number of consecutive empty responses from which each one triggers a backoff.
 const EMPTY_RESPONSES_MAX: u32 = 8;
 /// Backoff after empty responses.
-const EMPTY_BACKOFF: Backoff = Backoff { min_ms: 200, max_ms: 3_200 };
+const EMPTY_BACKOFF: Backoff = Backoff {
+    min_ms: 200,
+    max_ms: 3_200,
+};
 /// Maximum value of a peer's stall counter.
 const STALLS_MAX: u32 = 16;
 
@@ -76,8 +79,17 @@ pub(crate) struct Requests {
 
 impl Requests {
     pub(super) fn new(cost: Cost, since: MonoMs) -> Requests {
-        let budget = if cost == Cost::Metered { BUDGET_MIN } else { BUDGET_START };
-        Requests { budget, sample: (since, 0), entry_bytes: ENTRY_BYTES_START, ..Requests::default() }
+        let budget = if cost == Cost::Metered {
+            BUDGET_MIN
+        } else {
+            BUDGET_START
+        };
+        Requests {
+            budget,
+            sample: (since, 0),
+            entry_bytes: ENTRY_BYTES_START,
+            ..Requests::default()
+        }
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &OpenRequest> {
@@ -110,8 +122,16 @@ impl Requests {
 
     /// Returns twice the expected transfer time of all in-flight budgets, in milliseconds, up to `TRANSFER_MS_MAX`.
     pub(super) fn transfer_ms(&self) -> u64 {
-        let budgets: u64 = self.open.values().map(|request| u64::from(request.want.budget)).sum();
-        budgets.saturating_mul(2_000).checked_div(self.rate).unwrap_or(0).min(TRANSFER_MS_MAX)
+        let budgets: u64 = self
+            .open
+            .values()
+            .map(|request| u64::from(request.want.budget))
+            .sum();
+        budgets
+            .saturating_mul(2_000)
+            .checked_div(self.rate)
+            .unwrap_or(0)
+            .min(TRANSFER_MS_MAX)
     }
 
     /// Records that a request was sent.
@@ -120,8 +140,15 @@ impl Requests {
             self.sample = (now, 0);
         }
         let next = want.from;
-        let request =
-            OpenRequest { want, sent_at: now, progress_at: now, has_delivered: false, received: 0, next, bytes: 0 };
+        let request = OpenRequest {
+            want,
+            sent_at: now,
+            progress_at: now,
+            has_delivered: false,
+            received: 0,
+            next,
+            bytes: 0,
+        };
         self.open.insert(want.request, request);
     }
 
@@ -148,7 +175,9 @@ impl Requests {
         self.update_averages(now, entries, bytes);
         if accepted > 0 {
             // Responses share the bandwidth of a slow link, so progress on one resets the timeouts of all.
-            self.open.values_mut().for_each(|request| request.progress_at = now);
+            self.open
+                .values_mut()
+                .for_each(|request| request.progress_at = now);
         }
         if let Some(request) = self.open.get_mut(&request) {
             request.received += accepted;
@@ -166,16 +195,27 @@ impl Requests {
         self.sample.1 = counted;
         if ms >= RATE_WINDOW_MS {
             let rate = counted.saturating_mul(1000) / ms;
-            self.rate = if self.rate == 0 { rate } else { (3 * self.rate + rate) / 4 };
+            self.rate = if self.rate == 0 {
+                rate
+            } else {
+                (3 * self.rate + rate) / 4
+            };
             self.sample = (now, 0);
         }
     }
 
     /// Completes a request, and adjusts the budget according to the size and duration of its response.
-    pub(super) fn finish(&mut self, now: MonoMs, request: u32, rtt_ms: u64, more: bool) -> Option<OpenRequest> {
+    pub(super) fn finish(
+        &mut self,
+        now: MonoMs,
+        request: u32,
+        rtt_ms: u64,
+        more: bool,
+    ) -> Option<OpenRequest> {
         let request = self.open.remove(&request)?;
         let took = now.since(request.sent_at);
-        let is_full = (more && request.received > 0) || request.bytes >= u64::from(request.want.budget) / 2;
+        let is_full =
+            (more && request.received > 0) || request.bytes >= u64::from(request.want.budget) / 2;
         if is_full && took < QUICK_MS + 2 * rtt_ms {
             self.budget = self.budget.saturating_mul(2).min(BUDGET_MAX);
         } else if took > SLOW_MS + 4 * rtt_ms {
@@ -194,14 +234,21 @@ impl Requests {
     /// Updates the count of consecutive empty responses. Heights are unsigned, so false claims must stay cheap to
     /// disprove.
     pub(crate) fn count_empty(&mut self, is_empty: bool) {
-        self.empty_responses = if is_empty { self.empty_responses.saturating_add(1) } else { 0 };
+        self.empty_responses = if is_empty {
+            self.empty_responses.saturating_add(1)
+        } else {
+            0
+        };
     }
 
     /// Backs off exponentially once the peer has sent too many consecutive empty responses.
     pub(crate) fn back_off_if_empty(&mut self, now: MonoMs) {
         if let Some(times) = self.empty_responses.checked_sub(EMPTY_RESPONSES_MAX) {
             let backoff = now.plus(EMPTY_BACKOFF.delay_ms(times));
-            self.backoff_until = Some(self.backoff_until.map_or(backoff, |until| until.max(backoff)));
+            self.backoff_until = Some(
+                self.backoff_until
+                    .map_or(backoff, |until| until.max(backoff)),
+            );
         }
     }
 

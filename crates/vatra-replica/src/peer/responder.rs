@@ -27,9 +27,13 @@ impl Peer {
         effects: &mut Vec<Effect>,
     ) -> bool {
         let effects_before = effects.len();
-        let needed = state.removals.needed_for(want.log, want.from, want.to).map(|by| (by.log, by.seq.0));
-        let is_missing =
-            |(log, seq): &(_, u64)| self.heights.of(log) <= *seq && self.outgoing.statements.insert((*log, *seq));
+        let needed = state
+            .removals
+            .needed_for(want.log, want.from, want.to)
+            .map(|by| (by.log, by.seq.0));
+        let is_missing = |(log, seq): &(_, u64)| {
+            self.heights.of(log) <= *seq && self.outgoing.statements.insert((*log, *seq))
+        };
         for (log, from) in needed.filter(is_missing).take(count_max) {
             let want = Want {
                 request: u32::MAX,
@@ -58,8 +62,12 @@ impl Replica {
     ) -> Result<(), Reject> {
         // Serve past the contiguous height too: a peer that is repairing an entry may need one that we store beyond a
         // gap.
-        let last_ahead = |state: &LogState| state.ahead_last().map_or(0, |seq| seq.saturating_add(1));
-        let durable = self.logs.get(&want.log).map_or(0, |state| state.durable().height.max(last_ahead(state)));
+        let last_ahead =
+            |state: &LogState| state.ahead_last().map_or(0, |seq| seq.saturating_add(1));
+        let durable = self
+            .logs
+            .get(&want.log)
+            .map_or(0, |state| state.durable().height.max(last_ahead(state)));
         if want.from > want.to {
             return Err(Reject::Malformed {
                 what: "want",
@@ -67,21 +75,38 @@ impl Replica {
             });
         }
         let to = want.to.min(durable);
-        let want = Want { from: want.from.min(to), to, budget: want.budget.clamp(BUDGET_MIN, BUDGET_MAX), ..want };
-        let bytes_max = u64::from(want.budget).min((want.to - want.from).saturating_mul(ENTRY_BYTES_MAX as u64));
+        let want = Want {
+            from: want.from.min(to),
+            to,
+            budget: want.budget.clamp(BUDGET_MIN, BUDGET_MAX),
+            ..want
+        };
+        let bytes_max = u64::from(want.budget)
+            .min((want.to - want.from).saturating_mul(ENTRY_BYTES_MAX as u64));
         let cache = &mut self.peers.cache;
         let requesters = cache.requester_count(now.mono, REQUESTER_WINDOW_MS);
-        match cache.rate_limiter(peer, now.mono).admit_response(now.mono, bytes_max, requesters) {
+        match cache
+            .rate_limiter(peer, now.mono)
+            .admit_response(now.mono, bytes_max, requesters)
+        {
             Ok(()) => {
-                if let (Some(state), Some(requester)) = (self.logs.get(&want.log), self.peers.get_mut(&peer)) {
+                if let (Some(state), Some(requester)) =
+                    (self.logs.get(&want.log), self.peers.get_mut(&peer))
+                {
                     requester.send_statements(peer, state, &want, STATEMENTS_AHEAD_MAX, effects);
                 }
                 effects.push(Effect::Serve { peer, want });
             }
             Err(reject) => {
-                let message = Message::Done { request: want.request, more: true };
+                let message = Message::Done {
+                    request: want.request,
+                    more: true,
+                };
                 effects.push(Effect::Send { peer, message });
-                effects.push(Effect::Event(Event::Rejected { peer: Some(peer), reject }));
+                effects.push(Effect::Event(Event::Rejected {
+                    peer: Some(peer),
+                    reject,
+                }));
             }
         }
         Ok(())

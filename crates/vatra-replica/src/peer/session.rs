@@ -17,16 +17,29 @@ const CHARTER_RESEND_AFTER: u32 = 4;
 const RTT_MS_MAX: u32 = 1 << 20;
 
 impl Replica {
-    pub(crate) fn link_up(&mut self, now: Now, peer: NodeKey, cost: Cost, effects: &mut Vec<Effect>) {
+    pub(crate) fn link_up(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        cost: Cost,
+        effects: &mut Vec<Effect>,
+    ) {
         self.peers.links.insert(peer, Peer::new(cost, now.mono));
         self.gossip.links_changed();
         self.peers.send_resume(peer, effects);
-        let hello = self.identity.hello(now, self.trust.charter(), self.frontier().hash());
-        effects.push(Effect::Send { peer, message: Message::Hello(hello) });
+        let hello = self
+            .identity
+            .hello(now, self.trust.charter(), self.frontier().hash());
+        effects.push(Effect::Send {
+            peer,
+            message: Message::Hello(hello),
+        });
     }
 
     pub(crate) fn link_down(&mut self, now: Now, peer: NodeKey) {
-        let Some(closed) = self.peers.links.remove(&peer) else { return };
+        let Some(closed) = self.peers.links.remove(&peer) else {
+            return;
+        };
         if closed.greeted && self.trust.node(&peer).is_some() {
             self.peers.unlinked.insert(peer, now.mono);
         }
@@ -36,7 +49,10 @@ impl Replica {
         self.gossip.links_changed();
         self.gossip.schedule.beacon_changed(now.mono);
         if closed.greeted && self.peers.cache.get(&peer).is_some() {
-            self.peers.cache.entry(peer, now.mono).drop_recent_beacons(now.mono);
+            self.peers
+                .cache
+                .entry(peer, now.mono)
+                .drop_recent_beacons(now.mono);
         }
     }
 
@@ -49,13 +65,29 @@ impl Replica {
         }
     }
 
-    pub(crate) fn handle_message(&mut self, now: Now, peer: NodeKey, message: Message, effects: &mut Vec<Effect>) {
-        let Some(state) = self.peers.links.get_mut(&peer) else { return };
-        if let Err(reject) = self.peers.cache.rate_limiter(peer, now.mono).admit(now.mono, &message) {
-            return effects.push(Effect::Event(Event::Rejected { peer: Some(peer), reject }));
+    pub(crate) fn handle_message(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        message: Message,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(state) = self.peers.links.get_mut(&peer) else {
+            return;
+        };
+        if let Err(reject) = self
+            .peers
+            .cache
+            .rate_limiter(peer, now.mono)
+            .admit(now.mono, &message)
+        {
+            return effects.push(Effect::Event(Event::Rejected {
+                peer: Some(peer),
+                reject,
+            }));
         }
-        let is_awaited =
-            matches!(message, Message::Charter { .. } | Message::CharterPart(_)) && state.pending_hello.is_some();
+        let is_awaited = matches!(message, Message::Charter { .. } | Message::CharterPart(_))
+            && state.pending_hello.is_some();
         let mut result = Ok(());
         match message {
             Message::Hello(_) if state.greeted => result = Err(Reject::Unexpected("second hello")),
@@ -64,33 +96,49 @@ impl Replica {
                     effects.push(Effect::Close { peer, reason });
                 }
             }
-            Message::Resume { last_frontier: frontier_hash } => {
+            Message::Resume {
+                last_frontier: frontier_hash,
+            } => {
                 state.resume_from = Some(frontier_hash);
                 if state.greeted {
-                    self.peers.send_frontier(now, peer, self.logs.frontier(), effects);
+                    self.peers
+                        .send_frontier(now, peer, self.logs.frontier(), effects);
                 }
             }
             Message::Rejected { reason } => {
                 let reason = reason.chars().filter(|c| !c.is_control()).collect();
                 effects.push(Effect::Event(Event::RejectedByPeer { peer, reason }));
             }
-            _ if !state.greeted && !is_awaited => result = Err(Reject::Unexpected("message before hello")),
+            _ if !state.greeted && !is_awaited => {
+                result = Err(Reject::Unexpected("message before hello"))
+            }
             Message::WantCharter { after } => {
                 if self.trust.charter().current().epoch > after {
-                    effects.push(Effect::Send { peer, message: self.charter_message(0) });
+                    effects.push(Effect::Send {
+                        peer,
+                        message: self.charter_message(0),
+                    });
                 }
             }
             Message::WantCharterPart { offset } => {
-                effects.push(Effect::Send { peer, message: self.charter_message(offset) });
+                effects.push(Effect::Send {
+                    peer,
+                    message: self.charter_message(offset),
+                });
             }
-            Message::CharterPart(part) => result = self.handle_charter_part(now, peer, part, effects),
+            Message::CharterPart(part) => {
+                result = self.handle_charter_part(now, peer, part, effects)
+            }
             Message::Charter { bytes } => {
                 self.handle_charter(now, Some(peer), &bytes, effects);
                 self.retry_pending_hellos(now, Some(peer), effects);
             }
             Message::Frontier(digest) => result = self.handle_frontier(now, peer, &digest, effects),
             Message::Have { heights } if heights.len() > MESSAGE_LOGS_MAX => {
-                result = Err(Reject::Full { what: "logs in an announcement", limit: MESSAGE_LOGS_MAX });
+                result = Err(Reject::Full {
+                    what: "logs in an announcement",
+                    limit: MESSAGE_LOGS_MAX,
+                });
             }
             Message::Have { heights } => self.learn_peer_heights(now, peer, heights, effects),
             Message::Want(want) => result = self.serve(now, peer, want, effects),
@@ -104,10 +152,22 @@ impl Replica {
             Message::Header { log, seq, header } => {
                 result = self.fork_exchange().handle_header(peer, log, seq, header);
             }
-            Message::WantStrayList { log } => self.fork_exchange().serve_list(now, peer, log, effects),
-            Message::StrayList(list) => result = self.fork_exchange().handle_stray_list(now, peer, &list, effects),
-            Message::WantStrays { request, log, items } => {
-                result = self.fork_exchange().handle_want_strays(peer, request, log, items, effects);
+            Message::WantStrayList { log } => {
+                self.fork_exchange().serve_list(now, peer, log, effects)
+            }
+            Message::StrayList(list) => {
+                result = self
+                    .fork_exchange()
+                    .handle_stray_list(now, peer, &list, effects)
+            }
+            Message::WantStrays {
+                request,
+                log,
+                items,
+            } => {
+                result = self
+                    .fork_exchange()
+                    .handle_want_strays(peer, request, log, items, effects);
             }
             Message::Pulses { pulses } => result = self.handle_pulses(now, peer, pulses, effects),
             Message::Beacon(_) => result = Err(Reject::Unexpected("unverified beacon")),
@@ -115,20 +175,36 @@ impl Replica {
             Message::Site { .. } => result = Err(Reject::Unexpected("site message")),
         }
         if let Err(reject) = result {
-            effects.push(Effect::Event(Event::Rejected { peer: Some(peer), reject }));
+            effects.push(Effect::Event(Event::Rejected {
+                peer: Some(peer),
+                reject,
+            }));
         }
     }
 
-    fn handle_hello(&mut self, now: Now, peer: NodeKey, hello: Hello, effects: &mut Vec<Effect>) -> Result<(), Reject> {
+    fn handle_hello(
+        &mut self,
+        now: Now,
+        peer: NodeKey,
+        hello: Hello,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Reject> {
         if !(hello.version_min..=hello.version).contains(&PROTOCOL_VERSION) {
-            return Err(Reject::Version { min: hello.version_min, max: hello.version });
+            return Err(Reject::Version {
+                min: hello.version_min,
+                max: hello.version,
+            });
         }
         if hello.founding != self.trust.charter().founding_hash() {
             return Err(Reject::OtherFederation);
         }
-        let certificate = SignedCertificate::decode(&hello.certificate).map_err(AdmitError::Certificate)?;
+        let certificate =
+            SignedCertificate::decode(&hello.certificate).map_err(AdmitError::Certificate)?;
         if certificate.certificate().key != peer {
-            return Err(Reject::Malformed { what: "hello", detail: "certificate belongs to a different node".into() });
+            return Err(Reject::Malformed {
+                what: "hello",
+                detail: "certificate belongs to a different node".into(),
+            });
         }
         match self.trust.learn_from_node(&certificate) {
             Ok(is_new) if is_new => effects.push(Effect::TrustChanged),
@@ -139,8 +215,14 @@ impl Replica {
                 if hello.charter_epoch > self.trust.charter().current().epoch =>
             {
                 let after = self.trust.charter().current().epoch;
-                effects.push(Effect::Send { peer, message: Message::WantCharter { after } });
-                let state = self.peers.get_mut(&peer).expect("the caller checked that the peer is linked");
+                effects.push(Effect::Send {
+                    peer,
+                    message: Message::WantCharter { after },
+                });
+                let state = self
+                    .peers
+                    .get_mut(&peer)
+                    .expect("the caller checked that the peer is linked");
                 state.pending_hello = Some(Box::new(hello));
                 return Ok(());
             }
@@ -149,14 +231,21 @@ impl Replica {
         let frontier = self.frontier();
         let epoch = self.trust.charter().current().epoch;
         let ahead_ms = signed_difference(hello.clock, now.wall);
-        let state = self.peers.links.get_mut(&peer).expect("the caller checked that the peer is linked");
+        let state = self
+            .peers
+            .links
+            .get_mut(&peer)
+            .expect("the caller checked that the peer is linked");
         state.greeted = true;
         self.peers.unlinked.remove(&peer);
         self.fetch.repair.reset_peer(&peer);
         state.clock_ahead_ms = ahead_ms;
         let known = self.peers.cache.entry(peer, now.mono);
         // A peer that cannot name a frontier that we sent has restarted, and has lost its beacons too.
-        if state.resume_from.is_none_or(|latest| known.find_sent(&latest).is_none()) {
+        if state
+            .resume_from
+            .is_none_or(|latest| known.find_sent(&latest).is_none())
+        {
             known.clear_beacons();
         }
         if hello.frontier_hash == frontier.hash() {
@@ -171,8 +260,13 @@ impl Replica {
             self.peers.send_frontier(now, peer, frontier, effects);
         }
         if hello.charter_epoch > epoch {
-            effects.push(Effect::Send { peer, message: Message::WantCharter { after: epoch } });
-        } else if hello.charter_epoch == epoch && hello.charter_hash != self.trust.charter().state_hash() {
+            effects.push(Effect::Send {
+                peer,
+                message: Message::WantCharter { after: epoch },
+            });
+        } else if hello.charter_epoch == epoch
+            && hello.charter_hash != self.trust.charter().state_hash()
+        {
             // Either one side is missing a revocation that a member issued on its own, or the charters have diverged.
             self.send_charter(peer, effects);
         }
@@ -188,7 +282,12 @@ impl Replica {
     /// Retries pending hellos once the charter epoch that they name is installed.
     ///
     /// `from` is the peer that has just sent a charter. If its hello is still ahead of our epoch, its link is closed.
-    pub(crate) fn retry_pending_hellos(&mut self, now: Now, from: Option<NodeKey>, effects: &mut Vec<Effect>) {
+    pub(crate) fn retry_pending_hellos(
+        &mut self,
+        now: Now,
+        from: Option<NodeKey>,
+        effects: &mut Vec<Effect>,
+    ) {
         let epoch = self.trust.charter().current().epoch;
         let mut waiting = Vec::new();
         for (key, peer) in &mut self.peers.links {
@@ -200,7 +299,9 @@ impl Replica {
         for (peer, hello) in waiting {
             let greeted = match hello.charter_epoch <= epoch {
                 true => self.handle_hello(now, peer, *hello, effects),
-                false => Err(Reject::Charter("peer did not provide the charter epoch named in its hello".into())),
+                false => Err(Reject::Charter(
+                    "peer did not provide the charter epoch named in its hello".into(),
+                )),
             };
             if let Err(reason) = greeted {
                 effects.push(Effect::Close { peer, reason });
@@ -214,31 +315,56 @@ impl Replica {
     /// exponential backoff.
     pub(crate) fn send_charter(&mut self, peer: NodeKey, effects: &mut Vec<Effect>) {
         let hash = self.trust.charter().state_hash();
-        let Some(state) = self.peers.get_mut(&peer).filter(|state| state.greeted) else { return };
-        let times =
-            state.charter_sent.filter(|(sent, _)| *sent == hash).map_or(0, |(_, times)| times.saturating_add(1));
+        let Some(state) = self.peers.get_mut(&peer).filter(|state| state.greeted) else {
+            return;
+        };
+        let times = state
+            .charter_sent
+            .filter(|(sent, _)| *sent == hash)
+            .map_or(0, |(_, times)| times.saturating_add(1));
         state.charter_sent = Some((hash, times));
         if times == 0 || (times >= CHARTER_RESEND_AFTER && times.is_power_of_two()) {
-            effects.push(Effect::Send { peer, message: self.charter_message(0) });
+            effects.push(Effect::Send {
+                peer,
+                message: self.charter_message(0),
+            });
         }
     }
 
     /// Compares the charter state in a peer's beacon with ours, and sends our charter unless the peer's epoch is newer.
-    pub(crate) fn compare_charter(&mut self, peer: NodeKey, beacon: &Beacon, effects: &mut Vec<Effect>) {
+    pub(crate) fn compare_charter(
+        &mut self,
+        peer: NodeKey,
+        beacon: &Beacon,
+        effects: &mut Vec<Effect>,
+    ) {
         let charter = self.trust.charter();
         let epoch = charter.current().epoch;
         if beacon.charter_epoch == epoch && charter.short_hash(epoch) == Some(beacon.charter_hash) {
             self.peers.with_other_charter.remove(&peer);
         }
         // If the peer has the newer epoch, it sends its charter to us instead.
-        if beacon.charter_epoch <= epoch && beacon.charter_state != self.trust.charter().short_state_hash() {
+        if beacon.charter_epoch <= epoch
+            && beacon.charter_state != self.trust.charter().short_state_hash()
+        {
             self.send_charter(peer, effects);
         }
     }
 
-    pub(crate) fn handle_charter(&mut self, now: Now, peer: Option<NodeKey>, bytes: &[u8], effects: &mut Vec<Effect>) {
+    pub(crate) fn handle_charter(
+        &mut self,
+        now: Now,
+        peer: Option<NodeKey>,
+        bytes: &[u8],
+        effects: &mut Vec<Effect>,
+    ) {
         let ours = self.trust.charter();
-        let rejected = |detail: String| Effect::Event(Event::Rejected { peer, reject: Reject::Charter(detail) });
+        let rejected = |detail: String| {
+            Effect::Event(Event::Rejected {
+                peer,
+                reject: Reject::Charter(detail),
+            })
+        };
         let merged = match ours.merged(bytes) {
             Ok(merged) => merged,
             Err(error) => return effects.push(rejected(error.to_string())),
@@ -268,10 +394,14 @@ impl Replica {
         if epoch > before {
             self.peers.with_other_charter.clear();
         }
-        self.peers.unlinked.retain(|node, _| self.trust.node(node).is_some());
+        self.peers
+            .unlinked
+            .retain(|node, _| self.trust.node(node).is_some());
         self.gossip.retain_admitted(&self.trust);
         let named = &self.trust.charter().current().members;
-        self.fetch.rates.retain(|member| named.iter().any(|named| named.code == *member));
+        self.fetch
+            .rates
+            .retain(|member| named.iter().any(|named| named.code == *member));
         self.apply_charter_to_statements(effects);
         self.apply_charter_to_logs(now, effects);
         self.writes.stage_charter(bytes);
@@ -280,7 +410,14 @@ impl Replica {
         // Send the charter before `TrustChanged` closes the links to nodes that it no longer admits, which may not have
         // it yet.
         let needs_charter = |key: &NodeKey| Some(*key) != peer || merged.peer_is_behind;
-        for other in self.peers.links.keys().copied().filter(needs_charter).collect::<Vec<_>>() {
+        for other in self
+            .peers
+            .links
+            .keys()
+            .copied()
+            .filter(needs_charter)
+            .collect::<Vec<_>>()
+        {
             self.send_charter(other, effects);
         }
         effects.push(Effect::TrustChanged);

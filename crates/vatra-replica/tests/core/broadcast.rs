@@ -12,17 +12,41 @@ fn beacon(node: &Node, of: u8, links: &[(u8, u32)]) -> Input {
 }
 
 /// Builds a beacon like `beacon`, optionally with a certificate.
-pub(crate) fn beacon_with(node: &Node, of: u8, links: &[(u8, u32)], certificate: Option<Vec<u8>>) -> Input {
-    let link = |&(to, rtt_ms): &(u8, u32)| Neighbour { node: key(to), rtt_ms, cost: Cost::Wan as u8 };
-    let beacon = Beacon { neighbours: links.iter().map(link).collect(), certificate, ..bare_beacon(node.now.wall, of) };
+pub(crate) fn beacon_with(
+    node: &Node,
+    of: u8,
+    links: &[(u8, u32)],
+    certificate: Option<Vec<u8>>,
+) -> Input {
+    let link = |&(to, rtt_ms): &(u8, u32)| Neighbour {
+        node: key(to),
+        rtt_ms,
+        cost: Cost::Wan as u8,
+    };
+    let beacon = Beacon {
+        neighbours: links.iter().map(link).collect(),
+        certificate,
+        ..bare_beacon(node.now.wall, of)
+    };
     let signed = SignedBeacon::sign(&beacon, &secret(of));
-    let checked = node.replica.trust().check_beacon(signed).expect("beacon is valid").expect("node is known");
-    Input::Beacon { peer: key(of), beacon: Box::new(checked) }
+    let checked = node
+        .replica
+        .trust()
+        .check_beacon(signed)
+        .expect("beacon is valid")
+        .expect("node is known");
+    Input::Beacon {
+        peer: key(of),
+        beacon: Box::new(checked),
+    }
 }
 
 fn announced_to(effects: &[Effect]) -> Vec<NodeKey> {
     let have = |effect: &Effect| match effect {
-        Effect::Send { peer, message: Message::Have { .. } } => Some(*peer),
+        Effect::Send {
+            peer,
+            message: Message::Have { .. },
+        } => Some(*peer),
         _ => None,
     };
     effects.iter().filter_map(have).collect()
@@ -43,8 +67,13 @@ fn line_topology() -> (Node, Node) {
         node.greet(peer, &Frontier::default());
     }
     for (of, links) in [(9, &[(1, 5)][..]), (1, &[(9, 5), (0, 5)]), (2, &[(0, 5)])] {
-        let Input::Beacon { beacon, .. } = beacon(&node, of, links) else { unreachable!("`beacon` returns a beacon") };
-        node.act([Input::Beacon { peer: key(1), beacon }]);
+        let Input::Beacon { beacon, .. } = beacon(&node, of, links) else {
+            unreachable!("`beacon` returns a beacon")
+        };
+        node.act([Input::Beacon {
+            peer: key(1),
+            beacon,
+        }]);
     }
     node.run_for(2_000);
     (node, Node::new(9))
@@ -57,7 +86,11 @@ fn only_urgent_fetched_entries_are_pushed() {
     let log = writer.replica.own_log();
     writer.publish(Class::Flash, 1);
     let urgent = writer.sent(&node, 1, Some(7), &[(log, 0), (log, 1)]);
-    assert_eq!(pushed_to(&node.act([urgent])), [key(2); 2], "one push per class");
+    assert_eq!(
+        pushed_to(&node.act([urgent])),
+        [key(2); 2],
+        "one push per class"
+    );
     node.run_for(5_000);
     writer.publish(Class::Routine, 1);
     let routine = writer.sent(&node, 1, Some(8), &[(log, 2)]);
@@ -79,25 +112,45 @@ fn flash_announcements_start_promptly_and_repeat_every_250_ms() {
         let pushed = writer.sent(&node, 1, None, &[(log, seq)]);
         let mut effects = node.act([pushed]);
         effects.extend(node.run_for(20));
-        announced_at_ms.extend(announced_to(&effects).contains(&key(3)).then_some((seq + 1) * 20));
+        announced_at_ms.extend(
+            announced_to(&effects)
+                .contains(&key(3))
+                .then_some((seq + 1) * 20),
+        );
     }
     assert_eq!(announced_at_ms, [60, 300, 560, 800]);
-    assert!(announced_to(&node.run_for(250)).contains(&key(3)), "the last entries are announced too");
+    assert!(
+        announced_to(&node.run_for(250)).contains(&key(3)),
+        "the last entries are announced too"
+    );
 }
 
 #[test]
 fn unchanged_beacon_is_repeated_rarely_on_metered_link() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
-    node.act([Input::LinkUp { peer: key(2), cost: Cost::Metered }]);
+    node.act([Input::LinkUp {
+        peer: key(2),
+        cost: Cost::Metered,
+    }]);
     node.greet_linked(2, &Frontier::default());
     node.run_for(90_000);
-    let sent_to =
-        |effects: &[Effect]| [1, 2].map(|to| beacons(effects).iter().filter(|(peer, _)| *peer == key(to)).count());
+    let sent_to = |effects: &[Effect]| {
+        [1, 2].map(|to| {
+            beacons(effects)
+                .iter()
+                .filter(|(peer, _)| *peer == key(to))
+                .count()
+        })
+    };
     assert_eq!(sent_to(&node.run_for(1_200_000)), [20, 2]);
     let mut effects = node.greet(3, &Frontier::default());
     effects.extend(node.run_for(59_000));
-    assert_eq!(sent_to(&effects), [1, 1], "a new link is advertised to both peers");
+    assert_eq!(
+        sent_to(&effects),
+        [1, 1],
+        "a new link is advertised to both peers"
+    );
 }
 
 #[test]
@@ -110,9 +163,18 @@ fn entries_below_peer_height_are_not_pushed() {
     node.act([have(2, log, 2)]);
     let rest = writer.sent(&node, 1, None, &[(log, 1), (log, 2)]);
     let effects = node.act([rest]);
-    assert_eq!(pushed_to(&effects), [key(2)], "only the missing entry is pushed");
+    assert_eq!(
+        pushed_to(&effects),
+        [key(2)],
+        "only the missing entry is pushed"
+    );
     let pushed = effects.iter().find_map(|effect| match effect {
-        Effect::Push { entries, .. } => Some(entries.iter().map(|entry| entry.header().seq.0).collect::<Vec<_>>()),
+        Effect::Push { entries, .. } => Some(
+            entries
+                .iter()
+                .map(|entry| entry.header().seq.0)
+                .collect::<Vec<_>>(),
+        ),
         _ => None,
     });
     assert_eq!(pushed, Some(vec![2]));
@@ -127,7 +189,12 @@ fn writer_announces_to_all_neighbours_outside_its_tree() {
         node.greet(peer, &Frontier::default());
     }
     // Nodes 1 to 5 are close to each other. Node 0 is close to node 1, but far from node 2.
-    let near = |of: u8| (1..6).filter(|to| *to != of).map(|to| (to, 5)).collect::<Vec<_>>();
+    let near = |of: u8| {
+        (1..6)
+            .filter(|to| *to != of)
+            .map(|to| (to, 5))
+            .collect::<Vec<_>>()
+    };
     for of in 1..6 {
         let own: &[(u8, u32)] = match of {
             1 => &[(0, 5)],
@@ -135,14 +202,23 @@ fn writer_announces_to_all_neighbours_outside_its_tree() {
             _ => &[],
         };
         let links = [near(of), own.to_vec()].concat();
-        let Input::Beacon { beacon, .. } = beacon(&node, of, &links) else { unreachable!("`beacon` returns a beacon") };
-        node.act([Input::Beacon { peer: key(1), beacon }]);
+        let Input::Beacon { beacon, .. } = beacon(&node, of, &links) else {
+            unreachable!("`beacon` returns a beacon")
+        };
+        node.act([Input::Beacon {
+            peer: key(1),
+            beacon,
+        }]);
     }
     node.run_for(2_000);
     node.publish(Class::Flash, 1);
     node.run_for(5_000);
     let effects = node.publish(Class::Routine, 1);
-    assert_eq!(pushed_to(&effects), [key(1)], "node 2 is reached through node 1");
+    assert_eq!(
+        pushed_to(&effects),
+        [key(1)],
+        "node 2 is reached through node 1"
+    );
     let later = node.run_for(1_000);
     assert_eq!(announced_to(&later), [key(2)]);
 }
@@ -150,7 +226,9 @@ fn writer_announces_to_all_neighbours_outside_its_tree() {
 #[test]
 fn own_beacon_is_sent_first_on_metered_link() {
     // Use the largest key, so that key order alone would send our beacon last.
-    let me = (0..MEMBERS).max_by_key(|index| key(*index)).expect("federation has members");
+    let me = (0..MEMBERS)
+        .max_by_key(|index| key(*index))
+        .expect("federation has members");
     let others: Vec<u8> = (0..MEMBERS).filter(|index| *index != me).collect();
     let mut node = Node::new(me);
     for peer in &others[1..] {
@@ -159,14 +237,28 @@ fn own_beacon_is_sent_first_on_metered_link() {
         node.act([input]);
     }
     node.run_for(5_000);
-    let mut effects = node.act([Input::LinkUp { peer: key(others[0]), cost: Cost::Metered }]);
+    let mut effects = node.act([Input::LinkUp {
+        peer: key(others[0]),
+        cost: Cost::Metered,
+    }]);
     effects.extend(node.greet_linked(others[0], &Frontier::default()));
     effects.extend(node.run_for(2_000));
-    let relayed = beacons(&effects).into_iter().filter(|(peer, _)| *peer == key(others[0]));
-    let relayed: Vec<NodeKey> =
-        relayed.map(|(_, signed)| signed.beacon().expect("beacon is well-formed").node).collect();
-    assert_eq!(relayed.first(), Some(&key(me)), "our beacon completes the link in the topology: {relayed:?}");
-    assert!(relayed.len() > 1 && relayed.len() <= 2 + 8, "beacons are sent in small batches: {}", relayed.len());
+    let relayed = beacons(&effects)
+        .into_iter()
+        .filter(|(peer, _)| *peer == key(others[0]));
+    let relayed: Vec<NodeKey> = relayed
+        .map(|(_, signed)| signed.beacon().expect("beacon is well-formed").node)
+        .collect();
+    assert_eq!(
+        relayed.first(),
+        Some(&key(me)),
+        "our beacon completes the link in the topology: {relayed:?}"
+    );
+    assert!(
+        relayed.len() > 1 && relayed.len() <= 2 + 8,
+        "beacons are sent in small batches: {}",
+        relayed.len()
+    );
 }
 
 /// The entries beyond the gap came from a different peer than the entry that closes it, and no height covered them.
@@ -186,7 +278,10 @@ fn peer_that_closes_gap_is_sent_new_height() {
     assert_eq!(node.height(log), 4);
     effects.extend(node.run_for(3_000));
     let recipients = effects.iter().filter_map(|effect| match effect {
-        Effect::Send { peer, message: Message::Have { heights } } if heights.contains(&(log, 4)) => Some(*peer),
+        Effect::Send {
+            peer,
+            message: Message::Have { heights },
+        } if heights.contains(&(log, 4)) => Some(*peer),
         _ => None,
     });
     assert!(recipients.collect::<Vec<_>>().contains(&key(1)));

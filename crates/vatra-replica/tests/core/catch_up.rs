@@ -33,7 +33,8 @@ fn done(peer: u8, request: u32, more: bool) -> Input {
 }
 
 fn overlaps(a: &Want, b: &Want) -> bool {
-    let apart = a.classes != b.classes && a.classes != WantClasses::All && b.classes != WantClasses::All;
+    let apart =
+        a.classes != b.classes && a.classes != WantClasses::All && b.classes != WantClasses::All;
     !apart && a.from < b.to && b.from < a.to
 }
 
@@ -47,23 +48,48 @@ fn requested_ranges_do_not_overlap() {
     let requests = wants(&effects);
     assert!(requests.len() >= 4, "{requests:?}");
     let peers: BTreeSet<_> = requests.iter().map(|(peer, _)| *peer).collect();
-    assert!(peers.len() >= 2, "requests are spread across peers: {requests:?}");
+    assert!(
+        peers.len() >= 2,
+        "requests are spread across peers: {requests:?}"
+    );
     for (index, (_, first)) in requests.iter().enumerate() {
         for (_, second) in &requests[index + 1..] {
             assert!(!overlaps(first, second), "{first:?} and {second:?}");
         }
     }
-    let ordinary: u64 = requests.iter().filter(|(_, want)| !is_urgent(want)).map(|(_, want)| want.to - want.from).sum();
-    assert!(ordinary <= 16_384, "more entries were requested than fit beyond a gap: {ordinary}");
+    let ordinary: u64 = requests
+        .iter()
+        .filter(|(_, want)| !is_urgent(want))
+        .map(|(_, want)| want.to - want.from)
+        .sum();
+    assert!(
+        ordinary <= 16_384,
+        "more entries were requested than fit beyond a gap: {ordinary}"
+    );
     let classes: Vec<_> = requests.iter().map(|(_, want)| want.classes).collect();
     assert_eq!(
         classes[..3],
-        [WantClasses::Flash, WantClasses::Flash, WantClasses::Priority],
+        [
+            WantClasses::Flash,
+            WantClasses::Flash,
+            WantClasses::Priority
+        ],
         "urgent classes are requested first"
     );
-    assert_eq!(requests.iter().filter(|(_, want)| is_urgent(want)).count(), 3, "urgent ranges are requested only once");
-    let newest = requests.iter().find(|(_, want)| !is_urgent(want)).expect("non-urgent entries are requested too");
-    assert_eq!(newest.1.from, 20_000 - 4_096, "the newest window is requested next, from its start");
+    assert_eq!(
+        requests.iter().filter(|(_, want)| is_urgent(want)).count(),
+        3,
+        "urgent ranges are requested only once"
+    );
+    let newest = requests
+        .iter()
+        .find(|(_, want)| !is_urgent(want))
+        .expect("non-urgent entries are requested too");
+    assert_eq!(
+        newest.1.from,
+        20_000 - 4_096,
+        "the newest window is requested next, from its start"
+    );
 }
 
 #[test]
@@ -72,38 +98,76 @@ fn request_budget_halves_after_timeout() {
     let mut budgets = Vec::new();
     for _ in 0..4 {
         let requests = wants(&effects);
-        budgets.extend(requests.iter().filter(|(_, want)| !is_urgent(want)).map(|(_, want)| want.budget).min());
+        budgets.extend(
+            requests
+                .iter()
+                .filter(|(_, want)| !is_urgent(want))
+                .map(|(_, want)| want.budget)
+                .min(),
+        );
         effects = node.run_for(30_000);
     }
-    assert!(budgets.len() >= 3 && budgets.is_sorted_by(|a, b| a >= b), "{budgets:?}");
+    assert!(
+        budgets.len() >= 3 && budgets.is_sorted_by(|a, b| a >= b),
+        "{budgets:?}"
+    );
     assert_eq!(budgets[1], budgets[0] / 2);
 }
 
 #[test]
 fn empty_urgent_response_is_confirmed_by_second_member() {
     let flash_of = |requests: &[(vatra_model::NodeKey, Want)]| -> Vec<_> {
-        let flash = requests.iter().filter(|(_, want)| want.classes == WantClasses::Flash);
-        flash.map(|(peer, want)| (*peer, want.from, want.to, want.request)).collect()
+        let flash = requests
+            .iter()
+            .filter(|(_, want)| want.classes == WantClasses::Flash);
+        flash
+            .map(|(peer, want)| (*peer, want.from, want.to, want.request))
+            .collect()
     };
     let (mut node, _, effects) = behind(&[1, 2, 3], 10_000);
-    let index = |peer| (1..4).find(|index| key(*index) == peer).expect("request went to a linked peer");
+    let index = |peer| {
+        (1..4)
+            .find(|index| key(*index) == peer)
+            .expect("request went to a linked peer")
+    };
     let requests = flash_of(&wants(&effects));
-    let ranges: Vec<_> = requests.iter().map(|(_, from, to, _)| (*from, *to)).collect();
-    assert_eq!(ranges, [(9_984, 10_000), (1, 9_984)], "the newest entries are requested first");
+    let ranges: Vec<_> = requests
+        .iter()
+        .map(|(_, from, to, _)| (*from, *to))
+        .collect();
+    assert_eq!(
+        ranges,
+        [(9_984, 10_000), (1, 9_984)],
+        "the newest entries are requested first"
+    );
     for (peer, from, to, request) in requests {
         let effects = node.act([done(index(peer), request, false)]);
         let second = flash_of(&wants(&effects));
-        assert_eq!(second.len(), 1, "an empty response is checked with another member: {second:?}");
+        assert_eq!(
+            second.len(),
+            1,
+            "an empty response is checked with another member: {second:?}"
+        );
         assert_ne!(second[0].0, peer);
-        assert_eq!((second[0].1, second[0].2), (from, to), "the same range is requested");
+        assert_eq!(
+            (second[0].1, second[0].2),
+            (from, to),
+            "the same range is requested"
+        );
         let effects = node.act([done(index(second[0].0), second[0].3, false)]);
-        assert!(flash_of(&wants(&effects)).is_empty(), "two members are enough");
+        assert!(
+            flash_of(&wants(&effects)).is_empty(),
+            "two members are enough"
+        );
     }
 
     let (mut node, _, effects) = behind(&[1], 10_000);
     for (_, _, _, request) in flash_of(&wants(&effects)) {
         let effects = node.act([done(1, request, false)]);
-        assert!(flash_of(&wants(&effects)).is_empty(), "no other member is available to confirm");
+        assert!(
+            flash_of(&wants(&effects)).is_empty(),
+            "no other member is available to confirm"
+        );
     }
 }
 
@@ -115,7 +179,10 @@ fn stalled_requests_move_to_another_peer() {
     node.act([have(2, log, 100)]);
     let effects = node.run_for(7_000);
     let requests = wants(&effects);
-    assert!(!requests.is_empty() && requests.iter().all(|(peer, _)| *peer == key(2)), "{requests:?}");
+    assert!(
+        !requests.is_empty() && requests.iter().all(|(peer, _)| *peer == key(2)),
+        "{requests:?}"
+    );
 }
 
 #[test]
@@ -129,7 +196,11 @@ fn requests_stop_after_empty_responses() {
         waiting.extend(wants(&node.act([done(1, want.request, false)])));
     }
     let quiet = wants(&node.run_for(9_000));
-    assert!(quiet.len() < 100, "{} requests were sent without a new announcement", quiet.len());
+    assert!(
+        quiet.len() < 100,
+        "{} requests were sent without a new announcement",
+        quiet.len()
+    );
 }
 
 #[test]
@@ -157,8 +228,15 @@ fn conflicting_responses_do_not_cause_request_loop() {
         waiting.extend(wants(&effects));
     }
     assert!(requests > 0);
-    assert_eq!((node.height(log), node.forks[&log].seq), (5, 5), "the two chains diverge after entry 4");
-    assert!(node.stored().contains(&twin.entries[&(log, 6)].hash()), "the clone's entries are stored as strays");
+    assert_eq!(
+        (node.height(log), node.forks[&log].seq),
+        (5, 5),
+        "the two chains diverge after entry 4"
+    );
+    assert!(
+        node.stored().contains(&twin.entries[&(log, 6)].hash()),
+        "the clone's entries are stored as strays"
+    );
 }
 
 #[test]
@@ -170,11 +248,23 @@ fn entry_beyond_gap_does_not_trigger_request() {
     node.greet(1, &Frontier::default());
     let input = writer.sent(&node, 1, None, &[(log, 60)]);
     node.act([input]);
-    assert_eq!(wants(&node.run_for(30_000)), vec![], "no peer has claimed the missing entries");
+    assert_eq!(
+        wants(&node.run_for(30_000)),
+        vec![],
+        "no peer has claimed the missing entries"
+    );
     let effects = node.act([have(1, log, 61)]);
-    assert!(wants(&effects).is_empty(), "the entries may still arrive by push");
+    assert!(
+        wants(&effects).is_empty(),
+        "the entries may still arrive by push"
+    );
     let later = wants(&node.run_for(1_000));
-    assert!(later.iter().any(|(_, want)| want.from == 0 && want.to == 60 && !is_urgent(want)), "{later:?}");
+    assert!(
+        later
+            .iter()
+            .any(|(_, want)| want.from == 0 && want.to == 60 && !is_urgent(want)),
+        "{later:?}"
+    );
 }
 
 #[test]
@@ -188,12 +278,19 @@ fn fetch_waits_while_pushes_arrive() {
     for seq in 0..51 {
         let input = writer.sent(&node, 1, None, &[(log, seq)]);
         assert_eq!(wants(&node.act([input])), vec![]);
-        assert_eq!(wants(&node.run_for(150)), vec![], "entry {seq} shows that pushes are still arriving");
+        assert_eq!(
+            wants(&node.run_for(150)),
+            vec![],
+            "entry {seq} shows that pushes are still arriving"
+        );
     }
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     node.act([have(1, log, 51)]);
-    assert!(!wants(&node.run_for(600)).is_empty(), "entries are requested if no push arrives");
+    assert!(
+        !wants(&node.run_for(600)).is_empty(),
+        "entries are requested if no push arrives"
+    );
 }
 
 #[test]
@@ -212,7 +309,13 @@ fn slow_pushes_do_not_defer_fetch_indefinitely() {
         node.act([input]);
         effects.extend(node.run_for(250));
     }
-    assert!(wants(&effects).iter().any(|(peer, want)| *peer == key(2) && want.to == 101), "{:?}", wants(&effects));
+    assert!(
+        wants(&effects)
+            .iter()
+            .any(|(peer, want)| *peer == key(2) && want.to == 101),
+        "{:?}",
+        wants(&effects)
+    );
 }
 
 #[test]
@@ -229,7 +332,13 @@ fn overstated_height_delays_fetch_by_one_timeout() {
     let input = writer.sent(&node, 2, None, &ids);
     node.act([input]);
     // The nearer peer claims the maximum height, and the other one really has one more flash entry.
-    node.act([Input::RoundTrip { peer: key(1), rtt_ms: 1 }, have(1, log, u64::MAX)]);
+    node.act([
+        Input::RoundTrip {
+            peer: key(1),
+            rtt_ms: 1,
+        },
+        have(1, log, u64::MAX),
+    ]);
     node.run_for(2_000);
     node.act([have(2, log, 6)]);
     let mut is_delivered = false;
@@ -247,7 +356,11 @@ fn overstated_height_delays_fetch_by_one_timeout() {
             break;
         }
     }
-    assert_eq!(node.height(log), 6, "the flash entry is fetched from the honest peer within ten seconds");
+    assert_eq!(
+        node.height(log),
+        6,
+        "the flash entry is fetched from the honest peer within ten seconds"
+    );
 }
 
 #[test]
@@ -258,12 +371,29 @@ fn busy_peer_is_retried_after_backoff() {
     for (_, want) in &first {
         soon.extend(node.act([done(1, want.request, true)]));
     }
-    assert_eq!(wants(&soon), vec![], "no request is sent during the backoff");
+    assert_eq!(
+        wants(&soon),
+        vec![],
+        "no request is sent during the backoff"
+    );
     let retried = wants(&node.run_for(1_100));
-    let classes =
-        |requests: &[(vatra_model::NodeKey, Want)]| requests.iter().map(|(_, want)| want.classes).collect::<Vec<_>>();
-    assert_eq!(classes(&retried), classes(&first), "the same requests are repeated in the same order");
-    assert!(retried.iter().all(|(_, want)| want.log == log && want.to == 40), "{retried:?}");
+    let classes = |requests: &[(vatra_model::NodeKey, Want)]| {
+        requests
+            .iter()
+            .map(|(_, want)| want.classes)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(
+        classes(&retried),
+        classes(&first),
+        "the same requests are repeated in the same order"
+    );
+    assert!(
+        retried
+            .iter()
+            .all(|(_, want)| want.log == log && want.to == 40),
+        "{retried:?}"
+    );
 }
 
 #[test]
@@ -273,7 +403,9 @@ fn oversized_announcement_is_rejected_after_many_fake_logs() {
     for round in 0..3_u32 {
         for part in 0..100_u32 {
             let log = |number: u32| {
-                LogId(std::array::from_fn(|at| (round * 100_000 + part * 100 + number).to_le_bytes()[at % 4]))
+                LogId(std::array::from_fn(|at| {
+                    (round * 100_000 + part * 100 + number).to_le_bytes()[at % 4]
+                }))
             };
             let heights = (0..100).map(|number| (log(number), 5)).collect();
             node.act([message(1, Message::Have { heights })]);
@@ -282,8 +414,21 @@ fn oversized_announcement_is_rejected_after_many_fake_logs() {
         node.run_for(30_000);
         node.greet(1, &Frontier::default());
     }
-    let too_many = node.act([message(1, Message::Have { heights: vec![(LogId([1; 16]), 1); 5_000] })]);
-    let full = |event: &Event| matches!(event, Event::Rejected { reject: Reject::Full { .. }, .. });
+    let too_many = node.act([message(
+        1,
+        Message::Have {
+            heights: vec![(LogId([1; 16]), 1); 5_000],
+        },
+    )]);
+    let full = |event: &Event| {
+        matches!(
+            event,
+            Event::Rejected {
+                reject: Reject::Full { .. },
+                ..
+            }
+        )
+    };
     assert!(events(&too_many).iter().any(full));
 }
 
@@ -293,14 +438,30 @@ fn served_range_is_clamped_to_durable_entries() {
     node.greet(1, &Frontier::default());
     node.publish(Class::Routine, 3);
     let log = node.replica.own_log();
-    let want_range = |from, to| Want { request: 3, log, from, to, classes: WantClasses::All, budget: 0 };
+    let want_range = |from, to| Want {
+        request: 3,
+        log,
+        from,
+        to,
+        classes: WantClasses::All,
+        budget: 0,
+    };
     let served = |effects: Vec<Effect>| {
         effects.into_iter().find_map(|effect| match effect {
             Effect::Serve { want, .. } => Some((want.from, want.to, want.budget > 0)),
             _ => None,
         })
     };
-    assert_eq!(served(node.act([message(1, Message::Want(want_range(1, u64::MAX)))])), Some((1, 4, true)));
-    assert_eq!(served(node.act([message(1, Message::Want(want_range(u64::MAX, u64::MAX)))])), Some((4, 4, true)));
-    assert_eq!(served(node.act([message(1, Message::Want(want_range(2, 1)))])), None);
+    assert_eq!(
+        served(node.act([message(1, Message::Want(want_range(1, u64::MAX)))])),
+        Some((1, 4, true))
+    );
+    assert_eq!(
+        served(node.act([message(1, Message::Want(want_range(u64::MAX, u64::MAX)))])),
+        Some((4, 4, true))
+    );
+    assert_eq!(
+        served(node.act([message(1, Message::Want(want_range(2, 1)))])),
+        None
+    );
 }

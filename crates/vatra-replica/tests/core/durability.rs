@@ -4,7 +4,8 @@ use vatra_model::charter::MemberRole;
 use vatra_model::wire::{FrontierDigest, Message};
 use vatra_model::{Class, EntryHash, Frontier, Head, Hlc, Incarnation};
 use vatra_replica::{
-    Effect, Event, IncarnationReason, Input, LogRow, Reject, Replica, Restored, RestoredLog, UNSOLICITED,
+    Effect, Event, IncarnationReason, Input, LogRow, Reject, Replica, Restored, RestoredLog,
+    UNSOLICITED,
 };
 
 use crate::equivocator::*;
@@ -15,7 +16,12 @@ fn entries_are_not_sent_or_acknowledged_before_durable() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
     let mut effects = Vec::new();
-    let publish = Input::Publish { readers: None, token: 1, class: Class::Flash, changes: vec![b"x".to_vec()] };
+    let publish = Input::Publish {
+        readers: None,
+        token: 1,
+        class: Class::Flash,
+        changes: vec![b"x".to_vec()],
+    };
     node.replica.handle(node.now, publish, &mut effects);
     node.replica.flush(node.now, &mut effects);
     let batch = match effects.as_slice() {
@@ -26,9 +32,14 @@ fn entries_are_not_sent_or_acknowledged_before_durable() {
     let mut second = Vec::new();
     node.replica.flush(node.now, &mut second);
     assert!(second.is_empty(), "only one batch is in flight at a time");
-    node.replica.handle(node.now, Input::Persisted { batch }, &mut second);
+    node.replica
+        .handle(node.now, Input::Persisted { batch }, &mut second);
     assert!(matches!(second[0], Effect::Published { token: 1, .. }));
-    assert!(second.iter().any(|effect| matches!(effect, Effect::Push { .. })));
+    assert!(
+        second
+            .iter()
+            .any(|effect| matches!(effect, Effect::Push { .. }))
+    );
 }
 
 #[test]
@@ -42,20 +53,36 @@ fn failed_write_rejects_publications_and_keeps_descriptors() {
     let own = node.replica.own_log();
     node.writes_fail = true;
     let input = writer.sent(&node, 1, None, &[(log, 0), (log, 1)]);
-    let publish = Input::Publish { readers: None, token: 77, class: Class::Flash, changes: vec![b"x".to_vec()] };
+    let publish = Input::Publish {
+        readers: None,
+        token: 77,
+        class: Class::Flash,
+        changes: vec![b"x".to_vec()],
+    };
     let effects = node.act([input, publish]);
     assert_eq!((rejected(&effects), published(&effects)), (1, 0));
     assert_eq!((node.height(own), node.height(log)), (3, 0));
     let effects = node.publish(Class::Flash, 1);
-    assert_eq!(rejected(&effects), 1, "publications fail immediately while writes are failing");
+    assert_eq!(
+        rejected(&effects),
+        1,
+        "publications fail immediately while writes are failing"
+    );
 
     node.writes_fail = false;
     node.run_for(2_000);
     // The descriptor was already sent on this link, so only the entries arrive now.
-    let Input::Entries { entries, .. } = writer.sent(&node, 1, None, &[(log, 0), (log, 1), (log, 2)]) else {
+    let Input::Entries { entries, .. } =
+        writer.sent(&node, 1, None, &[(log, 0), (log, 1), (log, 2)])
+    else {
         unreachable!("`sent` returns entries")
     };
-    node.act([Input::Entries { peer: Some(key(1)), request: None, logs: vec![], entries }]);
+    node.act([Input::Entries {
+        peer: Some(key(1)),
+        request: None,
+        logs: vec![],
+        entries,
+    }]);
     assert_eq!(node.height(log), 3);
     assert_eq!(published(&node.publish(Class::Flash, 1)), 1);
     assert_eq!(node.height(own), 4, "the rejected change left no gap");
@@ -72,10 +99,17 @@ fn read_only_store_pauses_catch_up_without_spinning() {
     node.replica.set_writable(false);
     // `Node::act` panics if a deadline stays in the past.
     let effects = node.run_for(60_000);
-    assert_eq!(wants(&effects), vec![], "no entries are requested while the store is read-only");
+    assert_eq!(
+        wants(&effects),
+        vec![],
+        "no entries are requested while the store is read-only"
+    );
     assert_eq!(rejected(&node.publish(Class::Flash, 1)), 1);
     node.replica.set_writable(true);
-    assert!(!wants(&node.run_for(15_000)).is_empty(), "catch-up resumes automatically");
+    assert!(
+        !wants(&node.run_for(15_000)).is_empty(),
+        "catch-up resumes automatically"
+    );
 }
 
 #[test]
@@ -96,17 +130,38 @@ fn restart_restores_heights_and_entries_beyond_gap() {
         logs: node.disk(),
     };
     let (own, frontier) = (node.replica.own_log(), node.replica.frontier());
-    node.replica = Replica::new(config(0, charter(MEMBERS)), restored, node.now).expect("stored state is valid");
-    assert_eq!((node.replica.own_log(), node.replica.frontier()), (own, frontier));
-    assert!(node.replica.has_entry(&log, vatra_model::Seq(5)), "entries beyond a gap are restored");
+    node.replica = Replica::new(config(0, charter(MEMBERS)), restored, node.now)
+        .expect("stored state is valid");
+    assert_eq!(
+        (node.replica.own_log(), node.replica.frontier()),
+        (own, frontier)
+    );
+    assert!(
+        node.replica.has_entry(&log, vatra_model::Seq(5)),
+        "entries beyond a gap are restored"
+    );
     node.greet(1, &Frontier::default());
     node.act([have(1, log, 7)]);
-    let requests: Vec<(u64, u64)> = wants(&node.run_for(1_000)).iter().map(|(_, want)| (want.from, want.to)).collect();
-    assert_eq!(requests, [(2, 4), (6, 7)], "only missing ranges are requested");
+    let requests: Vec<(u64, u64)> = wants(&node.run_for(1_000))
+        .iter()
+        .map(|(_, want)| (want.from, want.to))
+        .collect();
+    assert_eq!(
+        requests,
+        [(2, 4), (6, 7)],
+        "only missing ranges are requested"
+    );
     let input = writer.sent(&node, 1, None, &[(log, 2), (log, 3)]);
     node.act([input]);
-    assert_eq!(node.height(log), 6, "the restored entries become contiguous");
-    let empty = FrontierDigest { complete: true, heads: vec![] };
+    assert_eq!(
+        node.height(log),
+        6,
+        "the restored entries become contiguous"
+    );
+    let empty = FrontierDigest {
+        complete: true,
+        heads: vec![],
+    };
     node.act([message(1, Message::Frontier(empty))]);
     node.publish(Class::Routine, 1);
     assert_eq!(node.height(own), 4);
@@ -131,21 +186,49 @@ fn partially_written_batch_is_announced() {
     });
     let batch = batch.expect("flush emitted a batch");
     // The first of the two entries reached the disk before the write failed.
-    let head = Head { height: 1, head: writer.entries[&(log, 0)].hash() };
-    let row =
-        LogRow { head, ..batch.logs.iter().find(|(id, _)| *id == log).expect("batch has a row for the log").1.clone() };
+    let head = Head {
+        height: 1,
+        head: writer.entries[&(log, 0)].hash(),
+    };
+    let row = LogRow {
+        head,
+        ..batch
+            .logs
+            .iter()
+            .find(|(id, _)| *id == log)
+            .expect("batch has a row for the log")
+            .1
+            .clone()
+    };
     let mut logs = node.disk();
-    logs.push(RestoredLog { row, ahead: vec![], fork: None, strays: vec![] });
+    logs.push(RestoredLog {
+        row,
+        ahead: vec![],
+        fork: None,
+        strays: vec![],
+    });
     effects.clear();
-    node.replica.handle(node.now, Input::PersistFailed { batch: batch.id, logs }, &mut effects);
+    node.replica.handle(
+        node.now,
+        Input::PersistFailed {
+            batch: batch.id,
+            logs,
+        },
+        &mut effects,
+    );
     node.now.mono = node.now.mono.plus(60);
     node.replica.handle(node.now, Input::Tick, &mut effects);
     let announced = effects.iter().filter_map(|effect| match effect {
-        Effect::Send { peer, message: Message::Have { heights } } => Some((*peer, heights.clone())),
+        Effect::Send {
+            peer,
+            message: Message::Have { heights },
+        } => Some((*peer, heights.clone())),
         _ => None,
     });
     assert!(
-        announced.clone().any(|announced| announced == (key(2), vec![(log, 1)])),
+        announced
+            .clone()
+            .any(|announced| announced == (key(2), vec![(log, 1)])),
         "{:?}",
         announced.collect::<Vec<_>>()
     );
@@ -175,7 +258,13 @@ fn false_claim_to_fill_gap_does_not_block_stranded_entries() {
     for _ in 0..60 {
         for (peer, want) in wants(&effects) {
             assert_eq!(peer, key(2), "only peer 2 claims a higher height");
-            node.act([message(2, Message::Done { request: want.request, more: false })]);
+            node.act([message(
+                2,
+                Message::Done {
+                    request: want.request,
+                    more: false,
+                },
+            )]);
         }
         effects = node.act([have(2, log, 21)]);
         effects.extend(node.run_for(1_000));
@@ -183,7 +272,11 @@ fn false_claim_to_fill_gap_does_not_block_stranded_entries() {
             break;
         }
     }
-    assert_eq!(unsolicited(&effects), [(3, 10), (3, 10)], "each peer gets the stranded entries");
+    assert_eq!(
+        unsolicited(&effects),
+        [(3, 10), (3, 10)],
+        "each peer gets the stranded entries"
+    );
 }
 
 #[test]
@@ -199,10 +292,18 @@ fn stranded_entries_are_sent_once_in_batches() {
     node.act([input, Input::LinkDown { peer: key(1) }]);
     node.greet(2, &Frontier::default());
     let parts = unsolicited(&node.run_for(60_000));
-    assert_eq!(parts, [(1, 33), (33, 65), (65, 97), (97, 101)], "each entry is sent once per link");
+    assert_eq!(
+        parts,
+        [(1, 33), (33, 65), (65, 97), (97, 101)],
+        "each entry is sent once per link"
+    );
     let later = writer.sent(&node, 2, Some(UNSOLICITED), &[(log, 101)]);
     node.act([later]);
-    assert_eq!(unsolicited(&node.run_for(60_000)), [(101, 102)], "only the new entry is sent");
+    assert_eq!(
+        unsolicited(&node.run_for(60_000)),
+        [(101, 102)],
+        "only the new entry is sent"
+    );
 }
 
 #[test]
@@ -214,7 +315,10 @@ fn dropped_unsolicited_entries_are_requested_again() {
     node.greet(1, &Frontier::default());
     node.greet(2, &Frontier::default());
     let requests = |effects: &[Effect]| -> Vec<_> {
-        wants(effects).into_iter().map(|(peer, want)| (peer, want.from, want.to)).collect()
+        wants(effects)
+            .into_iter()
+            .map(|(peer, want)| (peer, want.from, want.to))
+            .collect()
     };
     // Peer 1 sends while the store is read-only, and peer 2 while a write fails.
     node.replica.set_writable(false);
@@ -226,8 +330,15 @@ fn dropped_unsolicited_entries_are_requested_again() {
     let input = writer.sent(&node, 2, Some(UNSOLICITED), &[(log, 3)]);
     node.act([input]);
     node.writes_fail = false;
-    assert_eq!(requests(&node.run_for(2_000)), [(key(2), 3, 4)], "the range is requested once writes succeed");
-    assert!(requests(&node.run_for(2_000)).is_empty(), "the range is requested only once");
+    assert_eq!(
+        requests(&node.run_for(2_000)),
+        [(key(2), 3, 4)],
+        "the range is requested once writes succeed"
+    );
+    assert!(
+        requests(&node.run_for(2_000)).is_empty(),
+        "the range is requested only once"
+    );
 }
 
 #[test]
@@ -239,7 +350,12 @@ fn charter_and_incarnation_survive_failed_write() {
     let own = node.replica.own_log();
     node.writes_fail = true;
     // A peer reveals that the store is stale, and a new charter arrives in the same round.
-    node.act([have(1, own, 9), Input::Charter { bytes: charter.encode() }]);
+    node.act([
+        have(1, own, 9),
+        Input::Charter {
+            bytes: charter.encode(),
+        },
+    ]);
     assert_eq!((node.charter.clone(), node.opened.clone()), (None, vec![]));
     node.run_for(5_000);
     node.writes_fail = false;
@@ -262,13 +378,28 @@ fn unknown_own_entry_starts_new_incarnation() {
     let newest = node.sent(&old, 1, None, &[(own, 4)]);
     let effects = old.act([newest]);
     assert_ne!(old.replica.own_log(), own);
-    let is_new_incarnation =
-        |event: &Event| matches!(event, Event::NewIncarnation { reason: IncarnationReason::StaleStore, .. });
-    assert_eq!(events(&effects).iter().filter(|event| is_new_incarnation(event)).count(), 1);
-    old.publish(Class::Flash, 1);
-    assert!(
-        (0..=4).all(|seq| old.entries.get(&(own, seq)).is_none_or(|e| e.hash() == node.entries[&(own, seq)].hash()))
+    let is_new_incarnation = |event: &Event| {
+        matches!(
+            event,
+            Event::NewIncarnation {
+                reason: IncarnationReason::StaleStore,
+                ..
+            }
+        )
+    };
+    assert_eq!(
+        events(&effects)
+            .iter()
+            .filter(|event| is_new_incarnation(event))
+            .count(),
+        1
     );
+    old.publish(Class::Flash, 1);
+    assert!((0..=4).all(|seq| {
+        old.entries
+            .get(&(own, seq))
+            .is_none_or(|e| e.hash() == node.entries[&(own, seq)].hash())
+    }));
 }
 
 /// Nodes without a direct link order incarnations by start time, and a stale store knows only the earlier ones.
@@ -285,7 +416,10 @@ fn incarnation_start_follows_wall_clock_and_increases() {
         old.greet(1, &Frontier::default());
         old.act([newest]);
         let opened = old.replica.status(old.now).opened;
-        assert!(opened > before && (behind > 0 || opened == old.now.wall), "{opened:?} after {before:?}");
+        assert!(
+            opened > before && (behind > 0 || opened == old.now.wall),
+            "{opened:?} after {before:?}"
+        );
     }
 }
 
@@ -308,13 +442,19 @@ fn hlc_exceeds_received_timestamps() {
 #[test]
 fn stray_is_accepted_again_after_failed_write() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
-    let (a, b) = (chain(1, root[0].hash(), &["a1"]), chain(1, root[0].hash(), &["b1", "b2"]));
+    let (a, b) = (
+        chain(1, root[0].hash(), &["a1"]),
+        chain(1, root[0].hash(), &["b1", "b2"]),
+    );
     let mut node = fresh();
     for entries in [&root[..], &a, &b[..1]] {
         deliver(&mut node, 1, entries);
     }
     node.run_for(500);
-    assert!(node.forks.contains_key(&log()), "two signed entries at one sequence number fork the log");
+    assert!(
+        node.forks.contains_key(&log()),
+        "two signed entries at one sequence number fork the log"
+    );
     node.writes_fail = true;
     deliver(&mut node, 1, &b[1..]);
     assert!(!node.stored().contains(&b[1].hash()));
@@ -328,21 +468,38 @@ fn stray_is_accepted_again_after_failed_write() {
 #[test]
 fn newest_charter_is_written_after_failure() {
     let second = next_epoch(&charter(3), 3, |_| {});
-    let third = next_epoch(&second, 3, |epoch| epoch.members.push(charter_member(3, MemberRole::Member)));
+    let third = next_epoch(&second, 3, |epoch| {
+        epoch.members.push(charter_member(3, MemberRole::Member))
+    });
     let mut node = Node::with_charter(0, charter(3));
     node.greet(1, &Frontier::default());
     let mut effects = Vec::new();
-    node.replica.handle(node.now, Input::Charter { bytes: second.encode() }, &mut effects);
+    node.replica.handle(
+        node.now,
+        Input::Charter {
+            bytes: second.encode(),
+        },
+        &mut effects,
+    );
     node.replica.flush(node.now, &mut effects);
     let batch = effects.iter().find_map(|effect| match effect {
         Effect::Persist(batch) => Some(batch.id),
         _ => None,
     });
-    node.replica.handle(node.now, Input::Charter { bytes: third.encode() }, &mut effects);
+    node.replica.handle(
+        node.now,
+        Input::Charter {
+            bytes: third.encode(),
+        },
+        &mut effects,
+    );
     let logs = node.disk();
     node.replica.handle(
         node.now,
-        Input::PersistFailed { batch: batch.expect("flush emitted a batch"), logs },
+        Input::PersistFailed {
+            batch: batch.expect("flush emitted a batch"),
+            logs,
+        },
         &mut effects,
     );
     node.run_for(60_000);
@@ -352,7 +509,9 @@ fn newest_charter_is_written_after_failure() {
 /// The stored charter predates one of the stored logs.
 #[test]
 fn unadmitted_stored_log_is_skipped_at_startup() {
-    let newer = next_epoch(&charter(3), 3, |epoch| epoch.members.push(charter_member(3, MemberRole::Member)));
+    let newer = next_epoch(&charter(3), 3, |epoch| {
+        epoch.members.push(charter_member(3, MemberRole::Member))
+    });
     let mut writer = Node::with_charter(3, newer.clone());
     writer.publish(Class::Routine, 1);
     let log = writer.replica.own_log();
@@ -368,14 +527,26 @@ fn unadmitted_stored_log_is_skipped_at_startup() {
         hlc: Hlc::default(),
         logs,
     };
-    let mut started =
-        Replica::new(bare(0, charter(3)), restored(node.disk()), node.now).expect("the other logs are valid");
-    assert!(matches!(started.skipped_logs(), [Reject::Admit(_)]), "{:?}", started.skipped_logs());
+    let mut started = Replica::new(bare(0, charter(3)), restored(node.disk()), node.now)
+        .expect("the other logs are valid");
+    assert!(
+        matches!(started.skipped_logs(), [Reject::Admit(_)]),
+        "{:?}",
+        started.skipped_logs()
+    );
     let own = started.own_log();
-    assert_eq!((started.head(&log).height, started.head(&own).height), (0, 2));
+    assert_eq!(
+        (started.head(&log).height, started.head(&own).height),
+        (0, 2)
+    );
     // The newer charter arrives, followed by the skipped log.
     let mut effects = Vec::new();
-    for input in [Input::Charter { bytes: newer.encode() }, second] {
+    for input in [
+        Input::Charter {
+            bytes: newer.encode(),
+        },
+        second,
+    ] {
         started.handle(node.now, input, &mut effects);
     }
     started.flush(node.now, &mut effects);

@@ -6,7 +6,8 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Hlc, Incarnation, LogId, Realm, Secret, Seq,
+    CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Hlc, Incarnation, LogId, Realm,
+    Secret, Seq,
 };
 use vatra_replica::{Effect, Input};
 
@@ -24,15 +25,33 @@ pub(crate) fn entry(seq: u64, prev: EntryHash, payload: &str) -> CheckedEntry {
 }
 
 /// Signs an entry directly, without a replica.
-pub(crate) fn sign_entry(secret: &Secret, log: LogId, seq: u64, prev: EntryHash, payload: &str) -> CheckedEntry {
+pub(crate) fn sign_entry(
+    secret: &Secret,
+    log: LogId,
+    seq: u64,
+    prev: EntryHash,
+    payload: &str,
+) -> CheckedEntry {
     let (hlc, class, seq) = (Hlc(1_000 + seq), Class::Routine, Seq(seq));
-    let draft = EntryDraft { realm: Realm::OPS, log, seq, prev, hlc, class, expires_hours: 0, key: None };
+    let draft = EntryDraft {
+        realm: Realm::OPS,
+        log,
+        seq,
+        prev,
+        hlc,
+        class,
+        expires_hours: 0,
+        key: None,
+    };
     Entry::sign(&draft, vec![payload.as_bytes().to_vec()], secret).expect("entry is within limits")
 }
 
 /// Builds the descriptor of a node's federation log in one incarnation.
 pub(crate) fn descriptor(certificate: &SignedCertificate, incarnation: u64) -> LogDescriptor {
-    LogDescriptor { certificate: certificate.encode().into(), incarnation: Incarnation(incarnation) }
+    LogDescriptor {
+        certificate: certificate.encode().into(),
+        incarnation: Incarnation(incarnation),
+    }
 }
 
 /// Builds a chain that starts at sequence number `from`, with one entry per payload.
@@ -47,10 +66,18 @@ pub(crate) fn chain(from: u64, mut prev: EntryHash, payload: &[&str]) -> Vec<Che
 
 /// Builds the input for a push of the equivocator's `entries` by peer `from`.
 pub(crate) fn pushed(to: &Node, from: u8, entries: &[CheckedEntry]) -> Input {
-    let known =
-        to.replica.trust().check_log(descriptor(&certificate(EQUIVOCATOR), 77)).expect("equivocator is a member");
+    let known = to
+        .replica
+        .trust()
+        .check_log(descriptor(&certificate(EQUIVOCATOR), 77))
+        .expect("equivocator is a member");
     let entries = entries.iter().cloned().map(Arc::new).collect();
-    Input::Entries { peer: Some(key(from)), request: None, logs: vec![known], entries }
+    Input::Entries {
+        peer: Some(key(from)),
+        request: None,
+        logs: vec![known],
+        entries,
+    }
 }
 
 pub(crate) fn deliver(node: &mut Node, from: u8, entries: &[CheckedEntry]) -> Vec<Effect> {
@@ -64,7 +91,9 @@ pub(crate) fn permutations(count: usize) -> Vec<Vec<usize>> {
     }
     let shorter = permutations(count - 1);
     let insert = |order: &Vec<usize>| {
-        (0..=order.len()).map(|at| [&order[..at], &[count - 1], &order[at..]].concat()).collect::<Vec<_>>()
+        (0..=order.len())
+            .map(|at| [&order[..at], &[count - 1], &order[at..]].concat())
+            .collect::<Vec<_>>()
     };
     shorter.iter().flat_map(insert).collect()
 }

@@ -13,13 +13,28 @@ use crate::support::*;
 /// Has peer `from` describe `count` fake incarnations of node `of`. Any peer can do so, because certificates are
 /// public.
 fn send_fake_incarnations(node: &mut Node, from: u8, of: u8, count: u64) -> Vec<Effect> {
-    let logs = (0..count).map(|number| descriptor(&certificate(of), 1_000_000 + number)).collect();
-    let frame = EntriesFrame { request: None, logs, runs: vec![] };
-    Message::Entries(frame.clone()).check().expect("frame is within the message limits");
+    let logs = (0..count)
+        .map(|number| descriptor(&certificate(of), 1_000_000 + number))
+        .collect();
+    let frame = EntriesFrame {
+        request: None,
+        logs,
+        runs: vec![],
+    };
+    Message::Entries(frame.clone())
+        .check()
+        .expect("frame is within the message limits");
     let mut descriptors = ReceivedDescriptors::default();
-    let received = descriptors.verify(node.replica.trust(), frame).expect("all certificates are valid");
+    let received = descriptors
+        .verify(node.replica.trust(), frame)
+        .expect("all certificates are valid");
     let logs = descriptors.logs_of(&received.entries);
-    node.act([Input::Entries { peer: Some(key(from)), request: None, logs, entries: received.entries }])
+    node.act([Input::Entries {
+        peer: Some(key(from)),
+        request: None,
+        logs,
+        entries: received.entries,
+    }])
 }
 
 fn replicate_three_entries(reader: &mut Node) -> u64 {
@@ -41,10 +56,20 @@ fn fake_incarnations_use_no_log_quota() {
         for of in honest {
             send_fake_incarnations(&mut reader, 2, *of, 1_024);
         }
-        assert_eq!(reader.replica.status(reader.now).logs.len(), 0, "descriptors without entries register no log");
+        assert_eq!(
+            reader.replica.status(reader.now).logs.len(),
+            0,
+            "descriptors without entries register no log"
+        );
         assert_eq!(replicate_three_entries(&mut reader), 3);
         let mut reader = reader.restarted(0);
-        assert_eq!((reader.replica.status(reader.now).logs.len(), replicate_three_entries(&mut reader)), (1, 3));
+        assert_eq!(
+            (
+                reader.replica.status(reader.now).logs.len(),
+                replicate_three_entries(&mut reader)
+            ),
+            (1, 3)
+        );
     }
 }
 
@@ -62,8 +87,17 @@ fn fake_incarnations_do_not_block_publishing() {
 fn descriptor_without_entries_registers_no_log() {
     let mut node = Node::new(1);
     node.greet(2, &Frontier::default());
-    let checked = node.replica.trust().check_log(descriptor(&certificate(3), 9)).expect("certificate is valid");
-    node.act([Input::Entries { peer: Some(key(2)), request: None, logs: vec![checked], entries: vec![] }]);
+    let checked = node
+        .replica
+        .trust()
+        .check_log(descriptor(&certificate(3), 9))
+        .expect("certificate is valid");
+    node.act([Input::Entries {
+        peer: Some(key(2)),
+        request: None,
+        logs: vec![checked],
+        entries: vec![],
+    }]);
     assert_eq!(node.replica.status(node.now).logs.len(), 0);
     assert!(node.rows.is_empty(), "no log row is written");
 }
@@ -78,9 +112,14 @@ fn entries_verified_under_old_charter_use_current_one() {
     let mut reader = Node::with_charter(0, before);
     reader.greet(1, &Frontier::default());
     let waiting = writer.sent(&reader, 1, None, &[(log, 0), (log, 1), (log, 2)]);
-    reader.act([Input::Charter { bytes: after.encode() }]);
+    reader.act([Input::Charter {
+        bytes: after.encode(),
+    }]);
     reader.act([waiting]);
-    assert_eq!((reader.height(log), reader.restarted(0).height(log)), (3, 3));
+    assert_eq!(
+        (reader.height(log), reader.restarted(0).height(log)),
+        (3, 3)
+    );
 }
 
 /// An attacker can cheaply create a long charter for another federation.
@@ -89,10 +128,14 @@ fn foreign_charter_is_rejected_before_signature_checks() {
     let ours = charter(3);
     let mut forged = next_epoch(&ours, 3, |_| {}).encode();
     // Corrupt a signature in the first epoch. The merge would fail if it verified known epochs again.
-    let at =
-        forged.windows(64).position(|bytes| bytes == first_signature(&ours)).expect("charter contains the signature");
+    let at = forged
+        .windows(64)
+        .position(|bytes| bytes == first_signature(&ours))
+        .expect("charter contains the signature");
     forged[at] ^= 1;
-    let merged = ours.merged(&forged).expect("known epochs are not verified again");
+    let merged = ours
+        .merged(&forged)
+        .expect("known epochs are not verified again");
     let continued = merged.charter.expect("received charter has a newer epoch");
     assert_eq!(continued.current().epoch, 2);
     let mut foreign = ours.current().clone();
@@ -100,7 +143,10 @@ fn foreign_charter_is_rejected_before_signature_checks() {
     let foreign = Charter::from_first_epoch(signed(foreign, 3)).expect("charter is valid");
     let longer = next_epoch(&foreign, 3, |_| {});
     let rejected = ours.merged(&longer.encode());
-    assert!(matches!(rejected, Err(CharterError::Diverged { epoch: 1 })), "{rejected:?}");
+    assert!(
+        matches!(rejected, Err(CharterError::Diverged { epoch: 1 })),
+        "{rejected:?}"
+    );
 }
 
 /// The epoch bodies are not even decodable, so only a hash comparison can report the divergence.
@@ -108,19 +154,37 @@ fn foreign_charter_is_rejected_before_signature_checks() {
 fn foreign_charter_is_rejected_by_first_epoch_hash() {
     let ours = charter(3);
     let foreign = |epochs: &[&[u8]]| {
-        let mut bytes = vec![0x80 + u8::try_from(epochs.len()).expect("epoch count fits in a byte")];
+        let mut bytes =
+            vec![0x80 + u8::try_from(epochs.len()).expect("epoch count fits in a byte")];
         for body in epochs {
             // CBOR for `[body, []]`: an epoch without signatures.
-            let signed =
-                [&[0x82, 0x58, u8::try_from(body.len()).expect("length fits in a byte")], *body, &[0x80]].concat();
-            bytes.extend([0x58, u8::try_from(signed.len()).expect("length fits in a byte")]);
+            let signed = [
+                &[
+                    0x82,
+                    0x58,
+                    u8::try_from(body.len()).expect("length fits in a byte"),
+                ],
+                *body,
+                &[0x80],
+            ]
+            .concat();
+            bytes.extend([
+                0x58,
+                u8::try_from(signed.len()).expect("length fits in a byte"),
+            ]);
             bytes.extend(signed);
         }
         bytes
     };
-    let rejected = ours.merged(&foreign(&[b"neither an epoch nor a key is looked for in here", b"nor in here"]));
+    let rejected = ours.merged(&foreign(&[
+        b"neither an epoch nor a key is looked for in here",
+        b"nor in here",
+    ]));
     assert_eq!(rejected, Err(CharterError::Diverged { epoch: 1 }));
-    assert!(matches!(Charter::decode(&foreign(&[b"here it is"])), Err(CharterError::Malformed { .. })));
+    assert!(matches!(
+        Charter::decode(&foreign(&[b"here it is"])),
+        Err(CharterError::Malformed { .. })
+    ));
 }
 
 /// A peer sends an extension of our charter with a corrupt signature in an epoch that we already have.
@@ -129,8 +193,10 @@ fn forged_signature_in_known_epoch_is_not_stored_or_relayed() {
     let ours = charter(MEMBERS);
     let next = next_epoch(&ours, MEMBERS, |_| {});
     let mut forged = next.encode();
-    let at =
-        forged.windows(64).position(|bytes| bytes == first_signature(&ours)).expect("charter contains the signature");
+    let at = forged
+        .windows(64)
+        .position(|bytes| bytes == first_signature(&ours))
+        .expect("charter contains the signature");
     forged[at] ^= 1;
     let mut node = Node::with_charter(0, ours);
     for peer in [1, 2] {
@@ -140,13 +206,20 @@ fn forged_signature_in_known_epoch_is_not_stored_or_relayed() {
     let effects: Vec<_> = effects
         .into_iter()
         .filter_map(|effect| match effect {
-            Effect::Send { peer, message: Message::Charter { bytes } } => Some((peer, Charter::decode(&bytes))),
+            Effect::Send {
+                peer,
+                message: Message::Charter { bytes },
+            } => Some((peer, Charter::decode(&bytes))),
             _ => None,
         })
         .collect();
     assert_eq!(effects, [(key(2), Ok(next.clone()))]);
     let kept = node.charter.expect("newer charter was stored");
-    assert_eq!(Charter::decode(&kept), Ok(next), "the stored charter must be valid, or the node could not restart");
+    assert_eq!(
+        Charter::decode(&kept),
+        Ok(next),
+        "the stored charter must be valid, or the node could not restart"
+    );
 }
 
 fn first_signature(charter: &Charter) -> Vec<u8> {
@@ -162,7 +235,10 @@ fn reconnecting_does_not_reset_rate_limit() {
         node.greet(2, &Frontier::default());
         for _ in 0..20 {
             let effects = events(&node.act([message(2, Message::Charter { bytes: vec![7] })]));
-            processed += effects.iter().filter(|event| is_charter_rejection(event)).count();
+            processed += effects
+                .iter()
+                .filter(|event| is_charter_rejection(event))
+                .count();
         }
         node.act([Input::LinkDown { peer: key(2) }]);
     }
@@ -170,7 +246,10 @@ fn reconnecting_does_not_reset_rate_limit() {
     for _ in 0..2 {
         // Links without any message must not reset the limiter either.
         for _ in 0..2 {
-            node.act([Input::LinkUp { peer: key(2), cost: Cost::Wan }]);
+            node.act([Input::LinkUp {
+                peer: key(2),
+                cost: Cost::Wan,
+            }]);
             node.act([Input::LinkDown { peer: key(2) }]);
         }
         node.greet(2, &Frontier::default());
@@ -180,11 +259,20 @@ fn reconnecting_does_not_reset_rate_limit() {
     }
     node.greet(3, &Frontier::default());
     let effects = events(&node.act([message(3, Message::Charter { bytes: vec![7] })]));
-    assert!(effects.iter().any(is_charter_rejection), "each peer has its own limit");
+    assert!(
+        effects.iter().any(is_charter_rejection),
+        "each peer has its own limit"
+    );
 }
 
 fn is_charter_rejection(event: &Event) -> bool {
-    matches!(event, Event::Rejected { reject: Reject::Charter(_), .. })
+    matches!(
+        event,
+        Event::Rejected {
+            reject: Reject::Charter(_),
+            ..
+        }
+    )
 }
 
 /// Heights are unsigned. A peer that claims thousands of nonexistent logs must cause few requests, and must not block
@@ -198,25 +286,56 @@ fn false_height_claims_cause_few_requests() {
     for peer in [1, 2] {
         node.greet(peer, &Frontier::default());
     }
-    let made_up = |number: u64| (LogId([number.to_be_bytes(), [7; 8]].concat().try_into().expect("16 bytes")), 1 << 40);
+    let made_up = |number: u64| {
+        (
+            LogId(
+                [number.to_be_bytes(), [7; 8]]
+                    .concat()
+                    .try_into()
+                    .expect("16 bytes"),
+            ),
+            1 << 40,
+        )
+    };
     let heights = (0..4_096).map(made_up).collect();
     let mut effects = node.act([message(2, Message::Have { heights })]);
     let mut request_count = 0;
     for _ in 0..10_000 {
         let request_ids = wants(&effects).into_iter().map(|(_, want)| want.request);
-        let responses: Vec<_> = request_ids.map(|request| message(2, Message::Done { request, more: false })).collect();
+        let responses: Vec<_> = request_ids
+            .map(|request| {
+                message(
+                    2,
+                    Message::Done {
+                        request,
+                        more: false,
+                    },
+                )
+            })
+            .collect();
         request_count += responses.len();
         effects = node.act(responses);
         effects.extend(node.run_for(1));
     }
-    assert!(request_count >= 20, "the claims are trusted at first: {request_count} requests");
+    assert!(
+        request_count >= 20,
+        "the claims are trusted at first: {request_count} requests"
+    );
     assert!(
         request_count <= 3 * 8 + 6 * (5 + 10),
         "expected three requests of each kind per round, with backoff: {request_count} requests"
     );
-    effects = node.act([message(1, Message::Have { heights: vec![(own, 41)] })]);
+    effects = node.act([message(
+        1,
+        Message::Have {
+            heights: vec![(own, 41)],
+        },
+    )]);
     effects.extend(node.run_for(3_000));
-    let honest = wants(&effects).into_iter().filter(|(peer, want)| (*peer, want.log) == (key(1), own)).count();
+    let honest = wants(&effects)
+        .into_iter()
+        .filter(|(peer, want)| (*peer, want.log) == (key(1), own))
+        .count();
     assert!(honest > 0, "the honest peer is asked promptly");
 }
 
@@ -243,14 +362,21 @@ fn stranded_entry_resend_backs_off() {
         ranges.sum::<u64>()
     };
     deliver(&mut node, 200, 500);
-    assert_eq!(sent(&node.run_for(60_000)), 3 * 300, "each peer gets each entry once");
+    assert_eq!(
+        sent(&node.run_for(60_000)),
+        3 * 300,
+        "each peer gets each entry once"
+    );
     let mut resent = 0;
     for number in 0..60 {
         deliver(&mut node, 199 - number, 200 - number);
         resent += sent(&node.run_for(20_000));
     }
     assert!(resent >= 3 * 360, "late entries are sent too: {resent}");
-    assert!(resent <= 7 * 3 * 360, "resends over 1,200 s back off as 10, 20, 40 s and so on: {resent}");
+    assert!(
+        resent <= 7 * 3 * 360,
+        "resends over 1,200 s back off as 10, 20, 40 s and so on: {resent}"
+    );
 }
 
 /// An honest peer may relay a third party's entries that this node rejects. It must not be penalised for that.
@@ -260,23 +386,62 @@ fn rejected_entries_do_not_penalise_relaying_peer() {
     let mut node = Node::with_charter(0, observing);
     node.greet(1, &Frontier::default());
     for incarnation in 0..20 {
-        let checked =
-            node.replica.trust().check_log(descriptor(&certificate(2), incarnation)).expect("certificate is valid");
-        let entry = Arc::new(sign_entry(&secret(2), checked.id, 0, EntryHash::ZERO, "refused"));
-        let mut effects = node.act([message(1, Message::Have { heights: vec![(checked.id, 1)] })]);
+        let checked = node
+            .replica
+            .trust()
+            .check_log(descriptor(&certificate(2), incarnation))
+            .expect("certificate is valid");
+        let entry = Arc::new(sign_entry(
+            &secret(2),
+            checked.id,
+            0,
+            EntryHash::ZERO,
+            "refused",
+        ));
+        let mut effects = node.act([message(
+            1,
+            Message::Have {
+                heights: vec![(checked.id, 1)],
+            },
+        )]);
         effects.extend(node.run_for(3_000));
-        let requests: Vec<_> = wants(&effects).into_iter().filter(|(_, want)| want.log == checked.id).collect();
+        let requests: Vec<_> = wants(&effects)
+            .into_iter()
+            .filter(|(_, want)| want.log == checked.id)
+            .collect();
         assert!(!requests.is_empty(), "log {incarnation} was not requested");
         for (_, want) in requests {
             let (peer, request) = (Some(key(1)), Some(want.request));
             let (logs, entries) = (vec![checked.clone()], vec![entry.clone()]);
-            let effects = node.act([Input::Entries { peer, request, logs, entries }]);
-            assert!(matches!(events(&effects)[..], [Event::Rejected { reject: Reject::NotEntitled { .. }, .. }]));
-            node.act([message(1, Message::Done { request: want.request, more: false })]);
+            let effects = node.act([Input::Entries {
+                peer,
+                request,
+                logs,
+                entries,
+            }]);
+            assert!(matches!(
+                events(&effects)[..],
+                [Event::Rejected {
+                    reject: Reject::NotEntitled { .. },
+                    ..
+                }]
+            ));
+            node.act([message(
+                1,
+                Message::Done {
+                    request: want.request,
+                    more: false,
+                },
+            )]);
         }
     }
     let other = LogId([9; 16]);
-    let initial = node.act([message(1, Message::Have { heights: vec![(other, 1)] })]);
+    let initial = node.act([message(
+        1,
+        Message::Have {
+            heights: vec![(other, 1)],
+        },
+    )]);
     let effects: Vec<_> = initial.into_iter().chain(node.run_for(500)).collect();
     assert!(
         wants(&effects).iter().any(|(_, want)| want.log == other),

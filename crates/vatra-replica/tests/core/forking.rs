@@ -18,7 +18,11 @@ type Verdict = (Option<u64>, Frontier, BTreeSet<EntryHash>);
 fn verdict(node: &mut Node) -> Verdict {
     node.run_for(500);
     let status = node.replica.status(node.now);
-    let forked = status.logs.iter().find(|status| status.log == log()).and_then(|status| status.forked);
+    let forked = status
+        .logs
+        .iter()
+        .find(|status| status.log == log())
+        .and_then(|status| status.forked);
     (forked, node.replica.frontier(), node.stored())
 }
 
@@ -28,9 +32,14 @@ fn verdict(node: &mut Node) -> Verdict {
 fn check(case: &str, entries: &[CheckedEntry], fork_point: Option<u64>) {
     let mut first: Option<Verdict> = None;
     for order in permutations(entries.len()) {
-        let ordered: Vec<CheckedEntry> = order.iter().map(|index| entries[*index].clone()).collect();
+        let ordered: Vec<CheckedEntry> =
+            order.iter().map(|index| entries[*index].clone()).collect();
         let thorough = [(2, false), (ordered.len(), false), (1, true)];
-        let extra = &thorough[..if order[0] == 0 || entries.len() < 4 { 3 } else { 0 }];
+        let extra = &thorough[..if order[0] == 0 || entries.len() < 4 {
+            3
+        } else {
+            0
+        }];
         for (step, restart) in [(1, false)].iter().chain(extra).copied() {
             let mut node = fresh();
             for (number, group) in ordered.chunks(step).enumerate() {
@@ -43,13 +52,27 @@ fn check(case: &str, entries: &[CheckedEntry], fork_point: Option<u64>) {
             // Redeliver the entries, because some may have been dropped during a fork check.
             deliver(&mut node, 1, &ordered);
             let found = verdict(&mut node);
-            assert_eq!(found.0, fork_point, "{case}: {order:?} by {step}, restart {restart}");
+            assert_eq!(
+                found.0, fork_point,
+                "{case}: {order:?} by {step}, restart {restart}"
+            );
             let expected = first.get_or_insert_with(|| found.clone());
-            assert_eq!(found, *expected, "{case}: {order:?} by {step}, restart {restart}");
-            assert_eq!(found.2.len(), entries.len(), "{case}: {order:?}: all entries are stored");
+            assert_eq!(
+                found, *expected,
+                "{case}: {order:?} by {step}, restart {restart}"
+            );
+            assert_eq!(
+                found.2.len(),
+                entries.len(),
+                "{case}: {order:?}: all entries are stored"
+            );
             if !extra.is_empty() {
                 let mut node = node.restarted(0);
-                assert_eq!(verdict(&mut node), *expected, "{case}: {order:?}: the verdict survives a restart");
+                assert_eq!(
+                    verdict(&mut node),
+                    *expected,
+                    "{case}: {order:?}: the verdict survives a restart"
+                );
             }
         }
     }
@@ -61,10 +84,22 @@ fn branches_fork_at_divergence_in_any_order() {
     let a = chain(1, root[0].hash(), &["a1", "a2"]);
     let b = chain(1, root[0].hash(), &["b1", "b2"]);
     check("no fork", &[root.clone(), a.clone()].concat(), None);
-    check("two branches", &[root.clone(), a.clone(), b.clone()].concat(), Some(1));
-    check("a short branch", &[root.clone(), a.clone(), b[..1].to_vec()].concat(), Some(1));
+    check(
+        "two branches",
+        &[root.clone(), a.clone(), b.clone()].concat(),
+        Some(1),
+    );
+    check(
+        "a short branch",
+        &[root.clone(), a.clone(), b[..1].to_vec()].concat(),
+        Some(1),
+    );
     let c = chain(1, root[0].hash(), &["c1"]);
-    check("three branches", &[root, a[..1].to_vec(), b, c].concat(), Some(1));
+    check(
+        "three branches",
+        &[root, a[..1].to_vec(), b, c].concat(),
+        Some(1),
+    );
 }
 
 #[test]
@@ -78,11 +113,23 @@ fn log_can_fork_at_first_entry() {
 fn unchained_entry_forks_log_at_its_predecessor() {
     let trunk = chain(0, EntryHash::ZERO, &["0", "1", "2"]);
     let unchained = chain(3, GARBAGE, &["x3"]);
-    check("unchained entry after the head", &[trunk.clone(), unchained].concat(), Some(2));
+    check(
+        "unchained entry after the head",
+        &[trunk.clone(), unchained].concat(),
+        Some(2),
+    );
     let early = chain(1, GARBAGE, &["x1", "x2"]);
-    check("unchained entry after entry 0", &[trunk[..2].to_vec(), early].concat(), Some(0));
+    check(
+        "unchained entry after entry 0",
+        &[trunk[..2].to_vec(), early].concat(),
+        Some(0),
+    );
     let doubled = chain(2, GARBAGE, &["x2"]);
-    check("conflicting entry that is also unchained", &[trunk, doubled].concat(), Some(1));
+    check(
+        "conflicting entry that is also unchained",
+        &[trunk, doubled].concat(),
+        Some(1),
+    );
 }
 
 #[test]
@@ -102,22 +149,45 @@ fn fork_proof_ends_log_without_affecting_others() {
     assert_eq!(node.height(log()), 4);
     let effects = node.act([message(1, Message::Fork(Box::new(proof.clone())))]);
     assert!(events(&effects).contains(&Event::Forked { log: log(), seq: 2 }));
-    assert_eq!((verdict(&mut node).0, node.height(log()), node.stored().len()), (Some(2), 2, 4));
-    assert_eq!(published(&node.publish(Class::Flash, 1)), 1, "other logs are unaffected");
+    assert_eq!(
+        (
+            verdict(&mut node).0,
+            node.height(log()),
+            node.stored().len()
+        ),
+        (Some(2), 2, 4)
+    );
+    assert_eq!(
+        published(&node.publish(Class::Flash, 1)),
+        1,
+        "other logs are unaffected"
+    );
     // A repeated proof and an invalid proof both change nothing.
     let before = verdict(&mut node);
     let mut forged = proof.clone();
     forged.second.signature[5] ^= 1;
-    let twice = vatra_model::ForkProof { second: proof.first, ..proof.clone() };
+    let twice = vatra_model::ForkProof {
+        second: proof.first,
+        ..proof.clone()
+    };
     for nothing in [proof, twice] {
         let effects = node.act([message(1, Message::Fork(Box::new(nothing)))]);
-        assert!(!events(&effects).iter().any(|event| matches!(event, Event::Forked { .. })));
+        assert!(
+            !events(&effects)
+                .iter()
+                .any(|event| matches!(event, Event::Forked { .. }))
+        );
     }
     assert_eq!(verdict(&mut node), before);
     let mut fresh = Node::new(3);
     fresh.greet(1, &Frontier::default());
     let effects = fresh.act([message(1, Message::Fork(Box::new(forged)))]);
-    assert!(events(&effects).iter().any(|event| matches!(event, Event::Rejected { .. })), "a forged proof is rejected");
+    assert!(
+        events(&effects)
+            .iter()
+            .any(|event| matches!(event, Event::Rejected { .. })),
+        "a forged proof is rejected"
+    );
     assert_eq!(verdict(&mut fresh).0, None);
 }
 
@@ -134,12 +204,20 @@ fn fork_of_own_log_starts_new_incarnation() {
     assert_eq!(twin.replica.own_log(), old);
     let input = twin.sent(&owner, 1, None, &[(old, 1), (old, 2), (old, 3)]);
     let effects = owner.act([input]);
-    assert!(events(&effects).iter().any(|event| matches!(event, Event::NewIncarnation { .. })));
+    assert!(
+        events(&effects)
+            .iter()
+            .any(|event| matches!(event, Event::NewIncarnation { .. }))
+    );
     owner.run_for(500);
     assert_ne!(owner.replica.own_log(), old);
     assert_eq!(published(&owner.publish(Class::Flash, 1)), 1);
     let stored = owner.stored();
-    assert!(twin.stored().iter().all(|entry| stored.contains(entry) || *entry == twin.entries[&(old, 0)].hash()));
+    assert!(
+        twin.stored()
+            .iter()
+            .all(|entry| stored.contains(entry) || *entry == twin.entries[&(old, 0)].hash())
+    );
 }
 
 #[test]
@@ -147,14 +225,34 @@ fn unconfirmed_start_writes_to_new_incarnation() {
     let mut node = Node::new(0);
     node.publish(Class::Routine, 2);
     let old = node.replica.own_log();
-    let publish = |token| Input::Publish { readers: None, token, class: Class::Flash, changes: vec![b"x".to_vec()] };
+    let publish = |token| Input::Publish {
+        readers: None,
+        token,
+        class: Class::Flash,
+        changes: vec![b"x".to_vec()],
+    };
 
     let mut alone = node.restarted(0);
-    assert_eq!(published(&alone.act([publish(1)])), 0, "the write waits for confirmation");
+    assert_eq!(
+        published(&alone.act([publish(1)])),
+        0,
+        "the write waits for confirmation"
+    );
     let effects = alone.run_for(500);
-    assert_eq!(published(&effects), 1, "the write proceeds after the confirmation timeout");
-    let is_unconfirmed =
-        |event: &Event| matches!(event, Event::NewIncarnation { reason: IncarnationReason::Unconfirmed, .. });
+    assert_eq!(
+        published(&effects),
+        1,
+        "the write proceeds after the confirmation timeout"
+    );
+    let is_unconfirmed = |event: &Event| {
+        matches!(
+            event,
+            Event::NewIncarnation {
+                reason: IncarnationReason::Unconfirmed,
+                ..
+            }
+        )
+    };
     assert!(events(&effects).iter().any(is_unconfirmed), "{effects:?}");
     assert_ne!(alone.replica.own_log(), old);
 
@@ -162,7 +260,11 @@ fn unconfirmed_start_writes_to_new_incarnation() {
     assert_eq!(published(&linked.act([publish(1)])), 0);
     let frontier = node.replica.frontier();
     let output = linked.greet(1, &frontier);
-    assert_eq!(published(&output), 1, "a peer with the same frontier confirms the log");
+    assert_eq!(
+        published(&output),
+        1,
+        "a peer with the same frontier confirms the log"
+    );
     assert_eq!(linked.replica.own_log(), old);
 }
 
@@ -170,22 +272,54 @@ fn unconfirmed_start_writes_to_new_incarnation() {
 fn restart_before_first_entry_needs_confirmation() {
     let node = Node::new(0);
     let log = node.replica.own_log();
-    let publish = |token| Input::Publish { readers: None, token, class: Class::Flash, changes: vec![b"x".to_vec()] };
-    assert_eq!(published(&Node::new(0).act([publish(1)])), 1, "a new incarnation needs no confirmation");
+    let publish = |token| Input::Publish {
+        readers: None,
+        token,
+        class: Class::Flash,
+        changes: vec![b"x".to_vec()],
+    };
+    assert_eq!(
+        published(&Node::new(0).act([publish(1)])),
+        1,
+        "a new incarnation needs no confirmation"
+    );
 
     let mut alone = node.restarted(0);
-    assert_eq!(published(&alone.act([publish(1)])), 0, "the write waits for confirmation");
+    assert_eq!(
+        published(&alone.act([publish(1)])),
+        0,
+        "the write waits for confirmation"
+    );
     let effects = alone.run_for(500);
-    assert_eq!(published(&effects), 1, "the write proceeds after the confirmation timeout");
-    let is_unconfirmed =
-        |event: &Event| matches!(event, Event::NewIncarnation { reason: IncarnationReason::Unconfirmed, .. });
+    assert_eq!(
+        published(&effects),
+        1,
+        "the write proceeds after the confirmation timeout"
+    );
+    let is_unconfirmed = |event: &Event| {
+        matches!(
+            event,
+            Event::NewIncarnation {
+                reason: IncarnationReason::Unconfirmed,
+                ..
+            }
+        )
+    };
     assert!(events(&effects).iter().any(is_unconfirmed), "{effects:?}");
-    assert_ne!(alone.replica.own_log(), log, "entry 0 of the old log may exist elsewhere");
+    assert_ne!(
+        alone.replica.own_log(),
+        log,
+        "entry 0 of the old log may exist elsewhere"
+    );
 
     let mut linked = node.restarted(0);
     assert_eq!(published(&linked.act([publish(1)])), 0);
     let output = linked.greet(1, &Frontier::default());
-    assert_eq!(published(&output), 1, "a peer without entries of the log confirms it");
+    assert_eq!(
+        published(&output),
+        1,
+        "a peer without entries of the log confirms it"
+    );
     assert_eq!(linked.replica.own_log(), log);
 }
 
@@ -202,7 +336,11 @@ fn false_height_claims_start_only_one_incarnation() {
         node.run_for(1_000);
         incarnations.insert(node.replica.own_log());
     }
-    assert_eq!(incarnations.len(), 2, "an unproven height is trusted only once");
+    assert_eq!(
+        incarnations.len(),
+        2,
+        "an unproven height is trusted only once"
+    );
 }
 
 proptest! {
@@ -253,8 +391,12 @@ fn new_incarnation_is_advertised_promptly() {
     });
     let opened = opened.expect("a higher height for our log starts an incarnation");
     // Peers ignore the pulses of an incarnation until a beacon has announced it.
-    let sent = beacons(&effects).into_iter().chain(beacons(&node.run_for(3_000)));
-    let incarnations: Vec<_> = sent.map(|(_, signed)| signed.beacon().expect("valid").incarnation).collect();
+    let sent = beacons(&effects)
+        .into_iter()
+        .chain(beacons(&node.run_for(3_000)));
+    let incarnations: Vec<_> = sent
+        .map(|(_, signed)| signed.beacon().expect("valid").incarnation)
+        .collect();
     assert_eq!(incarnations, [opened]);
 }
 
@@ -267,7 +409,10 @@ fn peer_without_forked_log_receives_proof() {
     assert_eq!(verdict(&mut node).0, Some(0));
     let proofs = |effects: &[Effect]| {
         let to = effects.iter().filter_map(|effect| match effect {
-            Effect::Send { peer, message: Message::Fork(_) } => Some(*peer),
+            Effect::Send {
+                peer,
+                message: Message::Fork(_),
+            } => Some(*peer),
             _ => None,
         });
         to.collect::<Vec<_>>()
@@ -275,7 +420,13 @@ fn peer_without_forked_log_receives_proof() {
     // The peer has no entries of the log, so its frontier does not list it.
     let mut effects = node.greet(2, &Frontier::default());
     let heads = vec![];
-    effects.extend(node.act([message(2, Message::Frontier(FrontierDigest { complete: true, heads }))]));
+    effects.extend(node.act([message(
+        2,
+        Message::Frontier(FrontierDigest {
+            complete: true,
+            heads,
+        }),
+    )]));
     assert_eq!(proofs(&effects), [key(2)]);
 }
 
@@ -289,7 +440,16 @@ fn heights_of_omits_log_with_conflicting_head() {
     for (peer, head) in [(1, ours.head), (2, GARBAGE)] {
         node.greet(peer, &Frontier::default());
         let heads = vec![(log, ours.height, head)];
-        node.act([message(peer, Message::Frontier(FrontierDigest { complete: true, heads }))]);
+        node.act([message(
+            peer,
+            Message::Frontier(FrontierDigest {
+                complete: true,
+                heads,
+            }),
+        )]);
     }
-    assert_eq!([1, 2].map(|peer| node.replica.heights_of(&key(peer)).get(&log).copied()), [Some(3), None]);
+    assert_eq!(
+        [1, 2].map(|peer| node.replica.heights_of(&key(peer)).get(&log).copied()),
+        [Some(3), None]
+    );
 }

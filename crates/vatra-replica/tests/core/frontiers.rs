@@ -23,7 +23,10 @@ fn node_with_ten_logs() -> Node {
 
 fn frontiers(effects: &[Effect]) -> Vec<FrontierDigest> {
     let frontier = |effect: &Effect| match effect {
-        Effect::Send { message: Message::Frontier(digest), .. } => Some(digest.clone()),
+        Effect::Send {
+            message: Message::Frontier(digest),
+            ..
+        } => Some(digest.clone()),
         _ => None,
     };
     effects.iter().filter_map(frontier).collect()
@@ -31,7 +34,12 @@ fn frontiers(effects: &[Effect]) -> Vec<FrontierDigest> {
 
 fn resumes(effects: &[Effect]) -> Vec<(NodeKey, [u8; 32])> {
     let resume = |effect: &Effect| match effect {
-        Effect::Send { peer, message: Message::Resume { last_frontier: hash } } => Some((*peer, *hash)),
+        Effect::Send {
+            peer,
+            message: Message::Resume {
+                last_frontier: hash,
+            },
+        } => Some((*peer, *hash)),
         _ => None,
     };
     effects.iter().filter_map(resume).collect()
@@ -41,18 +49,33 @@ fn resumes(effects: &[Effect]) -> Vec<(NodeKey, [u8; 32])> {
 fn frontier_is_sent_as_delta_after_resume() {
     let mut node = node_with_ten_logs();
     let sent = frontiers(&node.greet(1, &Frontier::default()));
-    assert_eq!((sent.len(), sent[0].complete, sent[0].heads.len()), (1, true, 10));
+    assert_eq!(
+        (sent.len(), sent[0].complete, sent[0].heads.len()),
+        (1, true, 10)
+    );
     let last_hash = node.replica.frontier().hash();
     node.act([Input::LinkDown { peer: key(1) }]);
     node.publish(Class::Routine, 1);
     let own = node.replica.own_log();
     for (resume, expected) in [(last_hash, vec![own]), ([9; 32], vec![])] {
-        node.act([Input::LinkUp { peer: key(1), cost: vatra_replica::Cost::Wan }]);
-        node.act([message(1, Message::Resume { last_frontier: resume })]);
+        node.act([Input::LinkUp {
+            peer: key(1),
+            cost: vatra_replica::Cost::Wan,
+        }]);
+        node.act([message(
+            1,
+            Message::Resume {
+                last_frontier: resume,
+            },
+        )]);
         let sent = frontiers(&node.greet_linked(1, &Frontier::default()));
         let changed: Vec<LogId> = sent[0].heads.iter().map(|(log, _, _)| *log).collect();
         if expected.is_empty() {
-            assert_eq!((sent[0].complete, changed.len()), (true, 11), "an unknown hash gets the complete frontier");
+            assert_eq!(
+                (sent[0].complete, changed.len()),
+                (true, 11),
+                "an unknown hash gets the complete frontier"
+            );
         } else {
             assert_eq!((sent[0].complete, changed), (false, expected));
         }
@@ -65,36 +88,84 @@ fn received_frontier_is_cached_and_extended_by_delta() {
     let mut node = Node::new(0);
     let heads = |number: u8, height| (LogId([number; 16]), height, EntryHash([number; 32]));
     node.greet(1, &Frontier::default());
-    let digest = FrontierDigest { complete: true, heads: (1..=5).map(|number| heads(number, 3)).collect() };
+    let digest = FrontierDigest {
+        complete: true,
+        heads: (1..=5).map(|number| heads(number, 3)).collect(),
+    };
     node.act([message(1, Message::Frontier(digest))]);
     node.act([Input::LinkDown { peer: key(1) }]);
-    let effects = node.act([Input::LinkUp { peer: key(1), cost: vatra_replica::Cost::Wan }]);
-    let first = effects.iter().find(|effect| matches!(effect, Effect::Send { .. }));
+    let effects = node.act([Input::LinkUp {
+        peer: key(1),
+        cost: vatra_replica::Cost::Wan,
+    }]);
+    let first = effects
+        .iter()
+        .find(|effect| matches!(effect, Effect::Send { .. }));
     let first_hash = resumes(&effects)[0].1;
     assert!(
-        matches!(first, Some(Effect::Send { message: Message::Resume { .. }, .. })),
+        matches!(
+            first,
+            Some(Effect::Send {
+                message: Message::Resume { .. },
+                ..
+            })
+        ),
         "`Resume` must precede the hello: {first:?}"
     );
-    let theirs = Frontier([(LogId([3; 16]), Head { height: 4, head: EntryHash([3; 32]) })].into());
+    let theirs = Frontier(
+        [(
+            LogId([3; 16]),
+            Head {
+                height: 4,
+                head: EntryHash([3; 32]),
+            },
+        )]
+        .into(),
+    );
     node.greet_linked(1, &theirs);
     // The delta lists only the third log, which has one more entry.
-    let digest = FrontierDigest { complete: false, heads: vec![heads(3, 4)] };
+    let digest = FrontierDigest {
+        complete: false,
+        heads: vec![heads(3, 4)],
+    };
     let mut effects = node.act([message(1, Message::Frontier(digest))]);
     let responses = respond_empty(&mut node, &effects);
     effects.extend(responses);
-    let requests: std::collections::BTreeSet<LogId> = wants(&effects).iter().map(|(_, want)| want.log).collect();
-    assert_eq!(requests.len(), 5, "all five logs are still missing: {requests:?}");
-    assert!(wants(&effects).iter().any(|(_, want)| want.log == LogId([3; 16]) && want.to == 4));
+    let requests: std::collections::BTreeSet<LogId> =
+        wants(&effects).iter().map(|(_, want)| want.log).collect();
+    assert_eq!(
+        requests.len(),
+        5,
+        "all five logs are still missing: {requests:?}"
+    );
+    assert!(
+        wants(&effects)
+            .iter()
+            .any(|(_, want)| want.log == LogId([3; 16]) && want.to == 4)
+    );
     node.act([Input::LinkDown { peer: key(1) }]);
-    let second_hash = resumes(&node.act([Input::LinkUp { peer: key(1), cost: vatra_replica::Cost::Wan }]))[0].1;
-    assert_ne!(first_hash, second_hash, "the cached frontier includes the delta");
+    let second_hash = resumes(&node.act([Input::LinkUp {
+        peer: key(1),
+        cost: vatra_replica::Cost::Wan,
+    }]))[0]
+        .1;
+    assert_ne!(
+        first_hash, second_hash,
+        "the cached frontier includes the delta"
+    );
 }
 
 /// Sends an empty response to every request until none remain.
 fn respond_empty(node: &mut Node, first: &[Effect]) -> Vec<Effect> {
     let (mut open, mut output) = (wants(first), Vec::new());
     while let Some((_, want)) = open.pop() {
-        let done = message(1, Message::Done { request: want.request, more: false });
+        let done = message(
+            1,
+            Message::Done {
+                request: want.request,
+                more: false,
+            },
+        );
         let effects = node.act([done]);
         open.extend(wants(&effects));
         output.extend(effects);
@@ -104,9 +175,20 @@ fn respond_empty(node: &mut Node, first: &[Effect]) -> Vec<Effect> {
 
 /// Builds a beacon with a different frontier hash but no heights.
 fn silent_beacon(peer: u8) -> Input {
-    let beacon = Beacon { frontier_hash: [peer; 32], complete: false, ..bare_beacon(WallMs(1), peer) };
+    let beacon = Beacon {
+        frontier_hash: [peer; 32],
+        complete: false,
+        ..bare_beacon(WallMs(1), peer)
+    };
     let signed = SignedBeacon::sign(&beacon, &secret(peer));
-    Input::Beacon { peer: key(peer), beacon: Box::new(CheckedBeacon { signed, beacon, certificate: None }) }
+    Input::Beacon {
+        peer: key(peer),
+        beacon: Box::new(CheckedBeacon {
+            signed,
+            beacon,
+            certificate: None,
+        }),
+    }
 }
 
 #[test]
@@ -124,12 +206,25 @@ fn differing_peers_are_polled_round_robin() {
             *polls.entry(peer).or_insert(0) += 1;
         }
     }
-    assert_eq!(polls, (1..=5).map(|peer| (key(peer), 2)).collect(), "all peers are polled equally often");
+    assert_eq!(
+        polls,
+        (1..=5).map(|peer| (key(peer), 2)).collect(),
+        "all peers are polled equally often"
+    );
     // Entries that four peers withhold are discovered when the fifth is polled.
     let log = LogId([7; 16]);
-    let digest = FrontierDigest { complete: true, heads: vec![(log, 1, EntryHash([7; 32]))] };
+    let digest = FrontierDigest {
+        complete: true,
+        heads: vec![(log, 1, EntryHash([7; 32]))],
+    };
     let effects = node.act([message(5, Message::Frontier(digest))]);
-    assert_eq!(wants(&effects).iter().map(|(peer, want)| (*peer, want.log)).collect::<Vec<_>>(), [(key(5), log)]);
+    assert_eq!(
+        wants(&effects)
+            .iter()
+            .map(|(peer, want)| (*peer, want.log))
+            .collect::<Vec<_>>(),
+        [(key(5), log)]
+    );
 }
 
 #[test]
@@ -137,10 +232,15 @@ fn peer_with_equal_frontier_is_not_polled() {
     let mut node = Node::new(0);
     let ours = node.replica.frontier();
     node.greet(1, &ours);
-    let Input::Beacon { peer, beacon } = silent_beacon(1) else { unreachable!("`silent_beacon` returns a beacon") };
+    let Input::Beacon { peer, beacon } = silent_beacon(1) else {
+        unreachable!("`silent_beacon` returns a beacon")
+    };
     let mut beacon = *beacon;
     beacon.beacon.frontier_hash = ours.hash();
-    node.act([Input::Beacon { peer, beacon: Box::new(beacon) }]);
+    node.act([Input::Beacon {
+        peer,
+        beacon: Box::new(beacon),
+    }]);
     assert_eq!(resumes(&node.run_for(60_000)), []);
 }
 
@@ -148,13 +248,22 @@ fn peer_with_equal_frontier_is_not_polled() {
 fn peer_is_polled_if_our_frontier_changed_during_the_handshake() {
     let mut node = Node::new(0);
     let announced = node.replica.frontier();
-    node.act([Input::LinkUp { peer: key(1), cost: vatra_replica::Cost::Wan }]);
+    node.act([Input::LinkUp {
+        peer: key(1),
+        cost: vatra_replica::Cost::Wan,
+    }]);
     node.publish(Class::Routine, 1);
     // The peer's frontier equals the one in our hello, so it sends nothing more.
     node.greet_linked(1, &announced);
     assert!(!node.replica.is_caught_up());
     assert_eq!(resumes(&node.run_for(10_000)).len(), 1);
-    node.act([message(1, Message::Frontier(FrontierDigest { complete: true, heads: Vec::new() }))]);
+    node.act([message(
+        1,
+        Message::Frontier(FrontierDigest {
+            complete: true,
+            heads: Vec::new(),
+        }),
+    )]);
     assert!(node.replica.is_caught_up());
     assert_eq!(resumes(&node.run_for(30_000)), []);
 }
@@ -166,14 +275,25 @@ fn beacons_are_resent_only_to_restarted_peer() {
     node.greet(2, &Frontier::default());
     node.act([silent_beacon(2)]);
     let relayed = |effects: &[Effect]| {
-        let to_1 = beacons(effects).into_iter().filter(|(peer, _)| *peer == key(1));
-        to_1.filter(|(_, signed)| signed.beacon().is_ok_and(|beacon| beacon.node == key(2))).count()
+        let to_1 = beacons(effects)
+            .into_iter()
+            .filter(|(peer, _)| *peer == key(1));
+        to_1.filter(|(_, signed)| signed.beacon().is_ok_and(|beacon| beacon.node == key(2)))
+            .count()
     };
     assert_eq!(relayed(&node.run_for(40_000)), 1);
     node.act([Input::LinkDown { peer: key(1) }]);
     // The peer names a frontier that we sent, so it has not restarted.
-    node.act([Input::LinkUp { peer: key(1), cost: vatra_replica::Cost::Wan }]);
-    node.act([message(1, Message::Resume { last_frontier: node.replica.frontier().hash() })]);
+    node.act([Input::LinkUp {
+        peer: key(1),
+        cost: vatra_replica::Cost::Wan,
+    }]);
+    node.act([message(
+        1,
+        Message::Resume {
+            last_frontier: node.replica.frontier().hash(),
+        },
+    )]);
     let mut effects = node.greet_linked(1, &Frontier::default());
     effects.extend(node.run_for(40_000));
     assert_eq!(relayed(&effects), 0);
@@ -189,10 +309,16 @@ fn beacon_counter_increases_across_restart() {
     let counters = |node: &mut Node| -> Vec<u64> {
         let mut effects = node.greet(1, &Frontier::default());
         effects.extend(node.run_for(120_000));
-        beacons(&effects).iter().map(|(_, signed)| signed.beacon().expect("beacon is well-formed").counter).collect()
+        beacons(&effects)
+            .iter()
+            .map(|(_, signed)| signed.beacon().expect("beacon is well-formed").counter)
+            .collect()
     };
     let mut node = Node::new(0);
     let before = counters(&mut node);
     let after = counters(&mut node.restarted(0));
-    assert!(before.len() > 1 && before.last() < after.first(), "{before:?}, then {after:?}");
+    assert!(
+        before.len() > 1 && before.last() < after.first(),
+        "{before:?}, then {after:?}"
+    );
 }

@@ -14,7 +14,11 @@ use crate::support::*;
 fn logs(node: &Node, count: u64) -> Vec<(CheckedLog, Arc<CheckedEntry>)> {
     let (certificate, secret) = (certificate(5), secret(5));
     let log = |incarnation| {
-        let log = node.replica.trust().check_log(descriptor(&certificate, incarnation)).expect("certificate is valid");
+        let log = node
+            .replica
+            .trust()
+            .check_log(descriptor(&certificate, incarnation))
+            .expect("certificate is valid");
         let entry = Arc::new(sign_entry(&secret, log.id, 0, EntryHash::ZERO, "open"));
         (log, entry)
     };
@@ -23,7 +27,12 @@ fn logs(node: &Node, count: u64) -> Vec<(CheckedLog, Arc<CheckedEntry>)> {
 
 fn import(node: &mut Node, logs: &[(CheckedLog, Arc<CheckedEntry>)]) {
     let (logs, entries) = logs.iter().cloned().unzip();
-    node.act([Input::Entries { peer: None, request: None, logs, entries }]);
+    node.act([Input::Entries {
+        peer: None,
+        request: None,
+        logs,
+        entries,
+    }]);
 }
 
 fn sent(effects: Vec<Effect>) -> impl Iterator<Item = Message> {
@@ -41,10 +50,16 @@ fn frontier_and_descriptors_have_no_limit_on_the_number_of_logs() {
     import(&mut behind, &all[..2_100]);
     behind.greet(0, &ahead.replica.frontier());
     let (mut effects, mut pages) = (ahead.greet(1, &behind.replica.frontier()), Vec::new());
-    while let Some(Message::Frontier(page)) = sent(effects).find(|sent| matches!(sent, Message::Frontier(_))) {
+    while let Some(Message::Frontier(page)) =
+        sent(effects).find(|sent| matches!(sent, Message::Frontier(_)))
+    {
         pages.push(page.heads.len());
         let resumes = sent(behind.act([message(0, Message::Frontier(page))]));
-        effects = ahead.act(resumes.filter(|sent| matches!(sent, Message::Resume { .. })).map(|sent| message(1, sent)));
+        effects = ahead.act(
+            resumes
+                .filter(|sent| matches!(sent, Message::Resume { .. }))
+                .map(|sent| message(1, sent)),
+        );
     }
     assert_eq!(pages, [FRONTIER_PAGE_LOGS, FRONTIER_PAGE_LOGS, 204]);
     assert_eq!(behind.replica.heights_of(&key(0)).len(), all.len());
@@ -54,7 +69,9 @@ fn frontier_and_descriptors_have_no_limit_on_the_number_of_logs() {
         let entries = chunk.iter().map(|(_, entry)| entry.entry());
         let frame = sender.frame(None, entries, |log| ahead.replica.descriptor(log).cloned());
         sender.mark_sent(&frame);
-        let received = receiver.verify(behind.replica.trust(), frame).expect("every log is described");
+        let received = receiver
+            .verify(behind.replica.trust(), frame)
+            .expect("every log is described");
         assert_eq!(receiver.logs_of(&received.entries).len(), chunk.len());
     }
 }

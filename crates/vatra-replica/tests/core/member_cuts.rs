@@ -13,11 +13,16 @@ use crate::support::*;
 const CHANGES: [fn(&mut CharterEpoch); 3] = [
     |epoch| drop(epoch.members.remove(2)),
     |epoch| epoch.members[2].role = MemberRole::Observer,
-    |epoch| (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), SealingPublicKey::new([50; _])),
+    |epoch| {
+        (epoch.members[2].root, epoch.members[2].sealing) =
+            (root(50).root_key(), SealingPublicKey::new([50; _]))
+    },
 ];
 
 fn install(node: &mut Node, charter: &Charter) {
-    node.act([Input::Charter { bytes: charter.encode() }]);
+    node.act([Input::Charter {
+        bytes: charter.encode(),
+    }]);
 }
 
 /// Delivers the entries `seqs` of the current log of `writer` to `reader` through node 1.
@@ -41,15 +46,25 @@ fn entries_outside_member_cut_have_no_effect_in_any_order() {
     for change in CHANGES {
         let next = next_epoch(&charter(3), 3, |epoch| {
             change(epoch);
-            let cut = [(log, Seq(1), writer.entries[&(log, 1)].hash())].into_iter().collect();
-            epoch.cuts = vec![MemberCut { member: code(2), trusted: vec![], cut }];
+            let cut = [(log, Seq(1), writer.entries[&(log, 1)].hash())]
+                .into_iter()
+                .collect();
+            epoch.cuts = vec![MemberCut {
+                member: code(2),
+                trusted: vec![],
+                cut,
+            }];
         });
         for before in 0..=4 {
             let mut reader = linked_reader(charter(3));
             relay(&writer, &mut reader, 0..before);
             install(&mut reader, &next);
             relay(&writer, &mut reader, before..4);
-            assert_eq!(reader.height(log), 2, "{before} of 4 entries arrived before the charter");
+            assert_eq!(
+                reader.height(log),
+                2,
+                "{before} of 4 entries arrived before the charter"
+            );
             assert_eq!(reader.restarted(0).height(log), 2);
         }
         let mut informed = writer.restarted(2);
@@ -65,8 +80,14 @@ fn extended_cut_adopts_stored_entries_without_any_peer() {
     writer.publish(Class::Routine, 3);
     let log = writer.replica.own_log();
     let cut_at = |seq| {
-        let cut = [(log, Seq(seq), writer.entries[&(log, seq)].hash())].into_iter().collect();
-        vec![MemberCut { member: code(2), trusted: vec![], cut }]
+        let cut = [(log, Seq(seq), writer.entries[&(log, seq)].hash())]
+            .into_iter()
+            .collect();
+        vec![MemberCut {
+            member: code(2),
+            trusted: vec![],
+            cut,
+        }]
     };
     let removed = next_epoch(&charter(3), 3, |epoch| {
         CHANGES[0](epoch);
@@ -76,15 +97,23 @@ fn extended_cut_adopts_stored_entries_without_any_peer() {
     relay(&writer, &mut reader, 0..4);
     install(&mut reader, &removed);
     assert_eq!(reader.height(log), 1);
-    install(&mut reader, &next_epoch(&removed, 2, |epoch| epoch.cuts = cut_at(2)));
-    assert_eq!([reader.height(log), reader.restarted(0).height(log)], [3, 3]);
+    install(
+        &mut reader,
+        &next_epoch(&removed, 2, |epoch| epoch.cuts = cut_at(2)),
+    );
+    assert_eq!(
+        [reader.height(log), reader.restarted(0).height(log)],
+        [3, 3]
+    );
 }
 
 #[test]
 fn readmitted_or_promoted_member_continues_in_new_log() {
     for change in &CHANGES[..2] {
         let gone = next_epoch(&charter(3), 3, change);
-        let back = next_epoch(&gone, 2, |epoch| epoch.members.clone_from(&charter(3).current().members));
+        let back = next_epoch(&gone, 2, |epoch| {
+            epoch.members.clone_from(&charter(3).current().members)
+        });
         let mut writer = Node::with_charter(2, charter(3));
         assert_eq!(published(&writer.publish(Class::Routine, 1)), 1);
         let (old, mut reader) = (writer.replica.own_log(), linked_reader(back.clone()));
@@ -94,7 +123,10 @@ fn readmitted_or_promoted_member_continues_in_new_log() {
         install(&mut writer, &back);
         assert_eq!(published(&writer.publish(Class::Routine, 1)), 1);
         relay(&writer, &mut reader, 0..2);
-        assert_eq!([old, writer.replica.own_log()].map(|log| reader.height(log)), [0, 2]);
+        assert_eq!(
+            [old, writer.replica.own_log()].map(|log| reader.height(log)),
+            [0, 2]
+        );
     }
 }
 
@@ -102,11 +134,22 @@ fn readmitted_or_promoted_member_continues_in_new_log() {
 fn trusted_node_outlives_root_key_and_its_revocations() {
     let replaced = next_epoch(&charter(3), 3, |epoch| {
         CHANGES[2](epoch);
-        epoch.cuts = vec![MemberCut { member: code(2), trusted: vec![certificate(2)], cut: Cut::default() }];
+        epoch.cuts = vec![MemberCut {
+            member: code(2),
+            trusted: vec![certificate(2)],
+            cut: Cut::default(),
+        }];
     });
     let mut forged = charter(3);
-    let revocation = Revocation { key: key(2), name: String::new(), only_of: None, cut: Cut::default() };
-    forged.revoke(OwnRevocation::sign(forged.founding_hash(), code(2), revocation, &root(2)).unwrap()).unwrap();
+    let revocation = Revocation {
+        key: key(2),
+        name: String::new(),
+        only_of: None,
+        cut: Cut::default(),
+    };
+    forged
+        .revoke(OwnRevocation::sign(forged.founding_hash(), code(2), revocation, &root(2)).unwrap())
+        .unwrap();
     let (mut writer, mut reader) = (Node::with_charter(2, charter(3)), linked_reader(charter(3)));
     writer.publish(Class::Routine, 2);
     let log = writer.replica.own_log();
@@ -119,30 +162,55 @@ fn trusted_node_outlives_root_key_and_its_revocations() {
 
     let mut misled = writer.restarted(2);
     install(&mut writer, &replaced);
-    assert_eq!((published(&writer.publish(Class::Routine, 1)), writer.replica.own_log()), (1, log));
-    [&forged, &replaced].into_iter().for_each(|charter| install(&mut misled, charter));
-    assert_ne!(misled.replica.own_log(), log, "sequence numbers of a truncated log must not be used again");
+    assert_eq!(
+        (
+            published(&writer.publish(Class::Routine, 1)),
+            writer.replica.own_log()
+        ),
+        (1, log)
+    );
+    [&forged, &replaced]
+        .into_iter()
+        .for_each(|charter| install(&mut misled, charter));
+    assert_ne!(
+        misled.replica.own_log(),
+        log,
+        "sequence numbers of a truncated log must not be used again"
+    );
 }
 
 #[test]
 fn charter_larger_than_frame_is_transferred_in_parts() {
-    let cut = (0..35_000_u128).map(|log| (LogId(log.to_be_bytes()), Seq(1), EntryHash::ZERO)).collect();
-    let revocation = Revocation { key: key(2), name: String::new(), only_of: None, cut };
+    let cut = (0..35_000_u128)
+        .map(|log| (LogId(log.to_be_bytes()), Seq(1), EntryHash::ZERO))
+        .collect();
+    let revocation = Revocation {
+        key: key(2),
+        name: String::new(),
+        only_of: None,
+        cut,
+    };
     let large = next_epoch(&charter(3), 3, |epoch| epoch.revocations = vec![revocation]);
-    let (mut sender, mut receiver) = (Node::with_charter(1, large.clone()), linked_reader(charter(3)));
+    let (mut sender, mut receiver) = (
+        Node::with_charter(1, large.clone()),
+        linked_reader(charter(3)),
+    );
     sender.greet(0, &Frontier::default());
     let sent = |effects: Vec<Effect>| {
         effects.into_iter().find_map(|effect| match effect {
-            Effect::Send { message: sent @ (Message::CharterPart(_) | Message::WantCharterPart { .. }), .. } => {
-                Some(sent)
-            }
+            Effect::Send {
+                message: sent @ (Message::CharterPart(_) | Message::WantCharterPart { .. }),
+                ..
+            } => Some(sent),
             _ => None,
         })
     };
     let (mut request, mut offsets) = (Some(Message::WantCharter { after: 1 }), Vec::new());
     while let Some(want) = request {
         let part = sent(sender.act([message(0, want)])).expect("every request is answered");
-        let Message::CharterPart(content) = &part else { panic!("unexpected {part:?}") };
+        let Message::CharterPart(content) = &part else {
+            panic!("unexpected {part:?}")
+        };
         assert_eq!(part.check(), Ok(()));
         offsets.push(content.offset / 1024);
         // The second part is lost once. The transfer resumes when the sender offers its charter again.

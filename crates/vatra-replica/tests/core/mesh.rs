@@ -19,10 +19,21 @@ struct Mesh {
 impl Mesh {
     fn new(count: u8, links: &[(u8, u8)]) -> Mesh {
         let nodes = (0..count).map(Node::new).collect();
-        let mut mesh = Mesh { nodes, in_flight: VecDeque::new(), copies: BTreeMap::new(), fetched: 0 };
+        let mut mesh = Mesh {
+            nodes,
+            in_flight: VecDeque::new(),
+            copies: BTreeMap::new(),
+            fetched: 0,
+        };
         for &(a, b) in links {
             for (here, there) in [(a, b), (b, a)] {
-                mesh.feed(here, Input::LinkUp { peer: key(there), cost: vatra_replica::Cost::Wan });
+                mesh.feed(
+                    here,
+                    Input::LinkUp {
+                        peer: key(there),
+                        cost: vatra_replica::Cost::Wan,
+                    },
+                );
             }
         }
         mesh.settle();
@@ -35,18 +46,41 @@ impl Mesh {
     }
 
     fn perform(&mut self, index: u8, effects: Vec<Effect>) {
-        let number = |peer| (0..MEMBERS).find(|other| key(*other) == peer).expect("peer is a member");
+        let number = |peer| {
+            (0..MEMBERS)
+                .find(|other| key(*other) == peer)
+                .expect("peer is a member")
+        };
         for effect in effects {
             match effect {
-                Effect::Send { peer, message: Message::Beacon(signed) } => {
+                Effect::Send {
+                    peer,
+                    message: Message::Beacon(signed),
+                } => {
                     let to = number(peer);
                     let trust = self.nodes[usize::from(to)].replica.trust();
-                    let Ok(Some(beacon)) = trust.check_beacon(signed) else { continue };
-                    self.in_flight.push_back((to, Input::Beacon { peer: key(index), beacon: Box::new(beacon) }));
+                    let Ok(Some(beacon)) = trust.check_beacon(signed) else {
+                        continue;
+                    };
+                    self.in_flight.push_back((
+                        to,
+                        Input::Beacon {
+                            peer: key(index),
+                            beacon: Box::new(beacon),
+                        },
+                    ));
                 }
-                Effect::Send { peer, message: sent } => self.in_flight.push_back((number(peer), message(index, sent))),
+                Effect::Send {
+                    peer,
+                    message: sent,
+                } => self
+                    .in_flight
+                    .push_back((number(peer), message(index, sent))),
                 Effect::Push { peers, entries, .. } => {
-                    let ids: Vec<_> = entries.iter().map(|e| (e.header().log, e.header().seq.0)).collect();
+                    let ids: Vec<_> = entries
+                        .iter()
+                        .map(|e| (e.header().log, e.header().seq.0))
+                        .collect();
                     for to in peers.into_iter().map(number) {
                         *self.copies.entry(to).or_insert(0) += ids.len() as u64;
                         self.send(index, to, None, &ids);
@@ -54,23 +88,35 @@ impl Mesh {
                 }
                 Effect::Serve { peer, want } => {
                     let to = number(peer);
-                    let stored =
-                        self.nodes[usize::from(index)].entries.range((want.log, want.from)..(want.log, want.to));
+                    let stored = self.nodes[usize::from(index)]
+                        .entries
+                        .range((want.log, want.from)..(want.log, want.to));
                     let ids: Vec<_> = stored.map(|(id, _)| *id).collect();
                     *self.copies.entry(to).or_insert(0) += ids.len() as u64;
                     self.fetched += ids.len() as u64;
                     self.send(index, to, Some(want.request), &ids);
-                    self.in_flight
-                        .push_back((to, message(index, Message::Done { request: want.request, more: false })));
+                    self.in_flight.push_back((
+                        to,
+                        message(
+                            index,
+                            Message::Done {
+                                request: want.request,
+                                more: false,
+                            },
+                        ),
+                    ));
                 }
-                Effect::Close { peer, reason } => panic!("node {index} closed its link to {peer}: {reason}"),
+                Effect::Close { peer, reason } => {
+                    panic!("node {index} closed its link to {peer}: {reason}")
+                }
                 _ => {}
             }
         }
     }
 
     fn send(&mut self, from: u8, to: u8, request: Option<u32>, ids: &[(vatra_model::LogId, u64)]) {
-        let input = self.nodes[usize::from(from)].sent(&self.nodes[usize::from(to)], from, request, ids);
+        let input =
+            self.nodes[usize::from(from)].sent(&self.nodes[usize::from(to)], from, request, ids);
         self.in_flight.push_back((to, input));
     }
 
@@ -82,7 +128,10 @@ impl Mesh {
             }
             for index in 0..self.nodes.len() {
                 let effects = self.nodes[index].tick_after(100);
-                self.perform(u8::try_from(index).expect("node index fits in a byte"), effects);
+                self.perform(
+                    u8::try_from(index).expect("node index fits in a byte"),
+                    effects,
+                );
             }
         }
     }
@@ -94,8 +143,15 @@ fn shapes(count: u8) -> Vec<(&'static str, Vec<(u8, u8)>)> {
     if count > 2 {
         ring.push((0, count - 1));
     }
-    let full = (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b))).collect();
-    vec![("line", line), ("ring", ring), ("star", (1..count).map(|b| (0, b)).collect()), ("full mesh", full)]
+    let full = (0..count)
+        .flat_map(|a| (a + 1..count).map(move |b| (a, b)))
+        .collect();
+    vec![
+        ("line", line),
+        ("ring", ring),
+        ("star", (1..count).map(|b| (0, b)).collect()),
+        ("full mesh", full),
+    ]
 }
 
 #[test]
@@ -110,12 +166,25 @@ fn each_node_receives_one_copy_in_every_topology() {
                 mesh.perform(writer, effects);
                 mesh.settle();
                 let written = (mesh.nodes[usize::from(writer)].entries.len() - before) as u64;
-                let expected: BTreeMap<u8, u64> = (0..count).filter(|n| *n != writer).map(|n| (n, written)).collect();
-                assert_eq!(mesh.copies, expected, "{name} of {count}, written by {writer}");
+                let expected: BTreeMap<u8, u64> = (0..count)
+                    .filter(|n| *n != writer)
+                    .map(|n| (n, written))
+                    .collect();
+                assert_eq!(
+                    mesh.copies, expected,
+                    "{name} of {count}, written by {writer}"
+                );
             }
             assert_eq!(mesh.fetched, 0, "{name} of {count}");
-            let frontiers: Vec<_> = mesh.nodes.iter().map(|node| node.replica.frontier()).collect();
-            assert!(frontiers.iter().all(|frontier| *frontier == frontiers[0]), "{name} of {count}");
+            let frontiers: Vec<_> = mesh
+                .nodes
+                .iter()
+                .map(|node| node.replica.frontier())
+                .collect();
+            assert!(
+                frontiers.iter().all(|frontier| *frontier == frontiers[0]),
+                "{name} of {count}"
+            );
         }
     }
 }
@@ -128,7 +197,11 @@ fn gossip_reaches_all_nodes_without_redundant_relaying() {
     for (ms, kind) in [(10_000, "pulse"), (60_000, "beacon")] {
         let effects = mesh.nodes[0].run_for(ms);
         let recipients = announcements(&effects, kind);
-        assert_eq!(recipients.iter().collect::<BTreeSet<_>>().len(), 5, "each peer gets a {kind}");
+        assert_eq!(
+            recipients.iter().collect::<BTreeSet<_>>().len(),
+            5,
+            "each peer gets a {kind}"
+        );
         assert!(
             recipients.len() <= 5 * usize::try_from(ms / 10_000).expect("count fits in usize"),
             "{} {kind}s were sent",
@@ -139,18 +212,36 @@ fn gossip_reaches_all_nodes_without_redundant_relaying() {
         for (to, input) in arrived {
             let node = &mut mesh.nodes[usize::from(to)];
             let mut relayed = node.act([input]);
-            let beacon =
-                |relayed: &[Effect]| beacons(relayed).into_iter().filter(|(_, s)| sender_of(s) == key(0)).count();
+            let beacon = |relayed: &[Effect]| {
+                beacons(relayed)
+                    .into_iter()
+                    .filter(|(_, s)| sender_of(s) == key(0))
+                    .count()
+            };
             assert_eq!(beacon(&relayed), 0, "every node got the beacon directly");
             // Advance time, so that any queued relay would be sent.
             relayed.extend(node.tick_after(1_000));
-            assert_eq!(beacon(&relayed) + relayed.iter().filter(|effect| relays_pulse(effect, key(0))).count(), 0);
+            assert_eq!(
+                beacon(&relayed)
+                    + relayed
+                        .iter()
+                        .filter(|effect| relays_pulse(effect, key(0)))
+                        .count(),
+                0
+            );
         }
     }
     let (_, line) = shapes(6).remove(0);
     let mesh = Mesh::new(6, &line);
     let statuses = mesh.nodes[5].replica.status(mesh.nodes[5].now).nodes;
-    assert!(statuses.iter().filter(|node| node.last_seen.is_some() && node.reachable).count() == 5, "{statuses:?}");
+    assert!(
+        statuses
+            .iter()
+            .filter(|node| node.last_seen.is_some() && node.reachable)
+            .count()
+            == 5,
+        "{statuses:?}"
+    );
 }
 
 fn sender_of(signed: &vatra_model::wire::SignedBeacon) -> NodeKey {
@@ -158,15 +249,29 @@ fn sender_of(signed: &vatra_model::wire::SignedBeacon) -> NodeKey {
 }
 
 fn relays_pulse(effect: &Effect, node: NodeKey) -> bool {
-    let Effect::Send { message: Message::Pulses { pulses }, .. } = effect else { return false };
-    pulses.iter().any(|signed| signed.pulse().expect("pulse is well-formed").node == node)
+    let Effect::Send {
+        message: Message::Pulses { pulses },
+        ..
+    } = effect
+    else {
+        return false;
+    };
+    pulses
+        .iter()
+        .any(|signed| signed.pulse().expect("pulse is well-formed").node == node)
 }
 
 /// Returns the recipients of the messages of `kind`, which is "beacon" or "pulse".
 fn announcements(effects: &[Effect], kind: &str) -> Vec<NodeKey> {
     let to = |effect: &Effect| match effect {
-        Effect::Send { peer, message: Message::Beacon(_) } if kind == "beacon" => Some(*peer),
-        Effect::Send { peer, message: Message::Pulses { .. } } if kind == "pulse" => Some(*peer),
+        Effect::Send {
+            peer,
+            message: Message::Beacon(_),
+        } if kind == "beacon" => Some(*peer),
+        Effect::Send {
+            peer,
+            message: Message::Pulses { .. },
+        } if kind == "pulse" => Some(*peer),
         _ => None,
     };
     effects.iter().filter_map(to).collect()

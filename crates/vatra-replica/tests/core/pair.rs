@@ -47,7 +47,13 @@ impl Pair {
         self.is_linked = true;
         for at in 0..2 {
             let peer = key(1 - at as u8);
-            self.feed(at, Input::LinkUp { peer, cost: Cost::Wan });
+            self.feed(
+                at,
+                Input::LinkUp {
+                    peer,
+                    cost: Cost::Wan,
+                },
+            );
         }
         self.run(3_000);
     }
@@ -79,15 +85,30 @@ impl Pair {
         let (to, from) = (1 - at, at as u8);
         for effect in effects {
             match effect {
-                Effect::Send { peer, message: Message::Probe { seq, .. } } if peer == key(THIRD) => {
+                Effect::Send {
+                    peer,
+                    message: Message::Probe { seq, .. },
+                } if peer == key(THIRD) => {
                     let wait = self.probe_delay_ms.unwrap_or(u64::MAX / 2);
-                    self.probes.push((at, seq, self.nodes[at].now.mono.plus(wait)));
+                    self.probes
+                        .push((at, seq, self.nodes[at].now.mono.plus(wait)));
                 }
                 Effect::Send { peer, .. } if peer != key(to as u8) => {}
-                Effect::Send { message: Message::Beacon(signed), .. } => {
+                Effect::Send {
+                    message: Message::Beacon(signed),
+                    ..
+                } => {
                     let trust = self.nodes[to].replica.trust();
-                    let Ok(Some(beacon)) = trust.check_beacon(signed) else { continue };
-                    self.queue.push_back((to, Input::Beacon { peer: key(from), beacon: Box::new(beacon) }));
+                    let Ok(Some(beacon)) = trust.check_beacon(signed) else {
+                        continue;
+                    };
+                    self.queue.push_back((
+                        to,
+                        Input::Beacon {
+                            peer: key(from),
+                            beacon: Box::new(beacon),
+                        },
+                    ));
                 }
                 Effect::Send { message: sent, .. } => {
                     if let Message::StrayList(list) = &sent {
@@ -99,22 +120,43 @@ impl Pair {
                     self.send(at, None, entries);
                 }
                 Effect::Serve { peer, want } if peer == key(to as u8) => {
-                    let stored = self.nodes[at].entries.range((want.log, want.from)..(want.log, want.to));
+                    let stored = self.nodes[at]
+                        .entries
+                        .range((want.log, want.from)..(want.log, want.to));
                     let entries = stored.map(|(_, entry)| entry.clone()).collect();
                     self.respond(at, want.request, entries);
                 }
-                Effect::ServeStrays { peer, request, log, items } if peer == key(to as u8) => {
+                Effect::ServeStrays {
+                    peer,
+                    request,
+                    log,
+                    items,
+                } if peer == key(to as u8) => {
                     let node = &self.nodes[at];
                     let find = |(seq, hash): &(u64, EntryHash)| {
                         let beside = node.strays.get(&(log, *seq, *hash));
-                        beside.or_else(|| node.entries.get(&(log, *seq)).filter(|entry| entry.hash() == *hash)).cloned()
+                        beside
+                            .or_else(|| {
+                                node.entries
+                                    .get(&(log, *seq))
+                                    .filter(|entry| entry.hash() == *hash)
+                            })
+                            .cloned()
                     };
-                    let entries = items.iter().filter(|(_, hash)| Some(*hash) != self.lost).filter_map(find).collect();
+                    let entries = items
+                        .iter()
+                        .filter(|(_, hash)| Some(*hash) != self.lost)
+                        .filter_map(find)
+                        .collect();
                     self.respond(at, request, entries);
                 }
                 Effect::ServeHeader { peer, log, seq } if peer == key(to as u8) => {
-                    let header = self.nodes[at].entries.get(&(log, seq)).map(|entry| SignedHeader::of(entry.entry()));
-                    self.queue.push_back((to, message(from, Message::Header { log, seq, header })));
+                    let header = self.nodes[at]
+                        .entries
+                        .get(&(log, seq))
+                        .map(|entry| SignedHeader::of(entry.entry()));
+                    self.queue
+                        .push_back((to, message(from, Message::Header { log, seq, header })));
                 }
                 Effect::Close { reason, .. } => panic!("link was closed: {reason}"),
                 _ => {}
@@ -124,16 +166,46 @@ impl Pair {
 
     fn respond(&mut self, at: usize, request: u32, entries: Vec<Arc<CheckedEntry>>) {
         self.send(at, Some(request), entries);
-        self.queue.push_back((1 - at, message(at as u8, Message::Done { request, more: false })));
+        self.queue.push_back((
+            1 - at,
+            message(
+                at as u8,
+                Message::Done {
+                    request,
+                    more: false,
+                },
+            ),
+        ));
     }
 
     fn send(&mut self, at: usize, request: Option<u32>, entries: Vec<Arc<CheckedEntry>>) {
         let to = 1 - at;
         let of: BTreeSet<LogId> = entries.iter().map(|entry| entry.header().log).collect();
         let trust = self.nodes[to].replica.trust();
-        let descriptor = |log: &LogId| self.nodes[at].replica.descriptor(log).expect("log is registered").clone();
-        let logs = of.iter().map(|log| trust.check_log(descriptor(log)).expect("log belongs to a member")).collect();
-        self.queue.push_back((to, Input::Entries { peer: Some(key(at as u8)), request, logs, entries }));
+        let descriptor = |log: &LogId| {
+            self.nodes[at]
+                .replica
+                .descriptor(log)
+                .expect("log is registered")
+                .clone()
+        };
+        let logs = of
+            .iter()
+            .map(|log| {
+                trust
+                    .check_log(descriptor(log))
+                    .expect("log belongs to a member")
+            })
+            .collect();
+        self.queue.push_back((
+            to,
+            Input::Entries {
+                peer: Some(key(at as u8)),
+                request,
+                logs,
+                entries,
+            },
+        ));
     }
 
     /// Advances both nodes by `ms` milliseconds, delivering messages every 100 ms.
@@ -153,7 +225,11 @@ impl Pair {
     }
 
     /// Runs until `condition` is true and returns the elapsed seconds, or `None` after `max_seconds`.
-    pub(crate) fn seconds_until(&mut self, max_seconds: u64, mut condition: impl FnMut(&Pair) -> bool) -> Option<u64> {
+    pub(crate) fn seconds_until(
+        &mut self,
+        max_seconds: u64,
+        mut condition: impl FnMut(&Pair) -> bool,
+    ) -> Option<u64> {
         for second in 0..max_seconds {
             if condition(self) {
                 return Some(second);
@@ -168,8 +244,20 @@ impl Pair {
         let (due, later): (Vec<_>, Vec<_>) = self.probes.drain(..).partition(is_due);
         self.probes = later;
         for (at, seq, _) in due {
-            let header = Some(SignedHeader::of(self.nodes[at].entries[&(log(), seq)].entry()));
-            self.feed(at, message(THIRD, Message::Header { log: log(), seq, header }));
+            let header = Some(SignedHeader::of(
+                self.nodes[at].entries[&(log(), seq)].entry(),
+            ));
+            self.feed(
+                at,
+                message(
+                    THIRD,
+                    Message::Header {
+                        log: log(),
+                        seq,
+                        header,
+                    },
+                ),
+            );
             if self.probes.iter().all(|(prober, ..)| *prober != at) {
                 self.feed(at, conflicting_head(4));
             }
@@ -180,11 +268,21 @@ impl Pair {
 /// Builds a frontier in which the third peer claims a different chain of the equivocator's log at `height`.
 pub(crate) fn conflicting_head(height: u64) -> Input {
     let heads = vec![(log(), height, EntryHash([1; 32]))];
-    message(THIRD, Message::Frontier(vatra_model::wire::FrontierDigest { complete: true, heads }))
+    message(
+        THIRD,
+        Message::Frontier(vatra_model::wire::FrontierDigest {
+            complete: true,
+            heads,
+        }),
+    )
 }
 
 /// Returns the fork point of the equivocator's log at `node`.
 pub(crate) fn forked(node: &Node) -> Option<u64> {
     let status = node.replica.status(node.now);
-    status.logs.iter().find(|status| status.log == log()).and_then(|status| status.forked)
+    status
+        .logs
+        .iter()
+        .find(|status| status.log == log())
+        .and_then(|status| status.forked)
 }

@@ -11,7 +11,12 @@ use vatra_seal::Readers;
 use crate::support::*;
 
 fn publication(token: u64, class: Class, changes: usize, bytes: usize) -> Input {
-    Input::Publish { readers: None, token, class, changes: vec![vec![1; bytes]; changes] }
+    Input::Publish {
+        readers: None,
+        token,
+        class,
+        changes: vec![vec![1; bytes]; changes],
+    }
 }
 
 #[test]
@@ -22,8 +27,11 @@ fn changes_are_batched_with_flash_first() {
     let effects = node.act(routine.chain(flash));
     assert_eq!(published(&effects), 320);
     let log = node.replica.own_log();
-    let counts: Vec<(Class, usize)> =
-        node.entries.values().map(|entry| (entry.header().class, entry.entry().changes.len())).collect();
+    let counts: Vec<(Class, usize)> = node
+        .entries
+        .values()
+        .map(|entry| (entry.header().class, entry.entry().changes.len()))
+        .collect();
     let eight = FLASH_ENTRY_CHANGES_MAX;
     assert_eq!(
         counts,
@@ -38,12 +46,22 @@ fn changes_are_batched_with_flash_first() {
     );
     let location_of = |token: u64| {
         effects.iter().find_map(|effect| match effect {
-            Effect::Published { token: found, log, locations } if *found == token => Some((*log, locations.clone())),
+            Effect::Published {
+                token: found,
+                log,
+                locations,
+            } if *found == token => Some((*log, locations.clone())),
             _ => None,
         })
     };
-    assert_eq!(location_of(299), Some((log, vec![(vatra_model::Seq(5), 43)])));
-    assert_eq!(location_of(300), Some((log, vec![(vatra_model::Seq(1), 0)])));
+    assert_eq!(
+        location_of(299),
+        Some((log, vec![(vatra_model::Seq(5), 43)]))
+    );
+    assert_eq!(
+        location_of(300),
+        Some((log, vec![(vatra_model::Seq(1), 0)]))
+    );
 }
 
 #[test]
@@ -51,27 +69,45 @@ fn new_reader_key_is_announced_in_same_log() {
     let mut node = Node::new(0);
     let audience = vec!["UA".parse().unwrap()].try_into().unwrap();
     let sealed = |(token, secret): (u64, u8)| {
-        let readers = Readers::with_keys(&audience, |_| Some(vatra_seal::public_key(&[secret; 32])));
-        Input::Publish { token, readers: Some(Arc::new(readers)), class: Class::Flash, changes: vec![vec![1]] }
+        let readers =
+            Readers::with_keys(&audience, |_| Some(vatra_seal::public_key(&[secret; 32])));
+        Input::Publish {
+            token,
+            readers: Some(Arc::new(readers)),
+            class: Class::Flash,
+            changes: vec![vec![1]],
+        }
     };
     let published = [(1, 1), (2, 1), (3, 2)].map(|call| {
-        node.act([sealed(call)]).into_iter().find_map(|effect| match effect {
-            Effect::Published { log, locations, .. } => Some((log, locations[0].0.0)),
-            _ => None,
-        })
+        node.act([sealed(call)])
+            .into_iter()
+            .find_map(|effect| match effect {
+                Effect::Published { log, locations, .. } => Some((log, locations[0].0.0)),
+                _ => None,
+            })
     });
     // Entry 0 opens the log, and entries 1 and 4 are the announcements.
-    assert_eq!(published, [2, 3, 5].map(|seq| Some((node.replica.own_log(), seq))));
+    assert_eq!(
+        published,
+        [2, 3, 5].map(|seq| Some((node.replica.own_log(), seq)))
+    );
 }
 
 #[test]
 fn large_changes_respect_entry_and_change_limits() {
     let mut node = Node::new(0);
-    let effects = node.act((0..5).map(|token| publication(token, Class::Routine, 1, CHANGE_BYTES_MAX)));
-    assert_eq!(published(&effects), 5);
-    assert_eq!(node.entries.len(), 1 + 3, "two 64 KiB changes fill one entry");
     let effects =
-        node.act([publication(9, Class::Routine, 1, CHANGE_BYTES_MAX + 1), publication(10, Class::Bulk, 0, 0)]);
+        node.act((0..5).map(|token| publication(token, Class::Routine, 1, CHANGE_BYTES_MAX)));
+    assert_eq!(published(&effects), 5);
+    assert_eq!(
+        node.entries.len(),
+        1 + 3,
+        "two 64 KiB changes fill one entry"
+    );
+    let effects = node.act([
+        publication(9, Class::Routine, 1, CHANGE_BYTES_MAX + 1),
+        publication(10, Class::Bulk, 0, 0),
+    ]);
     assert_eq!((rejected(&effects), published(&effects)), (1, 1));
 }
 
@@ -84,16 +120,27 @@ fn higher_reported_own_height_starts_new_log() {
     // The claim arrives while a batch is in flight. The acknowledgement must still name the log that the batch was
     // written to.
     let mut effects = Vec::new();
-    node.replica.handle(node.now, publication(7, Class::Routine, 1, 10), &mut effects);
+    node.replica.handle(
+        node.now,
+        publication(7, Class::Routine, 1, 10),
+        &mut effects,
+    );
     node.replica.flush(node.now, &mut effects);
-    node.replica.handle(node.now, have(1, first, 50), &mut effects);
+    node.replica
+        .handle(node.now, have(1, first, 50), &mut effects);
     assert_ne!(node.replica.own_log(), first);
     let batch = effects.iter().find_map(|effect| match effect {
         Effect::Persist(batch) => Some(batch.id),
         _ => None,
     });
     let mut acks = Vec::new();
-    node.replica.handle(node.now, Input::Persisted { batch: batch.expect("flush emitted a batch") }, &mut acks);
+    node.replica.handle(
+        node.now,
+        Input::Persisted {
+            batch: batch.expect("flush emitted a batch"),
+        },
+        &mut acks,
+    );
     let acked_logs: Vec<LogId> = acks
         .iter()
         .filter_map(|effect| match effect {
@@ -102,11 +149,13 @@ fn higher_reported_own_height_starts_new_log() {
         })
         .collect();
     assert_eq!(acked_logs, [first]);
-    assert!(
-        events(&effects)
-            .iter()
-            .any(|event| matches!(event, Event::NewIncarnation { reason: IncarnationReason::StaleStore, .. }))
-    );
+    assert!(events(&effects).iter().any(|event| matches!(
+        event,
+        Event::NewIncarnation {
+            reason: IncarnationReason::StaleStore,
+            ..
+        }
+    )));
     let next = node.replica.own_log();
     node.publish(Class::Routine, 1);
     assert_eq!((node.height(next), node.height(first)), (2, 4));
@@ -118,7 +167,12 @@ fn false_height_claims_do_not_block_publishing() {
     node.greet(1, &Frontier::default());
     for _ in 0..20 {
         let log = node.replica.own_log();
-        node.act([message(1, Message::Have { heights: vec![(log, u64::MAX)] })]);
+        node.act([message(
+            1,
+            Message::Have {
+                heights: vec![(log, u64::MAX)],
+            },
+        )]);
         assert_eq!(published(&node.publish(Class::Flash, 1)), 1);
     }
 }

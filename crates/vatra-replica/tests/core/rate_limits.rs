@@ -7,12 +7,27 @@ use vatra_replica::{Effect, Event, Reject};
 use crate::support::*;
 
 fn rejections(effects: &[Effect]) -> usize {
-    let full = |event: &Event| matches!(event, Event::Rejected { reject: Reject::Full { .. }, .. });
+    let full = |event: &Event| {
+        matches!(
+            event,
+            Event::Rejected {
+                reject: Reject::Full { .. },
+                ..
+            }
+        )
+    };
     events(effects).iter().filter(|event| full(event)).count()
 }
 
 fn want(request: u32, log: LogId) -> Message {
-    Message::Want(Want { request, log, from: 0, to: 4_096, classes: WantClasses::All, budget: 4 << 20 })
+    Message::Want(Want {
+        request,
+        log,
+        from: 0,
+        to: 4_096,
+        classes: WantClasses::All,
+        budget: 4 << 20,
+    })
 }
 
 #[test]
@@ -26,18 +41,43 @@ fn request_flood_is_limited_and_other_peers_are_served() {
     let (mut served, mut rejected, mut deferred) = (0, 0, 0);
     for request in 1..=20_000 {
         let effects = node.act([message(1, want(request, log))]);
-        served += effects.iter().filter(|effect| matches!(effect, Effect::Serve { .. })).count();
+        served += effects
+            .iter()
+            .filter(|effect| matches!(effect, Effect::Serve { .. }))
+            .count();
         rejected += rejections(&effects);
-        let done = |effect: &&Effect| matches!(effect, Effect::Send { message: Message::Done { more: true, .. }, .. });
+        let done = |effect: &&Effect| {
+            matches!(
+                effect,
+                Effect::Send {
+                    message: Message::Done { more: true, .. },
+                    ..
+                }
+            )
+        };
         deferred += effects.iter().filter(done).count();
     }
     assert!(served < 200, "responses to one peer are bounded: {served}");
-    assert_eq!((served + rejected, deferred), (20_000, rejected), "every rejected request gets `Done` with `more`");
+    assert_eq!(
+        (served + rejected, deferred),
+        (20_000, rejected),
+        "every rejected request gets `Done` with `more`"
+    );
     let honest = node.act([message(2, want(1, log))]);
-    assert!(honest.iter().any(|effect| matches!(effect, Effect::Serve { .. })), "{honest:?}");
+    assert!(
+        honest
+            .iter()
+            .any(|effect| matches!(effect, Effect::Serve { .. })),
+        "{honest:?}"
+    );
     node.run_for(60_000);
     let later = node.act([message(1, want(1, log))]);
-    assert!(later.iter().any(|effect| matches!(effect, Effect::Serve { .. })), "the limit recovers over time");
+    assert!(
+        later
+            .iter()
+            .any(|effect| matches!(effect, Effect::Serve { .. })),
+        "the limit recovers over time"
+    );
 }
 
 #[test]
@@ -47,25 +87,60 @@ fn announcement_and_resume_floods_are_limited() {
         node.greet(peer, &Frontier::default());
     }
     let log = LogId([7; 16]);
-    let rejected: usize = (0..2_000).map(|height| rejections(&node.act([have(1, log, height)]))).sum();
+    let rejected: usize = (0..2_000)
+        .map(|height| rejections(&node.act([have(1, log, height)])))
+        .sum();
     assert!(rejected > 1_000, "{rejected}");
-    assert_eq!(rejections(&node.act([have(2, log, 5)])), 0, "other peers are unaffected");
-    let resume = || message(2, Message::Resume { last_frontier: [0; 32] });
-    let frontiers = |effect: &&Effect| matches!(effect, Effect::Send { message: Message::Frontier(_), .. });
-    let responses: usize = (0..100).map(|_| node.act([resume()]).iter().filter(frontiers).count()).sum();
-    assert!((1..=40).contains(&responses), "frontier responses are limited to prevent amplification: {responses}");
+    assert_eq!(
+        rejections(&node.act([have(2, log, 5)])),
+        0,
+        "other peers are unaffected"
+    );
+    let resume = || {
+        message(
+            2,
+            Message::Resume {
+                last_frontier: [0; 32],
+            },
+        )
+    };
+    let frontiers = |effect: &&Effect| {
+        matches!(
+            effect,
+            Effect::Send {
+                message: Message::Frontier(_),
+                ..
+            }
+        )
+    };
+    let responses: usize = (0..100)
+        .map(|_| node.act([resume()]).iter().filter(frontiers).count())
+        .sum();
+    assert!(
+        (1..=40).contains(&responses),
+        "frontier responses are limited to prevent amplification: {responses}"
+    );
 }
 
 #[test]
 fn long_backlog_does_not_starve_other_logs() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
-    let heights = vec![(LogId([1; 16]), 1_000_000), (LogId([8; 16]), 3), (LogId([9; 16]), 3)];
+    let heights = vec![
+        (LogId([1; 16]), 1_000_000),
+        (LogId([8; 16]), 3),
+        (LogId([9; 16]), 3),
+    ];
     let mut effects = node.act([message(1, Message::Have { heights })]);
     effects.extend(node.run_for(1_000));
     let requests = wants(&effects);
     for log in [8, 9] {
-        assert!(requests.iter().any(|(_, want)| want.log == LogId([log; 16])), "{requests:?}");
+        assert!(
+            requests
+                .iter()
+                .any(|(_, want)| want.log == LogId([log; 16])),
+            "{requests:?}"
+        );
     }
 }
 
@@ -91,5 +166,10 @@ fn trickling_peer_loses_its_range() {
         effects.extend(node.run_for(4_000));
     }
     let requests = wants(&effects);
-    assert!(requests.iter().any(|(peer, want)| *peer == key(2) && want.from <= 1), "{requests:?}");
+    assert!(
+        requests
+            .iter()
+            .any(|(peer, want)| *peer == key(2) && want.from <= 1),
+        "{requests:?}"
+    );
 }

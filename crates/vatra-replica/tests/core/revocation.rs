@@ -14,7 +14,10 @@ use crate::support::*;
 
 /// Extends `charter` with an epoch that revokes the equivocator's key after the entry `last`.
 fn with_revocation(charter: &Charter, last: Option<&CheckedEntry>) -> Charter {
-    let last_valid: Vec<_> = last.map(|entry| (log(), entry.header().seq, entry.hash())).into_iter().collect();
+    let last_valid: Vec<_> = last
+        .map(|entry| (log(), entry.header().seq, entry.hash()))
+        .into_iter()
+        .collect();
     next_epoch(charter, MEMBERS, |epoch| {
         epoch.revocations = vec![Revocation {
             name: String::new(),
@@ -35,7 +38,9 @@ enum Delivery<'g> {
 fn apply(node: &mut Node, delivery: &Delivery<'_>) {
     match delivery {
         Delivery::Entry(entry) => drop(deliver(node, 1, std::slice::from_ref(entry))),
-        Delivery::Charter(charter) => drop(node.act([Input::Charter { bytes: charter.encode() }])),
+        Delivery::Charter(charter) => drop(node.act([Input::Charter {
+            bytes: charter.encode(),
+        }])),
     }
 }
 
@@ -45,20 +50,39 @@ type Verdict = (Option<u64>, Frontier, BTreeSet<EntryHash>);
 fn verdict(node: &mut Node, valid: &BTreeSet<EntryHash>) -> Verdict {
     node.run_for(500);
     let status = node.replica.status(node.now);
-    let forked = status.logs.iter().find(|status| status.log == log()).and_then(|status| status.forked);
-    (forked, node.replica.frontier(), node.stored().intersection(valid).copied().collect())
+    let forked = status
+        .logs
+        .iter()
+        .find(|status| status.log == log())
+        .and_then(|status| status.forked);
+    (
+        forked,
+        node.replica.frontier(),
+        node.stored().intersection(valid).copied().collect(),
+    )
 }
 
 /// Asserts that every permutation of `entries` and the revoking charter yields the same verdict, with and without
 /// restarts.
 ///
 /// `proof` is delivered last, as it would be by a peer that saw both conflicting entries.
-fn check(case: &str, entries: &[CheckedEntry], last: Option<&CheckedEntry>, proof: Option<&ForkProof>) -> Verdict {
+fn check(
+    case: &str,
+    entries: &[CheckedEntry],
+    last: Option<&CheckedEntry>,
+    proof: Option<&ForkProof>,
+) -> Verdict {
     let charter = with_revocation(fresh().replica.trust().charter(), last);
     let is_valid = |entry: &&CheckedEntry| {
-        last.is_some_and(|last| entry.header().seq < last.header().seq || entry.hash() == last.hash())
+        last.is_some_and(|last| {
+            entry.header().seq < last.header().seq || entry.hash() == last.hash()
+        })
     };
-    let valid: BTreeSet<EntryHash> = entries.iter().filter(is_valid).map(CheckedEntry::hash).collect();
+    let valid: BTreeSet<EntryHash> = entries
+        .iter()
+        .filter(is_valid)
+        .map(CheckedEntry::hash)
+        .collect();
     let mut all: Vec<Delivery<'_>> = entries.iter().map(Delivery::Entry).collect();
     all.push(Delivery::Charter(&charter));
     let mut first: Option<Verdict> = None;
@@ -83,10 +107,17 @@ fn check(case: &str, entries: &[CheckedEntry], last: Option<&CheckedEntry>, proo
             let found = verdict(&mut node, &valid);
             let expected = first.get_or_insert_with(|| found.clone());
             assert_eq!(found, *expected, "{case}: {order:?}, restart {restart}");
-            assert_eq!(found.2, valid, "{case}: {order:?}: all valid entries are stored");
+            assert_eq!(
+                found.2, valid,
+                "{case}: {order:?}: all valid entries are stored"
+            );
             if restart {
                 let mut node = node.restarted(0);
-                assert_eq!(verdict(&mut node, &valid), *expected, "{case}: {order:?}: the verdict survives a restart");
+                assert_eq!(
+                    verdict(&mut node, &valid),
+                    *expected,
+                    "{case}: {order:?}: the verdict survives a restart"
+                );
             }
         }
     }
@@ -94,16 +125,37 @@ fn check(case: &str, entries: &[CheckedEntry], last: Option<&CheckedEntry>, proo
 }
 
 fn frontier_at(entry: &CheckedEntry) -> Frontier {
-    Frontier([(log(), Head { height: entry.header().seq.0 + 1, head: entry.hash() })].into())
+    Frontier(
+        [(
+            log(),
+            Head {
+                height: entry.header().seq.0 + 1,
+                head: entry.hash(),
+            },
+        )]
+        .into(),
+    )
 }
 
 #[test]
 fn revoked_log_ends_at_last_valid_entry_in_any_order() {
     let entries = chain(0, EntryHash::ZERO, &["open", "before", "last", "after"]);
-    assert_eq!(check("ends in the middle", &entries, Some(&entries[1]), None).1, frontier_at(&entries[1]));
-    assert_eq!(check("ends at the first entry", &entries, Some(&entries[0]), None).1, frontier_at(&entries[0]));
-    assert_eq!(check("ends at the last entry", &entries, Some(&entries[3]), None).1, frontier_at(&entries[3]));
-    assert_eq!(check("no valid entry", &entries, None, None).1, Frontier::default());
+    assert_eq!(
+        check("ends in the middle", &entries, Some(&entries[1]), None).1,
+        frontier_at(&entries[1])
+    );
+    assert_eq!(
+        check("ends at the first entry", &entries, Some(&entries[0]), None).1,
+        frontier_at(&entries[0])
+    );
+    assert_eq!(
+        check("ends at the last entry", &entries, Some(&entries[3]), None).1,
+        frontier_at(&entries[3])
+    );
+    assert_eq!(
+        check("no valid entry", &entries, None, None).1,
+        Frontier::default()
+    );
 }
 
 #[test]
@@ -112,8 +164,17 @@ fn fork_below_revocation_keeps_valid_entries_of_both_branches() {
     let a = chain(1, root[0].hash(), &["a1", "a2"]);
     let b = chain(1, root[0].hash(), &["b1", "b2"]);
     let entries = [root.clone(), a.clone(), b].concat();
-    let (forked, _, stored) = check("last valid entry is on a branch", &entries, Some(&a[1]), None);
-    assert_eq!((forked, stored.len()), (Some(1), 4), "b2 is invalid, because the revocation names a2");
+    let (forked, _, stored) = check(
+        "last valid entry is on a branch",
+        &entries,
+        Some(&a[1]),
+        None,
+    );
+    assert_eq!(
+        (forked, stored.len()),
+        (Some(1), 4),
+        "b2 is invalid, because the revocation names a2"
+    );
 }
 
 /// Nodes that know of the revocation reject the conflicting entry. A node that stored it earlier proves the fork to the
@@ -127,29 +188,52 @@ fn named_entry_wins_conflict_at_last_valid_seq() {
     let descriptor = {
         let mut node = fresh();
         deliver(&mut node, 1, &root);
-        node.replica.descriptor(&log()).expect("log is registered").clone()
+        node.replica
+            .descriptor(&log())
+            .expect("log is registered")
+            .clone()
     };
     let header = |entry: &CheckedEntry| SignedHeader::of(entry.entry());
     let proof = ForkProof::new(descriptor, header(&a[0]), header(&b[0]));
-    let (forked, _, stored) = check("conflict at the last valid entry", &entries, Some(&a[0]), Some(&proof));
+    let (forked, _, stored) = check(
+        "conflict at the last valid entry",
+        &entries,
+        Some(&a[0]),
+        Some(&proof),
+    );
     assert_eq!((forked, stored.len()), (Some(1), 2));
 }
 
 #[test]
 fn named_entry_does_not_overwrite_conflicting_entry() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
-    let (a, b) = (chain(1, root[0].hash(), &["a1"]), chain(1, root[0].hash(), &["b1", "b2"]));
+    let (a, b) = (
+        chain(1, root[0].hash(), &["a1"]),
+        chain(1, root[0].hash(), &["b1", "b2"]),
+    );
     let mut node = fresh();
     deliver(&mut node, 1, &root);
     deliver(&mut node, 1, &b);
     let charter = with_revocation(node.replica.trust().charter(), Some(&a[0]));
-    node.act([Input::Charter { bytes: charter.encode() }]);
-    assert_eq!(node.height(log()), 1, "the stored entry 1 is not the one that the revocation names");
+    node.act([Input::Charter {
+        bytes: charter.encode(),
+    }]);
+    assert_eq!(
+        node.height(log()),
+        1,
+        "the stored entry 1 is not the one that the revocation names"
+    );
     deliver(&mut node, 1, &a);
     node.run_for(500);
     let stored = node.stored();
-    assert!(b.iter().all(|entry| stored.contains(&entry.hash())), "the conflicting entries are kept as evidence");
-    assert!(stored.contains(&a[0].hash()), "the named entry is stored too");
+    assert!(
+        b.iter().all(|entry| stored.contains(&entry.hash())),
+        "the conflicting entries are kept as evidence"
+    );
+    assert!(
+        stored.contains(&a[0].hash()),
+        "the named entry is stored too"
+    );
 }
 
 #[test]
@@ -173,9 +257,15 @@ fn missing_named_entry_ends_log_at_its_predecessor() {
     let mut node = fresh();
     deliver(&mut node, 1, &entries);
     let charter = with_revocation(node.replica.trust().charter(), Some(&named[0]));
-    node.act([Input::Charter { bytes: charter.encode() }]);
+    node.act([Input::Charter {
+        bytes: charter.encode(),
+    }]);
     assert_eq!(node.replica.frontier(), frontier_at(&entries[0]));
-    assert_eq!(wants(&node.run_for(60_000)), vec![], "no peer claims to have the named entry");
+    assert_eq!(
+        wants(&node.run_for(60_000)),
+        vec![],
+        "no peer claims to have the named entry"
+    );
     assert_eq!(node.restarted(0).tick_after(1).len(), 0);
 }
 
@@ -186,9 +276,22 @@ fn entries_past_revocation_are_not_served_or_counted_as_lag() {
     deliver(&mut node, 1, &entries);
     node.act([have(1, log(), 9)]);
     let charter = with_revocation(node.replica.trust().charter(), Some(&entries[1]));
-    let effects = node.act([Input::Charter { bytes: charter.encode() }]);
-    assert!(!events(&effects).iter().any(|event| matches!(event, Event::Rejected { .. })));
-    let want = Want { request: 7, log: log(), from: 0, to: 9, classes: WantClasses::All, budget: 1 << 20 };
+    let effects = node.act([Input::Charter {
+        bytes: charter.encode(),
+    }]);
+    assert!(
+        !events(&effects)
+            .iter()
+            .any(|event| matches!(event, Event::Rejected { .. }))
+    );
+    let want = Want {
+        request: 7,
+        log: log(),
+        from: 0,
+        to: 9,
+        classes: WantClasses::All,
+        budget: 1 << 20,
+    };
     let effects = node.act([message(1, Message::Want(want))]);
     let served: Vec<(u64, u64)> = effects
         .iter()
@@ -199,13 +302,34 @@ fn entries_past_revocation_are_not_served_or_counted_as_lag() {
         .collect();
     assert_eq!(served, vec![(0, 2)]);
     let lag = node.replica.status(node.now).behind[&code(EQUIVOCATOR)];
-    assert_eq!(lag.entries, 0, "entries past the end do not count as missing");
+    assert_eq!(
+        lag.entries, 0,
+        "entries past the end do not count as missing"
+    );
     assert_eq!(wants(&node.run_for(30_000)), vec![]);
-    assert_eq!(node.entries.len(), 4, "entries past the end stay on disk as evidence");
+    assert_eq!(
+        node.entries.len(),
+        4,
+        "entries past the end stay on disk as evidence"
+    );
     // The entries are rejected if they arrive again.
     let redelivered = deliver(&mut node, 1, &entries[2..]);
-    let is_rejected = |event: &Event| matches!(event, Event::Rejected { reject: Reject::NotEntitled { .. }, .. });
-    assert_eq!(events(&redelivered).iter().filter(|event| is_rejected(event)).count(), 2);
+    let is_rejected = |event: &Event| {
+        matches!(
+            event,
+            Event::Rejected {
+                reject: Reject::NotEntitled { .. },
+                ..
+            }
+        )
+    };
+    assert_eq!(
+        events(&redelivered)
+            .iter()
+            .filter(|event| is_rejected(event))
+            .count(),
+        2
+    );
 }
 
 /// The charter arrives while a batch is in flight. Its invalidated entries reach the disk, but must not be sent to
@@ -217,10 +341,18 @@ fn in_flight_entries_past_revocation_are_not_pushed() {
     node.greet(2, &Frontier::default());
     let charter = with_revocation(node.replica.trust().charter(), Some(&entries[1]));
     let mut effects = Vec::new();
-    node.replica.handle(node.now, pushed(&node, 1, &entries[..3]), &mut effects);
+    node.replica
+        .handle(node.now, pushed(&node, 1, &entries[..3]), &mut effects);
     node.replica.flush(node.now, &mut effects);
-    node.replica.handle(node.now, pushed(&node, 1, &entries[3..]), &mut effects);
-    node.replica.handle(node.now, Input::Charter { bytes: charter.encode() }, &mut effects);
+    node.replica
+        .handle(node.now, pushed(&node, 1, &entries[3..]), &mut effects);
+    node.replica.handle(
+        node.now,
+        Input::Charter {
+            bytes: charter.encode(),
+        },
+        &mut effects,
+    );
     let effects_before = effects.len();
     let effects = node.drive(effects);
     assert!(effects_before > 0);
@@ -250,19 +382,32 @@ fn later_epoch_can_only_lower_revocation_end() {
     deliver(&mut node, 1, &entries);
     let second = with_revocation(node.replica.trust().charter(), Some(&entries[2]));
     let third = with_revocation(&second, Some(&entries[1]));
-    let fourth = next_epoch(&with_revocation(&third, Some(&entries[3])), MEMBERS, |epoch| epoch.revocations.clear());
+    let fourth = next_epoch(
+        &with_revocation(&third, Some(&entries[3])),
+        MEMBERS,
+        |epoch| epoch.revocations.clear(),
+    );
     for (charter, end) in [(&second, 2), (&third, 1), (&fourth, 1)] {
-        node.act([Input::Charter { bytes: charter.encode() }]);
+        node.act([Input::Charter {
+            bytes: charter.encode(),
+        }]);
         assert_eq!(node.replica.frontier(), frontier_at(&entries[end]));
     }
-    assert!(node.replica.trust().node(&key(EQUIVOCATOR)).is_none(), "the key stays revoked");
+    assert!(
+        node.replica.trust().node(&key(EQUIVOCATOR)).is_none(),
+        "the key stays revoked"
+    );
     let mut late = fresh();
-    late.act([Input::Charter { bytes: fourth.encode() }]);
+    late.act([Input::Charter {
+        bytes: fourth.encode(),
+    }]);
     deliver(&mut late, 1, &entries);
     assert_eq!(late.replica.frontier(), node.replica.frontier());
     let unknown = LogId([3; 16]);
     assert_eq!(
-        fourth.log_end(writer_of(EQUIVOCATOR), &unknown).map(|end| end.height()),
+        fourth
+            .log_end(writer_of(EQUIVOCATOR), &unknown)
+            .map(|end| end.height()),
         Some(0),
         "a log that no revocation names has no valid entry"
     );
@@ -275,18 +420,34 @@ fn revocation_in_same_round_keeps_durable_entries() {
     let root = chain(0, EntryHash::ZERO, &["root"]);
     let a = chain(1, root[0].hash(), &["a1", "a2"]);
     let b = chain(1, root[0].hash(), &["b1", "b2"]);
-    for (named, pushed_with) in [(&a[0], &b[..1]), (&a[1], &b[..]), (&a[0], &a[..]), (&a[1], &a[..1])] {
+    for (named, pushed_with) in [
+        (&a[0], &b[..1]),
+        (&a[1], &b[..]),
+        (&a[0], &a[..]),
+        (&a[1], &a[..1]),
+    ] {
         let mut node = fresh();
         deliver(&mut node, 1, &root);
         let charter = with_revocation(node.replica.trust().charter(), Some(named));
         let input = pushed(&node, 1, pushed_with);
-        node.act([input, Input::Charter { bytes: charter.encode() }]);
+        node.act([
+            input,
+            Input::Charter {
+                bytes: charter.encode(),
+            },
+        ]);
         node.run_for(500);
-        assert!(node.replica.frontier().head(&log()).height > 0, "the remaining entries are advertised");
+        assert!(
+            node.replica.frontier().head(&log()).height > 0,
+            "the remaining entries are advertised"
+        );
         deliver(&mut node, 1, &a);
         node.run_for(500);
         assert!(node.stored().contains(&named.hash()));
-        assert_eq!(node.restarted(0).replica.head(&log()).height, node.replica.head(&log()).height);
+        assert_eq!(
+            node.restarted(0).replica.head(&log()).height,
+            node.replica.head(&log()).height
+        );
     }
 }
 
@@ -300,7 +461,9 @@ fn conflicting_entry_beyond_gap_is_kept() {
         let mut node = fresh();
         deliver(&mut node, 1, &b);
         let charter = with_revocation(node.replica.trust().charter(), Some(&a[0]));
-        node.act([Input::Charter { bytes: charter.encode() }]);
+        node.act([Input::Charter {
+            bytes: charter.encode(),
+        }]);
         if restart {
             node = node.restarted(0);
             node.greet(1, &Frontier::default());
@@ -309,7 +472,10 @@ fn conflicting_entry_beyond_gap_is_kept() {
         node.run_for(1_000);
         deliver(&mut node, 1, &a);
         node.run_for(1_000);
-        assert!(node.stored().contains(&a[0].hash()) && node.stored().contains(&b[0].hash()), "restart {restart}");
+        assert!(
+            node.stored().contains(&a[0].hash()) && node.stored().contains(&b[0].hash()),
+            "restart {restart}"
+        );
     }
 }
 
@@ -321,11 +487,19 @@ fn corrupt_last_valid_entry_is_refetched() {
     deliver(&mut node, 1, &entries);
     node.entries.remove(&(log(), 2));
     let charter = with_revocation(node.replica.trust().charter(), Some(&entries[2]));
-    node.act([Input::Charter { bytes: charter.encode() }]);
+    node.act([Input::Charter {
+        bytes: charter.encode(),
+    }]);
     assert_eq!(node.replica.frontier(), frontier_at(&entries[1]));
     let emitted = node.act([have(1, log(), 3)]);
     let emitted: Vec<_> = emitted.into_iter().chain(node.run_for(5_000)).collect();
-    assert!(wants(&emitted).iter().any(|(_, want)| (want.from, want.to) == (2, 3)), "{:?}", wants(&emitted));
+    assert!(
+        wants(&emitted)
+            .iter()
+            .any(|(_, want)| (want.from, want.to) == (2, 3)),
+        "{:?}",
+        wants(&emitted)
+    );
     deliver(&mut node, 1, &entries[2..3]);
     assert_eq!(node.replica.frontier(), frontier_at(&entries[2]));
 }
@@ -340,7 +514,12 @@ fn staged_conflicting_entry_is_discarded() {
     let mut node = fresh();
     let charter = with_revocation(node.replica.trust().charter(), Some(&a[0]));
     let input = pushed(&node, 1, &b);
-    node.act([input, Input::Charter { bytes: charter.encode() }]);
+    node.act([
+        input,
+        Input::Charter {
+            bytes: charter.encode(),
+        },
+    ]);
     deliver(&mut node, 1, &[root, a.clone()].concat());
     assert_eq!(node.replica.frontier(), frontier_at(&a[0]));
 }
@@ -437,5 +616,9 @@ mod trees {
 }
 
 fn writer_of(node: u8) -> vatra_model::charter::Writer {
-    vatra_model::charter::Writer { member: code(node), key: key(node), term: 0 }
+    vatra_model::charter::Writer {
+        member: code(node),
+        key: key(node),
+        term: 0,
+    }
 }

@@ -10,14 +10,25 @@ use crate::support::*;
 fn member_status_reports_link_state_and_unlink_time() {
     let mut node = Node::new(0);
     let lag = |node: &Node| node.replica.status(node.now).behind[&code(1)];
-    assert_eq!((lag(&node).linked, lag(&node).unlinked_since), (false, None), "there has been no link yet");
+    assert_eq!(
+        (lag(&node).linked, lag(&node).unlinked_since),
+        (false, None),
+        "there has been no link yet"
+    );
     node.greet(1, &Frontier::default());
     node.run_for(5_000);
-    assert!(lag(&node).linked && lag(&node).reachable, "{:?}", lag(&node));
+    assert!(
+        lag(&node).linked && lag(&node).reachable,
+        "{:?}",
+        lag(&node)
+    );
     node.act([Input::LinkDown { peer: key(1) }]);
     let ended = node.now.mono;
     node.run_for(5_000);
-    assert_eq!((lag(&node).linked, lag(&node).unlinked_since), (false, Some(ended)));
+    assert_eq!(
+        (lag(&node).linked, lag(&node).unlinked_since),
+        (false, Some(ended))
+    );
     assert_eq!(ended, MonoMs(1_005_000));
     node.greet(1, &Frontier::default());
     assert_eq!((lag(&node).linked, lag(&node).unlinked_since), (true, None));
@@ -31,24 +42,47 @@ fn unlinked_peer_is_reachable_only_after_relayed_beacon() {
         node.greet(peer, &Frontier::default());
     }
     let relay = |node: &mut Node, peer: u8, of: u8, counter: u64, links: &[u8]| {
-        let neighbours = links.iter().map(|to| Neighbour { node: key(*to), rtt_ms: 20, cost: 1 }).collect();
+        let neighbours = links
+            .iter()
+            .map(|to| Neighbour {
+                node: key(*to),
+                rtt_ms: 20,
+                cost: 1,
+            })
+            .collect();
         let certificate = Some(certificate(of).encode());
-        let beacon = Beacon { counter, neighbours, certificate, ..bare_beacon(node.now.wall, of) };
-        let checked =
-            node.replica.trust().check_beacon(SignedBeacon::sign(&beacon, &secret(of))).expect("beacon is valid");
-        node.act([Input::Beacon { peer: key(peer), beacon: Box::new(checked.expect("node is known")) }]);
+        let beacon = Beacon {
+            counter,
+            neighbours,
+            certificate,
+            ..bare_beacon(node.now.wall, of)
+        };
+        let checked = node
+            .replica
+            .trust()
+            .check_beacon(SignedBeacon::sign(&beacon, &secret(of)))
+            .expect("beacon is valid");
+        node.act([Input::Beacon {
+            peer: key(peer),
+            beacon: Box::new(checked.expect("node is known")),
+        }]);
         node.run_for(1_000);
     };
     let is_reachable = |node: &Node| {
         let nodes = node.replica.status(node.now).nodes;
-        nodes.iter().any(|other| other.node == key(1) && other.reachable)
+        nodes
+            .iter()
+            .any(|other| other.node == key(1) && other.reachable)
     };
     relay(&mut node, 1, 1, 101, &[0, 2]);
     relay(&mut node, 2, 2, 101, &[0, 1]);
     assert!(is_reachable(&node));
     node.act([Input::LinkDown { peer: key(1) }]);
     node.run_for(1_000);
-    assert!(!is_reachable(&node), "no beacon has been relayed since the link ended");
+    assert!(
+        !is_reachable(&node),
+        "no beacon has been relayed since the link ended"
+    );
     relay(&mut node, 2, 1, 102, &[2]);
     assert!(is_reachable(&node));
     relay(&mut node, 2, 2, 102, &[0]);
@@ -64,20 +98,30 @@ fn lag_reports_catch_up_eta() {
     node.greet(1, &Frontier::default());
     let lag = |node: &Node| node.replica.status(node.now).behind[&code(9)];
     for second in 0..4 {
-        let ids: Vec<_> = (second * 25..second * 25 + 25).map(|seq| (log, seq)).collect();
+        let ids: Vec<_> = (second * 25..second * 25 + 25)
+            .map(|seq| (log, seq))
+            .collect();
         let input = writer.sent(&node, 1, Some(7), &ids);
         node.act([input, have(1, log, 200)]);
         node.run_for(1_000);
     }
     // 100 of 200 entries arrived in four seconds.
-    assert_eq!((lag(&node).entries, lag(&node).eta_ms), (100, Some(4_000)), "{:?}", lag(&node));
+    assert_eq!(
+        (lag(&node).entries, lag(&node).eta_ms),
+        (100, Some(4_000)),
+        "{:?}",
+        lag(&node)
+    );
     assert!(lag(&node).behind_ms >= 3_000, "{:?}", lag(&node));
     node.run_for(60_000);
     assert_eq!(lag(&node).eta_ms, None, "no entries have arrived recently");
     let ids: Vec<_> = (100..200).map(|seq| (log, seq)).collect();
     let input = writer.sent(&node, 1, Some(8), &ids);
     node.act([input]);
-    assert_eq!((lag(&node).entries, lag(&node).eta_ms, lag(&node).behind_ms), (0, None, 0));
+    assert_eq!(
+        (lag(&node).entries, lag(&node).eta_ms, lag(&node).behind_ms),
+        (0, None, 0)
+    );
 }
 
 /// Returns a node with four entries of member 1 but no link to it, the writer with two more entries, and the log.
@@ -103,9 +147,17 @@ fn lag(node: &Node) -> MemberLag {
 fn respond_empty(node: &mut Node, peer: u8, mut effects: Vec<Effect>, seconds: u64) {
     for _ in 0..seconds * 10 {
         effects.extend(node.run_for(100));
-        let requests = wants(&std::mem::take(&mut effects)).into_iter().filter(|(of, _)| *of == key(peer));
+        let requests = wants(&std::mem::take(&mut effects))
+            .into_iter()
+            .filter(|(of, _)| *of == key(peer));
         for (_, want) in requests.collect::<Vec<_>>() {
-            effects.extend(node.act([message(peer, Message::Done { request: want.request, more: false })]));
+            effects.extend(node.act([message(
+                peer,
+                Message::Done {
+                    request: want.request,
+                    more: false,
+                },
+            )]));
         }
     }
 }
@@ -181,8 +233,16 @@ fn relayed_beacon_counts_only_for_its_own_logs() {
     let (others, own) = (beacon(5, vec![(log, 1 << 40)]), beacon(1, vec![(log, 6)]));
     let relay = |node: &mut Node, of: u8, beacon: &Beacon| {
         let signed = SignedBeacon::sign(beacon, &secret(of));
-        let checked = node.replica.trust().check_beacon(signed).expect("beacon is valid").expect("node is known");
-        node.act([Input::Beacon { peer: key(2), beacon: Box::new(checked) }]);
+        let checked = node
+            .replica
+            .trust()
+            .check_beacon(signed)
+            .expect("beacon is valid")
+            .expect("node is known");
+        node.act([Input::Beacon {
+            peer: key(2),
+            beacon: Box::new(checked),
+        }]);
         node.run_for(3_000);
     };
     relay(&mut node, 5, &others);

@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch};
+use vatra_model::charter::{
+    Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch,
+};
 use vatra_model::wire::{Beacon, Hello, Message, PROTOCOL_VERSION, SignedBeacon, Want};
 use vatra_model::{
-    CheckedEntry, Class, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Secret,
-    SignedHeader, WallMs,
+    CheckedEntry, Class, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, MonoMs,
+    NodeKey, Secret, SignedHeader, WallMs,
 };
 use vatra_replica::{
-    AheadRow, Batch, CheckedFork, Cost, Effect, Event, Input, LogRow, Now, Replica, ReplicaConfig, Restored,
-    RestoredLog,
+    AheadRow, Batch, CheckedFork, Cost, Effect, Event, Input, LogRow, Now, Replica, ReplicaConfig,
+    Restored, RestoredLog,
 };
 
 /// Returns the code of member `index` of the test federation.
@@ -84,7 +86,14 @@ pub(crate) fn certificate(index: u8) -> SignedCertificate {
 
 pub(crate) fn charter_member(index: u8, role: MemberRole) -> CharterMember {
     let (name, root) = (format!("Centre {index}"), root(index).root_key());
-    CharterMember { code: code(index), name, role, root, sealing: SealingPublicKey::new([index; _]), addresses: vec![] }
+    CharterMember {
+        code: code(index),
+        name,
+        role,
+        root,
+        sealing: SealingPublicKey::new([index; _]),
+        addresses: vec![],
+    }
 }
 
 /// Builds the first epoch of a charter with `members` members.
@@ -93,7 +102,9 @@ pub(crate) fn charter(members: u8) -> Charter {
         epoch: 1,
         previous: [0; 32],
         federation: "test".into(),
-        members: (0..members).map(|index| charter_member(index, MemberRole::Member)).collect(),
+        members: (0..members)
+            .map(|index| charter_member(index, MemberRole::Member))
+            .collect(),
         revocations: vec![],
         cuts: Vec::new(),
         groups: Default::default(),
@@ -113,7 +124,11 @@ pub(crate) fn signed(epoch: CharterEpoch, members: u8) -> SignedEpoch {
 }
 
 /// Returns `charter` extended by one epoch, modified by `change`. Unless that states member cuts, they keep nothing.
-pub(crate) fn next_epoch(charter: &Charter, members: u8, change: impl FnOnce(&mut CharterEpoch)) -> Charter {
+pub(crate) fn next_epoch(
+    charter: &Charter,
+    members: u8,
+    change: impl FnOnce(&mut CharterEpoch),
+) -> Charter {
     let mut next = charter.clone();
     let mut epoch = charter.current().clone();
     epoch.epoch += 1;
@@ -121,22 +136,39 @@ pub(crate) fn next_epoch(charter: &Charter, members: u8, change: impl FnOnce(&mu
     epoch.cuts.clear();
     change(&mut epoch);
     if epoch.cuts.is_empty() {
-        let nothing = |member| vatra_model::charter::MemberCut { member, trusted: vec![], cut: Default::default() };
-        epoch.cuts = epoch.members_to_cut(charter.current()).into_iter().map(nothing).collect();
+        let nothing = |member| vatra_model::charter::MemberCut {
+            member,
+            trusted: vec![],
+            cut: Default::default(),
+        };
+        epoch.cuts = epoch
+            .members_to_cut(charter.current())
+            .into_iter()
+            .map(nothing)
+            .collect();
     }
-    next.extend(signed(epoch, members)).expect("all members have signed");
+    next.extend(signed(epoch, members))
+        .expect("all members have signed");
     next
 }
 
 /// Returns two successive charters with three members. Member 2 is an observer in the first, and a full member in the
 /// second.
 pub(crate) fn promoted() -> (Charter, Charter) {
-    let role = |index| if index == 2 { MemberRole::Observer } else { MemberRole::Member };
+    let role = |index| {
+        if index == 2 {
+            MemberRole::Observer
+        } else {
+            MemberRole::Member
+        }
+    };
     let epoch = CharterEpoch {
         epoch: 1,
         previous: [0; 32],
         federation: "test".into(),
-        members: (0..3).map(|index| charter_member(index, role(index))).collect(),
+        members: (0..3)
+            .map(|index| charter_member(index, role(index)))
+            .collect(),
         revocations: vec![],
         cuts: Vec::new(),
         groups: Default::default(),
@@ -145,7 +177,9 @@ pub(crate) fn promoted() -> (Charter, Charter) {
         quota: Default::default(),
     };
     let before = Charter::from_first_epoch(signed(epoch, 2)).expect("all full members have signed");
-    let after = next_epoch(&before, 2, |epoch| epoch.members[2].role = MemberRole::Member);
+    let after = next_epoch(&before, 2, |epoch| {
+        epoch.members[2].role = MemberRole::Member
+    });
     (before, after)
 }
 
@@ -177,7 +211,10 @@ impl Node {
     }
 
     pub(crate) fn with_config(index: u8, config: ReplicaConfig) -> Node {
-        let now = Now { mono: MonoMs(1_000_000), wall: WallMs(1_764_000_000_000) };
+        let now = Now {
+            mono: MonoMs(1_000_000),
+            wall: WallMs(1_764_000_000_000),
+        };
         let restored = Restored {
             incarnation: Incarnation(u64::from(index) + 1),
             opened: now.wall,
@@ -213,12 +250,20 @@ impl Node {
     pub(crate) fn drive(&mut self, mut effects: Vec<Effect>) -> Vec<Effect> {
         let mut output = Vec::new();
         for round in 0.. {
-            assert!(round < 100, "the replica keeps emitting disk effects: {effects:?}");
+            assert!(
+                round < 100,
+                "the replica keeps emitting disk effects: {effects:?}"
+            );
             self.replica.flush(self.now, &mut effects);
             let mut wrote = false;
             for effect in std::mem::take(&mut effects) {
                 match effect {
-                    Effect::LoadHeaders { log, from, count_max, stray } => {
+                    Effect::LoadHeaders {
+                        log,
+                        from,
+                        count_max,
+                        stray,
+                    } => {
                         wrote = true;
                         let input = self.load_headers(log, from, count_max, stray);
                         self.replica.handle(self.now, input, &mut effects);
@@ -232,7 +277,10 @@ impl Node {
                 }
             }
             if !wrote {
-                assert!(self.replica.deadline() > self.now.mono, "a deadline in the past would make the driver spin");
+                assert!(
+                    self.replica.deadline() > self.now.mono,
+                    "a deadline in the past would make the driver spin"
+                );
                 output.extend(effects);
                 return output;
             }
@@ -242,15 +290,21 @@ impl Node {
 
     fn write(&mut self, batch: &Batch) -> Input {
         if self.writes_fail {
-            return Input::PersistFailed { batch: batch.id, logs: self.disk() };
+            return Input::PersistFailed {
+                batch: batch.id,
+                logs: self.disk(),
+            };
         }
         self.charter = batch.charter.clone().or(self.charter.take());
-        self.opened.extend(batch.incarnation.map(|(incarnation, ..)| incarnation));
-        self.rows.extend(batch.logs.iter().map(|(log, row)| (*log, row.clone())));
+        self.opened
+            .extend(batch.incarnation.map(|(incarnation, ..)| incarnation));
+        self.rows
+            .extend(batch.logs.iter().map(|(log, row)| (*log, row.clone())));
         for entry in &batch.entries {
             let (log, seq) = (entry.header().log, entry.header().seq.0);
             if !batch.repaired.contains(&entry.hash()) {
-                self.replica.add_stored_bytes(log, entry.entry().charged_bytes().cast_signed());
+                self.replica
+                    .add_stored_bytes(log, entry.entry().charged_bytes().cast_signed());
             }
             if batch.strays.contains(&entry.hash()) {
                 self.strays.insert((log, seq, entry.hash()), entry.clone());
@@ -258,21 +312,42 @@ impl Node {
                 self.entries.insert((log, seq), entry.clone());
             }
         }
-        self.forks.extend(batch.forks.iter().map(|fork| (fork.log, fork.clone())));
+        self.forks
+            .extend(batch.forks.iter().map(|fork| (fork.log, fork.clone())));
         Input::Persisted { batch: batch.id }
     }
 
-    fn load_headers(&self, log: LogId, from: u64, count_max: usize, stray: Option<(u64, EntryHash)>) -> Input {
+    fn load_headers(
+        &self,
+        log: LogId,
+        from: u64,
+        count_max: usize,
+        stray: Option<(u64, EntryHash)>,
+    ) -> Input {
         let signed = |entry: &Arc<CheckedEntry>| SignedHeader::of(entry.entry());
-        let headers = self.entries.range((log, from)..=(log, u64::MAX)).map(|(_, entry)| signed(entry));
-        let stray =
-            stray.and_then(|(seq, hash)| self.strays.get(&(log, seq, hash))).map(|entry| Box::new(signed(entry)));
-        Input::HeadersLoaded { log, from, count_max, headers: headers.take(count_max).collect(), stray }
+        let headers = self
+            .entries
+            .range((log, from)..=(log, u64::MAX))
+            .map(|(_, entry)| signed(entry));
+        let stray = stray
+            .and_then(|(seq, hash)| self.strays.get(&(log, seq, hash)))
+            .map(|entry| Box::new(signed(entry)));
+        Input::HeadersLoaded {
+            log,
+            from,
+            count_max,
+            headers: headers.take(count_max).collect(),
+            stray,
+        }
     }
 
     /// Returns the hashes of all stored entries, including strays.
     pub(crate) fn stored(&self) -> BTreeSet<EntryHash> {
-        self.entries.values().chain(self.strays.values()).map(|entry| entry.hash()).collect()
+        self.entries
+            .values()
+            .chain(self.strays.values())
+            .map(|entry| entry.hash())
+            .collect()
     }
 
     /// Returns a copy of this node, restarted from its disk.
@@ -285,13 +360,27 @@ impl Node {
             logs: self.disk(),
         };
         let charter = self.replica.trust().charter().clone();
-        let config = ReplicaConfig { certificates: vec![certificate(1)], ..bare(index, charter) };
+        let config = ReplicaConfig {
+            certificates: vec![certificate(1)],
+            ..bare(index, charter)
+        };
         let replica = Replica::new(config, restored, self.now).expect("node is a member");
         let (rows, entries) = (self.rows.clone(), self.entries.clone());
         let (strays, forks) = (self.strays.clone(), self.forks.clone());
         let (charter, opened) = (self.charter.clone(), self.opened.clone());
         let (now, next_token) = (self.now, self.next_token);
-        Node { replica, now, rows, entries, strays, forks, charter, opened, writes_fail: false, next_token }
+        Node {
+            replica,
+            now,
+            rows,
+            entries,
+            strays,
+            forks,
+            charter,
+            opened,
+            writes_fail: false,
+            next_token,
+        }
     }
 
     pub(crate) fn disk(&self) -> Vec<RestoredLog> {
@@ -305,14 +394,26 @@ impl Node {
             let end = fork.map_or(u64::MAX, |fork| fork.seq);
             let mut head = row.head;
             if head.height > end {
-                let last = end.checked_sub(1).map(|seq| self.entries[&(*log, seq)].hash());
+                let last = end
+                    .checked_sub(1)
+                    .map(|seq| self.entries[&(*log, seq)].hash());
                 head = last.map_or(Head::EMPTY, |head| Head { height: end, head });
             }
-            let rows = self.entries.range((*log, head.height)..=(*log, u64::MAX)).map(|(_, entry)| row_of(entry));
+            let rows = self
+                .entries
+                .range((*log, head.height)..=(*log, u64::MAX))
+                .map(|(_, entry)| row_of(entry));
             let (strays, ahead): (Vec<_>, Vec<_>) = rows.partition(|row| row.seq >= end);
-            let beside = self.strays.iter().filter(|((stored, ..), _)| stored == log).map(|(_, entry)| row_of(entry));
+            let beside = self
+                .strays
+                .iter()
+                .filter(|((stored, ..), _)| stored == log)
+                .map(|(_, entry)| row_of(entry));
             RestoredLog {
-                row: LogRow { head, ..row.clone() },
+                row: LogRow {
+                    head,
+                    ..row.clone()
+                },
                 ahead,
                 fork: fork.map(|fork| fork.proof.clone()),
                 strays: strays.into_iter().chain(beside).collect(),
@@ -347,14 +448,22 @@ impl Node {
             let token = self.next_token;
             self.next_token += 1;
             let changes = vec![format!("change {token}").into_bytes()];
-            effects.extend(self.act([Input::Publish { readers: None, token, class, changes }]));
+            effects.extend(self.act([Input::Publish {
+                readers: None,
+                token,
+                class,
+                changes,
+            }]));
         }
         effects
     }
 
     /// Links to `peer` and delivers its hello with the hash of `frontier`.
     pub(crate) fn greet(&mut self, peer: u8, frontier: &Frontier) -> Vec<Effect> {
-        let mut effects = self.act([Input::LinkUp { peer: key(peer), cost: Cost::Wan }]);
+        let mut effects = self.act([Input::LinkUp {
+            peer: key(peer),
+            cost: Cost::Wan,
+        }]);
         effects.extend(self.greet_linked(peer, frontier));
         effects
     }
@@ -362,16 +471,34 @@ impl Node {
     /// Delivers the hello of a peer that is already linked.
     pub(crate) fn greet_linked(&mut self, peer: u8, frontier: &Frontier) -> Vec<Effect> {
         let hello = hello(self.replica.trust().charter(), &certificate(peer), frontier);
-        let hello = Hello { clock: self.now.wall, ..hello };
+        let hello = Hello {
+            clock: self.now.wall,
+            ..hello
+        };
         self.act([message(peer, Message::Hello(hello))])
     }
 
     /// Builds the input with which peer `from` would deliver these entries of this node to `to`.
-    pub(crate) fn sent(&self, to: &Node, from: u8, request: Option<u32>, ids: &[(LogId, u64)]) -> Input {
+    pub(crate) fn sent(
+        &self,
+        to: &Node,
+        from: u8,
+        request: Option<u32>,
+        ids: &[(LogId, u64)],
+    ) -> Input {
         let entries = ids.iter().map(|id| self.entries[id].clone()).collect();
-        let logs = self.rows.values().map(|row| to.replica.trust().check_log(row.descriptor.clone())).collect();
+        let logs = self
+            .rows
+            .values()
+            .map(|row| to.replica.trust().check_log(row.descriptor.clone()))
+            .collect();
         let logs: Result<Vec<_>, _> = logs;
-        Input::Entries { peer: Some(key(from)), request, logs: logs.expect("logs belong to members"), entries }
+        Input::Entries {
+            peer: Some(key(from)),
+            request,
+            logs: logs.expect("logs belong to members"),
+            entries,
+        }
     }
 
     pub(crate) fn height(&self, log: LogId) -> u64 {
@@ -380,7 +507,10 @@ impl Node {
 }
 
 pub(crate) fn config(index: u8, charter: Charter) -> ReplicaConfig {
-    ReplicaConfig { certificates: (0..MEMBERS).map(certificate).collect(), ..bare(index, charter) }
+    ReplicaConfig {
+        certificates: (0..MEMBERS).map(certificate).collect(),
+        ..bare(index, charter)
+    }
 }
 
 /// Builds the configuration of a node that knows no other certificates.
@@ -396,17 +526,28 @@ pub(crate) fn bare(index: u8, charter: Charter) -> ReplicaConfig {
 }
 
 pub(crate) fn message(peer: u8, message: Message) -> Input {
-    Input::Message { peer: key(peer), message: Box::new(message) }
+    Input::Message {
+        peer: key(peer),
+        message: Box::new(message),
+    }
 }
 
 pub(crate) fn have(peer: u8, log: LogId, height: u64) -> Input {
-    message(peer, Message::Have { heights: vec![(log, height)] })
+    message(
+        peer,
+        Message::Have {
+            heights: vec![(log, height)],
+        },
+    )
 }
 
 /// Returns the range requests in `effects`, with their recipients.
 pub(crate) fn wants(effects: &[Effect]) -> Vec<(NodeKey, Want)> {
     let want = |effect: &Effect| match effect {
-        Effect::Send { peer, message: Message::Want(want) } => Some((*peer, *want)),
+        Effect::Send {
+            peer,
+            message: Message::Want(want),
+        } => Some((*peer, *want)),
         _ => None,
     };
     effects.iter().filter_map(want).collect()
@@ -414,18 +555,27 @@ pub(crate) fn wants(effects: &[Effect]) -> Vec<(NodeKey, Want)> {
 
 pub(crate) fn beacons(effects: &[Effect]) -> Vec<(NodeKey, SignedBeacon)> {
     let beacon = |effect: &Effect| match effect {
-        Effect::Send { peer, message: Message::Beacon(signed) } => Some((*peer, signed.clone())),
+        Effect::Send {
+            peer,
+            message: Message::Beacon(signed),
+        } => Some((*peer, signed.clone())),
         _ => None,
     };
     effects.iter().filter_map(beacon).collect()
 }
 
 pub(crate) fn rejected(effects: &[Effect]) -> usize {
-    effects.iter().filter(|effect| matches!(effect, Effect::PublishRejected { .. })).count()
+    effects
+        .iter()
+        .filter(|effect| matches!(effect, Effect::PublishRejected { .. }))
+        .count()
 }
 
 pub(crate) fn published(effects: &[Effect]) -> usize {
-    effects.iter().filter(|effect| matches!(effect, Effect::Published { .. })).count()
+    effects
+        .iter()
+        .filter(|effect| matches!(effect, Effect::Published { .. }))
+        .count()
 }
 
 pub(crate) fn events(effects: &[Effect]) -> Vec<Event> {

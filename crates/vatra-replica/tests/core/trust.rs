@@ -4,17 +4,24 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, MemberRole, Revocation, SealingPublicKey};
 use vatra_model::wire::{Beacon, EntriesFrame, Message, SignedBeacon};
 use vatra_model::{Class, Frontier, Seq};
-use vatra_replica::{Cost, Effect, Event, Input, ReceivedDescriptors, Reject, SentDescriptors, Trust};
+use vatra_replica::{
+    Cost, Effect, Event, Input, ReceivedDescriptors, Reject, SentDescriptors, Trust,
+};
 
 use crate::broadcast::beacon_with;
 use crate::support::*;
 
 #[test]
 fn observer_cannot_publish() {
-    let charter = next_epoch(&charter(3), 3, |epoch| epoch.members[2].role = MemberRole::Observer);
+    let charter = next_epoch(&charter(3), 3, |epoch| {
+        epoch.members[2].role = MemberRole::Observer
+    });
     let mut node = Node::with_charter(2, charter);
     let effects = node.publish(Class::Flash, 2);
-    assert_eq!((rejected(&effects), published(&effects), node.entries.len()), (2, 0, 0));
+    assert_eq!(
+        (rejected(&effects), published(&effects), node.entries.len()),
+        (2, 0, 0)
+    );
 }
 
 #[test]
@@ -30,12 +37,25 @@ fn observer_entries_are_rejected_until_promotion() {
     let all = writer.sent(&reader, 1, None, &ids);
     let rejections = events(&reader.act([all]));
     let rejects_seq = |seq| move |event: &Event| matches!(event, Event::Rejected { reject: Reject::NotEntitled { seq: s, .. }, .. } if *s == seq);
-    assert!((0..4).all(|seq| rejections.iter().any(rejects_seq(seq))), "{rejections:?}");
-    assert_eq!((reader.height(log), reader.stored().len()), (0, 0), "not even entry 0 is stored");
-    reader.act([Input::Charter { bytes: promoting.encode() }]);
+    assert!(
+        (0..4).all(|seq| rejections.iter().any(rejects_seq(seq))),
+        "{rejections:?}"
+    );
+    assert_eq!(
+        (reader.height(log), reader.stored().len()),
+        (0, 0),
+        "not even entry 0 is stored"
+    );
+    reader.act([Input::Charter {
+        bytes: promoting.encode(),
+    }]);
     let all = writer.sent(&reader, 1, None, &ids);
     reader.act([all]);
-    assert_eq!(reader.height(log), 4, "a previously rejected log is accepted after the promotion");
+    assert_eq!(
+        reader.height(log),
+        4,
+        "a previously rejected log is accepted after the promotion"
+    );
 }
 
 #[test]
@@ -56,29 +76,67 @@ fn revoked_node_cannot_publish_and_later_entries_are_rejected() {
     reader.greet(2, &Frontier::default());
     let ids: Vec<_> = (0..2).map(|seq| (log, seq)).collect();
     let input = writer.sent(&reader, 2, None, &ids);
-    reader.act([input, Input::Charter { bytes: revoking.encode() }]);
+    reader.act([
+        input,
+        Input::Charter {
+            bytes: revoking.encode(),
+        },
+    ]);
     let rest: Vec<_> = (2..5).map(|seq| (log, seq)).collect();
     let input = writer.sent(&reader, 2, None, &rest);
     let effects = reader.act([input, have(2, log, 5)]);
-    assert_eq!(reader.height(log), 3, "entries up to the last valid one are kept");
+    assert_eq!(
+        reader.height(log),
+        3,
+        "entries up to the last valid one are kept"
+    );
     let rejections = events(&effects);
-    assert!(rejections.iter().any(|e| matches!(e, Event::Rejected { reject: Reject::NotEntitled { seq: 3, .. }, .. })));
-    assert_eq!(wants(&reader.run_for(30_000)), vec![], "invalid entries are not requested");
-    let effects = writer.act([Input::Charter { bytes: revoking.encode() }]);
+    assert!(rejections.iter().any(|e| matches!(
+        e,
+        Event::Rejected {
+            reject: Reject::NotEntitled { seq: 3, .. },
+            ..
+        }
+    )));
+    assert_eq!(
+        wants(&reader.run_for(30_000)),
+        vec![],
+        "invalid entries are not requested"
+    );
+    let effects = writer.act([Input::Charter {
+        bytes: revoking.encode(),
+    }]);
     assert_eq!(rejected(&effects), 0);
     assert_eq!(rejected(&writer.publish(Class::Flash, 1)), 1);
 }
 
 #[test]
 fn beacon_of_revoked_key_is_ignored_and_beacon_of_non_member_is_rejected() {
-    let revocation = Revocation { name: String::new(), only_of: None, key: key(1), cut: Default::default() };
-    let node = Node::with_charter(0, next_epoch(&charter(3), 3, |epoch| epoch.revocations = vec![revocation]));
+    let revocation = Revocation {
+        name: String::new(),
+        only_of: None,
+        key: key(1),
+        cut: Default::default(),
+    };
+    let node = Node::with_charter(
+        0,
+        next_epoch(&charter(3), 3, |epoch| epoch.revocations = vec![revocation]),
+    );
     let check = |of| {
-        let beacon = Beacon { certificate: Some(certificate(of).encode()), ..bare_beacon(node.now.wall, of) };
-        node.replica.trust().check_beacon(SignedBeacon::sign(&beacon, &secret(of))).map(|checked| checked.is_some())
+        let beacon = Beacon {
+            certificate: Some(certificate(of).encode()),
+            ..bare_beacon(node.now.wall, of)
+        };
+        node.replica
+            .trust()
+            .check_beacon(SignedBeacon::sign(&beacon, &secret(of)))
+            .map(|checked| checked.is_some())
     };
     let results = [1, 2, 3].map(check);
-    assert!(matches!(results, [Ok(false), Ok(true), Err(Reject::Admit(_))]), "{results:?}");
+    assert!(
+        matches!(results, [Ok(false), Ok(true), Err(Reject::Admit(_))]),
+        "{results:?}"
+    );
 }
 
 #[test]
@@ -86,31 +144,68 @@ fn hello_with_wrong_certificate_closes_link() {
     let mut node = Node::new(0);
     let output = node.greet(1, &Frontier::default());
     assert!(events(&output).contains(&Event::Joined { peer: key(1) }));
-    let link = Input::LinkUp { peer: key(3), cost: vatra_replica::Cost::Wan };
+    let link = Input::LinkUp {
+        peer: key(3),
+        cost: vatra_replica::Cost::Wan,
+    };
     let mut effects = node.act([link]);
     let hello = effects.iter().find_map(|effect| match effect {
-        Effect::Send { message: Message::Hello(hello), .. } => Some(hello.clone()),
+        Effect::Send {
+            message: Message::Hello(hello),
+            ..
+        } => Some(hello.clone()),
         _ => None,
     });
-    effects = node.act([message(3, Message::Hello(hello.expect("hello is sent when the link comes up")))]);
-    assert!(effects.iter().any(|effect| matches!(effect, Effect::Close { reason: Reject::Malformed { .. }, .. })));
+    effects = node.act([message(
+        3,
+        Message::Hello(hello.expect("hello is sent when the link comes up")),
+    )]);
+    assert!(effects.iter().any(|effect| matches!(
+        effect,
+        Effect::Close {
+            reason: Reject::Malformed { .. },
+            ..
+        }
+    )));
 }
 
 #[test]
 fn messages_before_hello_are_rejected() {
     let mut node = Node::new(0);
-    node.act([Input::LinkUp { peer: key(1), cost: vatra_replica::Cost::Wan }]);
+    node.act([Input::LinkUp {
+        peer: key(1),
+        cost: vatra_replica::Cost::Wan,
+    }]);
     let log = node.replica.own_log();
-    let effects = node.act([have(1, log, 9), message(1, Message::WantCharter { after: 0 })]);
+    let effects = node.act([
+        have(1, log, 9),
+        message(1, Message::WantCharter { after: 0 }),
+    ]);
     assert_eq!(node.replica.own_log(), log);
-    let unexpected = |event: &Event| matches!(event, Event::Rejected { reject: Reject::Unexpected(_), .. });
-    assert_eq!(events(&effects).iter().filter(|event| unexpected(event)).count(), 2);
+    let unexpected = |event: &Event| {
+        matches!(
+            event,
+            Event::Rejected {
+                reject: Reject::Unexpected(_),
+                ..
+            }
+        )
+    };
+    assert_eq!(
+        events(&effects)
+            .iter()
+            .filter(|event| unexpected(event))
+            .count(),
+        2
+    );
 }
 
 /// A new member's entries may arrive before the charter that lists it, and their descriptor is sent only once.
 #[test]
 fn new_member_entries_are_skipped_until_charter_arrives() {
-    let new = next_epoch(&charter(3), 3, |epoch| epoch.members.push(charter_member(3, MemberRole::Member)));
+    let new = next_epoch(&charter(3), 3, |epoch| {
+        epoch.members.push(charter_member(3, MemberRole::Member))
+    });
     assert_skipped_until_charter(Node::with_charter(3, new.clone()), new);
 }
 
@@ -118,10 +213,18 @@ fn new_member_entries_are_skipped_until_charter_arrives() {
 #[test]
 fn new_root_entries_are_skipped_until_charter_arrives() {
     let new = next_epoch(&charter(3), 3, |epoch| {
-        (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), SealingPublicKey::new([50; _]))
+        (epoch.members[2].root, epoch.members[2].sealing) =
+            (root(50).root_key(), SealingPublicKey::new([50; _]))
     });
-    let renewed = certificate(2).certificate().clone().sign(&root(50)).expect("names are valid");
-    let config = vatra_replica::ReplicaConfig { certificate: renewed, ..bare(2, new.clone()) };
+    let renewed = certificate(2)
+        .certificate()
+        .clone()
+        .sign(&root(50))
+        .expect("names are valid");
+    let config = vatra_replica::ReplicaConfig {
+        certificate: renewed,
+        ..bare(2, new.clone())
+    };
     assert_skipped_until_charter(Node::with_config(2, config), new);
 }
 
@@ -131,8 +234,15 @@ fn assert_skipped_until_charter(mut newcomer: Node, new: Charter) {
     known.publish(Class::Routine, 1);
     let mut sent = SentDescriptors::default();
     let mut frame = |nodes: &[&Node], seq: u64| -> EntriesFrame {
-        let entries: Vec<_> = nodes.iter().map(|n| n.entries[&(n.replica.own_log(), seq)].entry().clone()).collect();
-        let descriptor = |log: &vatra_model::LogId| nodes.iter().find_map(|n| n.replica.descriptor(log).cloned());
+        let entries: Vec<_> = nodes
+            .iter()
+            .map(|n| n.entries[&(n.replica.own_log(), seq)].entry().clone())
+            .collect();
+        let descriptor = |log: &vatra_model::LogId| {
+            nodes
+                .iter()
+                .find_map(|n| n.replica.descriptor(log).cloned())
+        };
         let frame = sent.frame(None, &entries, descriptor);
         sent.mark_sent(&frame);
         frame
@@ -143,61 +253,128 @@ fn assert_skipped_until_charter(mut newcomer: Node, new: Charter) {
         .verify(reader.replica.trust(), frame(&[&newcomer, &known], 0))
         .expect("the rest of the frame is valid");
     assert_eq!(
-        (descriptors.logs_of(&received.entries).len(), received.entries.len()),
+        (
+            descriptors.logs_of(&received.entries).len(),
+            received.entries.len()
+        ),
         (1, 1),
         "the known member's entry is not delayed"
     );
     assert!(received.skipped.is_some());
     let reader = Node::with_config(0, bare(0, new));
-    let received =
-        descriptors.verify(reader.replica.trust(), frame(&[&newcomer], 1)).expect("the new charter admits the log");
-    assert_eq!((descriptors.logs_of(&received.entries).len(), received.entries.len(), received.skipped), (1, 1, None));
+    let received = descriptors
+        .verify(reader.replica.trust(), frame(&[&newcomer], 1))
+        .expect("the new charter admits the log");
+    assert_eq!(
+        (
+            descriptors.logs_of(&received.entries).len(),
+            received.entries.len(),
+            received.skipped
+        ),
+        (1, 1, None)
+    );
 }
 
 /// Only a newer charter admits our only neighbour, so no other node could provide that charter.
 #[test]
 fn hello_with_newer_epoch_waits_for_charter() {
     let renewed_root = next_epoch(&charter(3), 3, |epoch| {
-        (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), SealingPublicKey::new([50; _]))
+        (epoch.members[2].root, epoch.members[2].sealing) =
+            (root(50).root_key(), SealingPublicKey::new([50; _]))
     });
-    let renewed = certificate(2).certificate().clone().sign(&root(50)).expect("names are valid");
-    let hello = |of: &Charter, certificate: &SignedCertificate| hello(of, certificate, &Frontier::default());
-    let requests_charter = |effects: &[Effect]| {
-        effects.iter().any(|effect| matches!(effect, Effect::Send { message: Message::WantCharter { after: 1 }, .. }))
+    let renewed = certificate(2)
+        .certificate()
+        .clone()
+        .sign(&root(50))
+        .expect("names are valid");
+    let hello = |of: &Charter, certificate: &SignedCertificate| {
+        hello(of, certificate, &Frontier::default())
     };
-    let closes = |effects: &[Effect]| effects.iter().any(|effect| matches!(effect, Effect::Close { .. }));
+    let requests_charter = |effects: &[Effect]| {
+        effects.iter().any(|effect| {
+            matches!(
+                effect,
+                Effect::Send {
+                    message: Message::WantCharter { after: 1 },
+                    ..
+                }
+            )
+        })
+    };
+    let closes = |effects: &[Effect]| {
+        effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Close { .. }))
+    };
     let linked = || {
         let mut node = Node::with_charter(0, charter(3));
-        node.act([Input::LinkUp { peer: key(2), cost: Cost::Wan }]);
+        node.act([Input::LinkUp {
+            peer: key(2),
+            cost: Cost::Wan,
+        }]);
         node
     };
-    let send_hello =
-        |node: &mut Node, charter: &Charter| node.act([message(2, Message::Hello(hello(charter, &renewed)))]);
-    let joined = |effects: &[Effect]| events(effects).iter().any(|event| matches!(event, Event::Joined { .. }));
+    let send_hello = |node: &mut Node, charter: &Charter| {
+        node.act([message(2, Message::Hello(hello(charter, &renewed)))])
+    };
+    let joined = |effects: &[Effect]| {
+        events(effects)
+            .iter()
+            .any(|event| matches!(event, Event::Joined { .. }))
+    };
 
     let mut node = linked();
     let output = send_hello(&mut node, &renewed_root);
     assert!(requests_charter(&output) && !closes(&output) && !joined(&output));
     let too_early = events(&node.act([message(2, Message::Have { heights: vec![] })]));
-    assert!(matches!(too_early[..], [Event::Rejected { reject: Reject::Unexpected(_), .. }]), "{too_early:?}");
-    let output = node.act([message(2, Message::Charter { bytes: renewed_root.encode() })]);
+    assert!(
+        matches!(
+            too_early[..],
+            [Event::Rejected {
+                reject: Reject::Unexpected(_),
+                ..
+            }]
+        ),
+        "{too_early:?}"
+    );
+    let output = node.act([message(
+        2,
+        Message::Charter {
+            bytes: renewed_root.encode(),
+        },
+    )]);
     assert!(joined(&output) && !closes(&output), "{output:?}");
-    assert_eq!(node.replica.trust().node(&key(2)), Some(renewed.certificate()));
+    assert_eq!(
+        node.replica.trust().node(&key(2)),
+        Some(renewed.certificate())
+    );
 
     // The charter arrives from another source.
     let mut node = linked();
     send_hello(&mut node, &renewed_root);
-    let output = node.act([Input::Charter { bytes: renewed_root.encode() }]);
+    let output = node.act([Input::Charter {
+        bytes: renewed_root.encode(),
+    }]);
     assert!(joined(&output) && !closes(&output));
 
     // The peer sends an old charter, or a newer one that does not admit it.
     let mut node = linked();
     send_hello(&mut node, &renewed_root);
-    assert!(closes(&node.act([message(2, Message::Charter { bytes: charter(3).encode() })])));
+    assert!(closes(&node.act([message(
+        2,
+        Message::Charter {
+            bytes: charter(3).encode()
+        }
+    )])));
     let other = next_epoch(&charter(3), 3, |_| {});
     let mut node = linked();
     send_hello(&mut node, &other);
-    assert!(closes(&node.act([message(2, Message::Charter { bytes: other.encode() })])));
+    assert!(closes(&node.act([message(
+        2,
+        Message::Charter {
+            bytes: other.encode()
+        }
+    )])));
     // A peer that names no newer epoch is rejected immediately.
     assert!(closes(&send_hello(&mut linked(), &charter(3))));
 }
@@ -210,11 +387,31 @@ fn known_charter_is_not_relayed() {
         node.greet(peer, &Frontier::default());
     }
     let charters = |effects: &[Effect]| {
-        effects.iter().filter(|effect| matches!(effect, Effect::Send { message: Message::Charter { .. }, .. })).count()
+        effects
+            .iter()
+            .filter(|effect| {
+                matches!(
+                    effect,
+                    Effect::Send {
+                        message: Message::Charter { .. },
+                        ..
+                    }
+                )
+            })
+            .count()
     };
     let bytes = newer.encode();
-    let first = node.act([message(1, Message::Charter { bytes: bytes.clone() })]);
-    assert_eq!(charters(&first), 2, "the charter is not sent back to its sender");
+    let first = node.act([message(
+        1,
+        Message::Charter {
+            bytes: bytes.clone(),
+        },
+    )]);
+    assert_eq!(
+        charters(&first),
+        2,
+        "the charter is not sent back to its sender"
+    );
     let repeated = node.act([message(2, Message::Charter { bytes })]);
     assert_eq!((charters(&repeated), events(&repeated)), (0, vec![]));
 }
@@ -230,8 +427,15 @@ fn higher_certificate_serial_wins_in_any_order() {
         let mut trust = Trust::new(charter(3));
         let results = order.map(|serial| trust.learn(&with_serial(serial)));
         assert_eq!(results, [Ok(true), Ok(order == [1, 2])]);
-        assert_eq!(trust.node(&key(1)).map(|certificate| certificate.serial), Some(2));
-        assert_eq!(trust.learn(&with_serial(2)), Ok(false), "the certificate is already known");
+        assert_eq!(
+            trust.node(&key(1)).map(|certificate| certificate.serial),
+            Some(2)
+        );
+        assert_eq!(
+            trust.learn(&with_serial(2)),
+            Ok(false),
+            "the certificate is already known"
+        );
     }
 }
 
@@ -247,18 +451,42 @@ fn node_consent_decides_its_member() {
     let learning = |certificates: &[(bool, SignedCertificate)]| {
         let mut trust = Trust::new(charter(3));
         let learn = |(by_itself, certificate): &(bool, SignedCertificate)| {
-            if *by_itself { trust.learn_from_node(certificate) } else { trust.learn(certificate) }
+            if *by_itself {
+                trust.learn_from_node(certificate)
+            } else {
+                trust.learn(certificate)
+            }
         };
         let results: Vec<_> = certificates.iter().map(learn).collect();
         (results, trust.member(&key(1)))
     };
     let (own, stolen) = (certificate(1), stolen());
     let cases = [
-        ([(false, own.clone()), (false, stolen.clone())], [true, false], 1),
-        ([(true, own.clone()), (false, stolen.clone())], [true, false], 1),
-        ([(false, stolen.clone()), (true, own.clone())], [true, true], 1),
-        ([(false, stolen.clone()), (false, own.clone())], [true, false], 2),
-        ([(true, stolen.clone()), (true, own.clone())], [true, false], 2),
+        (
+            [(false, own.clone()), (false, stolen.clone())],
+            [true, false],
+            1,
+        ),
+        (
+            [(true, own.clone()), (false, stolen.clone())],
+            [true, false],
+            1,
+        ),
+        (
+            [(false, stolen.clone()), (true, own.clone())],
+            [true, true],
+            1,
+        ),
+        (
+            [(false, stolen.clone()), (false, own.clone())],
+            [true, false],
+            2,
+        ),
+        (
+            [(true, stolen.clone()), (true, own.clone())],
+            [true, false],
+            2,
+        ),
     ];
     for (certificates, results, member) in cases {
         let expected = (results.map(Ok).to_vec(), Some(code(member)));
@@ -266,7 +494,10 @@ fn node_consent_decides_its_member() {
     }
     // A third party's certificate becomes final once the node presents the same one.
     let (results, member) = learning(&[(false, own.clone()), (true, own), (true, stolen)]);
-    assert_eq!((results, member), (vec![Ok(true), Ok(false), Ok(false)], Some(code(1))));
+    assert_eq!(
+        (results, member),
+        (vec![Ok(true), Ok(false), Ok(false)], Some(code(1)))
+    );
 }
 
 #[test]
@@ -274,16 +505,34 @@ fn member_cannot_claim_node_of_another_member() {
     let mut writer = Node::with_charter(1, charter(3));
     writer.publish(Class::Routine, 2);
     let log = writer.replica.own_log();
-    let honest = writer.replica.descriptor(&log).expect("writer has a log").clone();
-    let forged = vatra_model::wire::LogDescriptor { certificate: stolen().encode().into(), ..honest };
+    let honest = writer
+        .replica
+        .descriptor(&log)
+        .expect("writer has a log")
+        .clone();
+    let forged = vatra_model::wire::LogDescriptor {
+        certificate: stolen().encode().into(),
+        ..honest
+    };
     for is_known in [false, true] {
         let mut config = config(0, charter(3));
-        config.certificates.retain(|certificate| is_known || certificate.certificate().member != code(1));
+        config
+            .certificates
+            .retain(|certificate| is_known || certificate.certificate().member != code(1));
         let mut node = Node::with_config(0, config);
         node.greet(2, &Frontier::default());
-        let forged = node.replica.trust().check_log(forged.clone()).expect("member 2 signed the certificate");
+        let forged = node
+            .replica
+            .trust()
+            .check_log(forged.clone())
+            .expect("member 2 signed the certificate");
         assert_ne!(forged.id, log, "the log ID depends on the member");
-        let input = Input::Entries { peer: Some(key(2)), request: None, logs: vec![forged.clone()], entries: vec![] };
+        let input = Input::Entries {
+            peer: Some(key(2)),
+            request: None,
+            logs: vec![forged.clone()],
+            entries: vec![],
+        };
         node.act([input]);
         assert_eq!(
             node.replica.trust().member(&key(1)),
@@ -294,7 +543,11 @@ fn member_cannot_claim_node_of_another_member() {
         node.act([entries]);
         assert_eq!((node.height(log), node.height(forged.id)), (2, 0));
         let trust = node.replica.trust();
-        assert_eq!(trust.member(&key(1)), Some(code(1)), "the node's entries prove its member");
+        assert_eq!(
+            trust.member(&key(1)),
+            Some(code(1)),
+            "the node's entries prove its member"
+        );
     }
 }
 
@@ -312,10 +565,15 @@ fn hello_or_beacon_overrides_configured_certificate() {
     greeted.greet(1, &Frontier::default());
     let mut gossiped = configured();
     gossiped.greet(2, &Frontier::default());
-    let Input::Beacon { beacon, .. } = beacon_with(&gossiped, 1, &[], Some(certificate(1).encode())) else {
+    let Input::Beacon { beacon, .. } =
+        beacon_with(&gossiped, 1, &[], Some(certificate(1).encode()))
+    else {
         unreachable!("`beacon_with` returns a beacon")
     };
-    gossiped.act([Input::Beacon { peer: key(2), beacon }]);
+    gossiped.act([Input::Beacon {
+        peer: key(2),
+        beacon,
+    }]);
     for node in [greeted, gossiped] {
         assert_eq!(node.replica.trust().member(&key(1)), Some(code(1)));
     }

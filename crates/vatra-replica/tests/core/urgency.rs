@@ -30,10 +30,21 @@ impl SlowLink {
                 Class::Flash => vec![vec![7; FLASH_ENTRY_BYTES_MAX]],
                 _ => vec![vec![7; CHANGE_BYTES_MAX]; BATCH_ENTRY_BYTES_MAX / CHANGE_BYTES_MAX],
             };
-            writer.act([Input::Publish { readers: None, token, class, changes }]);
+            writer.act([Input::Publish {
+                readers: None,
+                token,
+                class,
+                changes,
+            }]);
         }
         node.greet(9, &Frontier::default());
-        let mut link = SlowLink { node, writer, log, requests: Vec::new(), responses: 0 };
+        let mut link = SlowLink {
+            node,
+            writer,
+            log,
+            requests: Vec::new(),
+            responses: 0,
+        };
         link.announce();
         link
     }
@@ -43,16 +54,26 @@ impl SlowLink {
         let announcement = have(9, self.log, self.writer.height(self.log));
         let mut effects = self.node.act([announcement]);
         effects.extend(self.node.run_for(1_000));
-        self.requests.extend(wants(&effects).into_iter().map(|(_, want)| want));
+        self.requests
+            .extend(wants(&effects).into_iter().map(|(_, want)| want));
     }
 
     /// Serves the most urgent pending request, up to its budget.
     fn respond(&mut self) {
-        self.requests.sort_by_key(|want| want.classes.response_class());
-        assert!(!self.requests.is_empty(), "the link is idle after {} responses", self.responses);
+        self.requests
+            .sort_by_key(|want| want.classes.response_class());
+        assert!(
+            !self.requests.is_empty(),
+            "the link is idle after {} responses",
+            self.responses
+        );
         let want = self.requests.remove(0);
         let (mut ids, mut bytes, mut more) = (Vec::new(), 0, false);
-        for ((log, seq), entry) in self.writer.entries.range((self.log, want.from)..(self.log, want.to)) {
+        for ((log, seq), entry) in self
+            .writer
+            .entries
+            .range((self.log, want.from)..(self.log, want.to))
+        {
             if want.classes.include(entry.header().class) {
                 more = bytes >= want.budget;
                 if more {
@@ -63,10 +84,19 @@ impl SlowLink {
             }
         }
         let entries = self.writer.sent(&self.node, 9, Some(want.request), &ids);
-        let done = message(9, Message::Done { request: want.request, more });
-        let mut effects = self.node.run_for(if ids.is_empty() { 10 } else { RESPONSE_MS });
+        let done = message(
+            9,
+            Message::Done {
+                request: want.request,
+                more,
+            },
+        );
+        let mut effects = self
+            .node
+            .run_for(if ids.is_empty() { 10 } else { RESPONSE_MS });
         effects.extend(self.node.act([entries, done]));
-        self.requests.extend(wants(&effects).into_iter().map(|(_, want)| want));
+        self.requests
+            .extend(wants(&effects).into_iter().map(|(_, want)| want));
         self.responses += usize::from(!ids.is_empty());
     }
 }
@@ -86,7 +116,10 @@ fn new_flash_entry_overtakes_backlog_of_large_entries() {
             link.respond();
         }
         let waited = link.responses - before;
-        assert!(waited <= 3, "{waited} responses preceded the flash entry, with a backlog of {entries} entries");
+        assert!(
+            waited <= 3,
+            "{waited} responses preceded the flash entry, with a backlog of {entries} entries"
+        );
         while link.node.height(link.log) < link.writer.height(link.log) {
             link.respond();
         }
@@ -105,15 +138,25 @@ fn newest_flash_entry_overtakes_flash_backlog() {
     while !link.node.entries.contains_key(&newest) {
         link.respond();
     }
-    assert!(link.responses <= 5, "{} responses preceded the newest flash entry", link.responses);
+    assert!(
+        link.responses <= 5,
+        "{} responses preceded the newest flash entry",
+        link.responses
+    );
 }
 
 #[test]
 fn queueing_delay_does_not_increase_budget() {
     let budget_after = |rtt_ms: u32| {
         let mut link = SlowLink::behind(100, Class::Routine);
-        link.node.act([Input::RoundTrip { peer: key(9), rtt_ms: 600 }]);
-        link.node.act([Input::RoundTrip { peer: key(9), rtt_ms }]);
+        link.node.act([Input::RoundTrip {
+            peer: key(9),
+            rtt_ms: 600,
+        }]);
+        link.node.act([Input::RoundTrip {
+            peer: key(9),
+            rtt_ms,
+        }]);
         while link.responses < 5 {
             link.respond();
         }

@@ -17,16 +17,33 @@ impl Sink {
     /// # Errors
     /// Returns the reason if the receiver accepted nothing within 20 seconds. The caller must retry: a line is never
     /// skipped, because the receiver could then no longer verify the hash chain.
-    pub async fn send_audit_lines(&mut self, origin: Origin, lines: &[Value]) -> Result<usize, String> {
-        let count = if matches!(self.transport, Transport::Syslog(_)) { lines.len() } else { 1 };
-        let envelopes = Vec::from_iter(lines.iter().take(count).map(|line| envelope(origin, &self.node, line)));
-        let (Some(first), batch) = (envelopes.first(), Vec::from_iter(&envelopes)) else { return Ok(0) };
+    pub async fn send_audit_lines(
+        &mut self,
+        origin: Origin,
+        lines: &[Value],
+    ) -> Result<usize, String> {
+        let count = if matches!(self.transport, Transport::Syslog(_)) {
+            lines.len()
+        } else {
+            1
+        };
+        let envelopes = Vec::from_iter(
+            lines
+                .iter()
+                .take(count)
+                .map(|line| envelope(origin, &self.node, line)),
+        );
+        let (Some(first), batch) = (envelopes.first(), Vec::from_iter(&envelopes)) else {
+            return Ok(0);
+        };
         let sent = async {
             match &mut self.transport {
                 Transport::Webhook(webhook) => webhook.send(first).await,
                 Transport::Syslog(endpoint) => syslog::send(endpoint, &self.node, &batch).await,
                 Transport::Nats(nats) => nats.send(first).await,
-                Transport::Email(_) => Err(SendError::Rejected("e-mail cannot carry the audit log".to_owned())),
+                Transport::Email(_) => Err(SendError::Rejected(
+                    "e-mail cannot carry the audit log".to_owned(),
+                )),
             }
         };
         match timeout(SEND_TIMEOUT, sent).await {

@@ -17,7 +17,9 @@ use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity};
 use vatra_model::view::Summary;
 use vatra_model::{ChangeId, Class, NodeKey, RecordKind};
 use vatra_store::ReadError;
-use vatra_stream::{EventBatch, EventSource, Filter, Hub, HubConfig, Origin, Start, StoreId, StoredEvent};
+use vatra_stream::{
+    EventBatch, EventSource, Filter, Hub, HubConfig, Origin, Start, StoreId, StoredEvent,
+};
 
 use super::*;
 
@@ -33,7 +35,10 @@ fn record(number: u64) -> RecordId {
 }
 
 fn origin() -> Origin {
-    Origin { member: "UA".parse().unwrap(), node: NodeKey([1; 32]) }
+    Origin {
+        member: "UA".parse().unwrap(),
+        node: NodeKey([1; 32]),
+    }
 }
 
 fn event(number: u64) -> StoredEvent {
@@ -67,7 +72,10 @@ fn event(number: u64) -> StoredEvent {
             is_sealed: false,
             is_exercise: false,
         }),
-        view: json!({"number": number, "tlp": "green"}).to_string().into_bytes().into(),
+        view: json!({"number": number, "tlp": "green"})
+            .to_string()
+            .into_bytes()
+            .into(),
     }
 }
 
@@ -82,11 +90,16 @@ impl EventSource for Alerts {
 
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
         let end = self.0.borrow().0.min(after.0 + limit as u64);
-        Ok(EventBatch { events: (after.0 + 1..=end).map(event).collect(), end: Position(end) })
+        Ok(EventBatch {
+            events: (after.0 + 1..=end).map(event).collect(),
+            end: Position(end),
+        })
     }
 
     fn latest(&self, record: RecordId) -> Result<Option<StoredEvent>, ReadError> {
-        Ok(Some(event(u128::from_be_bytes(record.0).try_into().unwrap())))
+        Ok(Some(event(
+            u128::from_be_bytes(record.0).try_into().unwrap(),
+        )))
     }
 
     fn durable(&self) -> watch::Receiver<Position> {
@@ -123,11 +136,25 @@ impl Delivery {
             "allow_private": true,
         });
         let sink = Sink::new(&serde_json::from_value(config).unwrap(), "ua-1").unwrap();
-        let hub = Hub::start(Arc::new(Alerts(watch::Sender::new(Position(alerts)))), origin(), HubConfig::default());
+        let hub = Hub::start(
+            Arc::new(Alerts(watch::Sender::new(Position(alerts)))),
+            origin(),
+            HubConfig::default(),
+        );
         let subscription = hub.subscribe_sink(start, Filter::default(), Tlp::Green);
-        let (sender, progress) = watch::channel(Progress { report, ..Progress::default() });
-        let sink = tokio::spawn(async move { sink.deliver(subscription, &sender).await.unwrap_err() });
-        Delivery { socket: Some(socket), attempts: Arc::default(), progress, sink, _hub: hub }
+        let (sender, progress) = watch::channel(Progress {
+            report,
+            ..Progress::default()
+        });
+        let sink =
+            tokio::spawn(async move { sink.deliver(subscription, &sender).await.unwrap_err() });
+        Delivery {
+            socket: Some(socket),
+            attempts: Arc::default(),
+            progress,
+            sink,
+            _hub: hub,
+        }
     }
 
     fn with_responses(alerts: u64, script: &[u16]) -> Delivery {
@@ -139,43 +166,78 @@ impl Delivery {
     /// Starts the receiver. It responds with the statuses in `script`, and then with 200.
     fn listen(&mut self, script: &[u16]) {
         let listener = self.socket.take().unwrap().listen(8).unwrap();
-        let (attempts, script) = (self.attempts.clone(), Mutex::new(VecDeque::from(script.to_vec())));
+        let (attempts, script) = (
+            self.attempts.clone(),
+            Mutex::new(VecDeque::from(script.to_vec())),
+        );
         tokio::spawn(async move {
             let respond = |request: Request<Incoming>| async {
                 let webhook_id = request.headers()["webhook-id"].to_str().unwrap().to_owned();
                 let body = request.into_body().collect().await.unwrap().to_bytes();
-                let number = serde_json::from_slice::<Value>(&body).unwrap()["data"]["number"].as_u64().unwrap();
-                attempts.lock().push(Attempt { number, webhook_id, at: Instant::now() });
+                let number = serde_json::from_slice::<Value>(&body).unwrap()["data"]["number"]
+                    .as_u64()
+                    .unwrap();
+                attempts.lock().push(Attempt {
+                    number,
+                    webhook_id,
+                    at: Instant::now(),
+                });
                 // `HANG_UP` is not a valid status, and hyper closes the connection if the service fails.
                 let status = script.lock().pop_front().unwrap_or(200);
-                Response::builder().status(status).body(Empty::<Bytes>::new())
+                Response::builder()
+                    .status(status)
+                    .body(Empty::<Bytes>::new())
             };
             while let Ok((stream, _)) = listener.accept().await {
-                let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(&respond)).await;
+                let _ = http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), service_fn(&respond))
+                    .await;
             }
         });
     }
 
     async fn wait_for(&mut self, condition: impl FnMut(&Progress) -> bool) -> Progress {
-        timeout(DEADLINE, self.progress.wait_for(condition)).await.expect("in time").expect("the sink runs").clone()
+        timeout(DEADLINE, self.progress.wait_for(condition))
+            .await
+            .expect("in time")
+            .expect("the sink runs")
+            .clone()
     }
 
     /// Returns the number of the alert in each request so far.
     fn numbers(&self) -> Vec<u64> {
-        self.attempts.lock().iter().map(|attempt| attempt.number).collect()
+        self.attempts
+            .lock()
+            .iter()
+            .map(|attempt| attempt.number)
+            .collect()
     }
 }
 
 fn dead_letters(numbers: impl Iterator<Item = u64>) -> Report {
-    let failure = Failure { since: WallMs(1), reason: "HTTP 400".to_owned(), withdrawal: None };
-    Report { failing: None, dead_letters: numbers.map(|number| (record(number), failure.clone())).collect() }
+    let failure = Failure {
+        since: WallMs(1),
+        reason: "HTTP 400".to_owned(),
+        withdrawal: None,
+    };
+    Report {
+        failing: None,
+        dead_letters: numbers
+            .map(|number| (record(number), failure.clone()))
+            .collect(),
+    }
 }
 
 #[tokio::test]
 async fn accepted_events_are_sent_once_and_in_order() {
     let mut delivery = Delivery::with_responses(3, &[200, 202, 204]);
-    let progress = delivery.wait_for(|progress| progress.position == Position(3)).await;
-    assert_eq!((delivery.numbers(), progress.delivered, progress.report), (vec![1, 2, 3], 3, Report::default()));
+    let progress = delivery
+        .wait_for(|progress| progress.position == Position(3))
+        .await;
+    assert_eq!(
+        (delivery.numbers(), progress.delivered, progress.report),
+        (vec![1, 2, 3], 3, Report::default())
+    );
 }
 
 #[tokio::test]
@@ -183,13 +245,24 @@ async fn outage_is_retried_with_backoff_and_blocks_later_events() {
     // As many failures as would make a dead letter if they were rejections.
     let script: [u16; REJECTIONS_MAX as usize] = [HANG_UP, 503, 502, 429];
     let mut delivery = Delivery::with_responses(2, &script);
-    let progress = delivery.wait_for(|progress| progress.position == Position(2)).await;
+    let progress = delivery
+        .wait_for(|progress| progress.position == Position(2))
+        .await;
     assert_eq!(delivery.numbers(), [1, 1, 1, 1, 1, 2]);
-    assert_eq!((progress.delivered, progress.report), (2, Report::default()));
+    assert_eq!(
+        (progress.delivered, progress.report),
+        (2, Report::default())
+    );
     let attempts = delivery.attempts.lock();
     for (pair, delay_ms) in attempts.windows(2).zip([250, 500, 1_000, 2_000]) {
-        assert!(pair[1].at - pair[0].at >= Duration::from_millis(delay_ms), "retried before {delay_ms} ms");
-        assert_eq!(pair[0].webhook_id, pair[1].webhook_id, "the receiver must be able to deduplicate");
+        assert!(
+            pair[1].at - pair[0].at >= Duration::from_millis(delay_ms),
+            "retried before {delay_ms} ms"
+        );
+        assert_eq!(
+            pair[0].webhook_id, pair[1].webhook_id,
+            "the receiver must be able to deduplicate"
+        );
     }
     assert_ne!(attempts[4].webhook_id, attempts[5].webhook_id);
 }
@@ -197,19 +270,37 @@ async fn outage_is_retried_with_backoff_and_blocks_later_events() {
 #[tokio::test]
 async fn refused_connection_is_reported_and_retried() {
     let mut delivery = Delivery::start(2, &Start::Beginning, Report::default());
-    let progress = delivery.wait_for(|progress| progress.report.failing.is_some()).await;
+    let progress = delivery
+        .wait_for(|progress| progress.report.failing.is_some())
+        .await;
     assert_eq!((progress.position, progress.delivered), (Position(0), 0));
     delivery.listen(&[]);
-    let progress = delivery.wait_for(|progress| progress.position == Position(2)).await;
-    assert_eq!((delivery.numbers(), progress.report), (vec![1, 2], Report::default()));
+    let progress = delivery
+        .wait_for(|progress| progress.position == Position(2))
+        .await;
+    assert_eq!(
+        (delivery.numbers(), progress.report),
+        (vec![1, 2], Report::default())
+    );
 }
 
 #[tokio::test]
 async fn repeatedly_rejected_record_becomes_dead_letter() {
     let mut delivery = Delivery::with_responses(2, &[400, 500, 403, 422]);
-    let progress = delivery.wait_for(|progress| progress.position == Position(2)).await;
-    assert_eq!((delivery.numbers(), progress.delivered), (vec![1, 1, 1, 1, 2], 1));
-    let letters = Vec::from_iter(progress.report.dead_letters.iter().map(|(id, failure)| (*id, &*failure.reason)));
+    let progress = delivery
+        .wait_for(|progress| progress.position == Position(2))
+        .await;
+    assert_eq!(
+        (delivery.numbers(), progress.delivered),
+        (vec![1, 1, 1, 1, 2], 1)
+    );
+    let letters = Vec::from_iter(
+        progress
+            .report
+            .dead_letters
+            .iter()
+            .map(|(id, failure)| (*id, &*failure.reason)),
+    );
     assert_eq!(letters, [(record(1), "HTTP 422 Unprocessable Entity")]);
     assert_eq!(progress.report.failing, None);
 }
@@ -219,7 +310,10 @@ async fn dead_letters_get_one_attempt_on_resume() {
     let mut delivery = Delivery::start(2, &Start::Now, dead_letters(1..=2));
     delivery.listen(&[400]);
     let progress = delivery.wait_for(|progress| progress.delivered == 1).await;
-    assert_eq!((delivery.numbers(), progress.report), (vec![1, 2], dead_letters(1..=1)));
+    assert_eq!(
+        (delivery.numbers(), progress.report),
+        (vec![1, 2], dead_letters(1..=1))
+    );
 }
 
 #[tokio::test]
@@ -228,16 +322,27 @@ async fn rejected_record_is_not_skipped_at_dead_letter_limit() {
     let full = dead_letters((100..).take(DEAD_LETTERS_MAX));
     let mut delivery = Delivery::start(1, &Start::Beginning, full.clone());
     delivery.listen(&[400; REJECTIONS_MAX as usize]);
-    let progress = delivery.wait_for(|progress| progress.position == Position(1)).await;
-    assert_eq!((delivery.numbers(), progress.delivered, progress.report), (vec![1; 5], 1, full));
+    let progress = delivery
+        .wait_for(|progress| progress.position == Position(1))
+        .await;
+    assert_eq!(
+        (delivery.numbers(), progress.delivered, progress.report),
+        (vec![1; 5], 1, full)
+    );
 }
 
 #[tokio::test]
 async fn gone_stops_sink_without_retry() {
     let mut delivery = Delivery::with_responses(2, &[410]);
-    let reason = timeout(DEADLINE, &mut delivery.sink).await.expect("in time").unwrap();
+    let reason = timeout(DEADLINE, &mut delivery.sink)
+        .await
+        .expect("in time")
+        .unwrap();
     assert!(matches!(reason, SinkStopReason::Gone), "{reason:?}");
-    assert_eq!((delivery.numbers(), delivery.progress.borrow().position), (vec![1], Position(0)));
+    assert_eq!(
+        (delivery.numbers(), delivery.progress.borrow().position),
+        (vec![1], Position(0))
+    );
 }
 
 #[test]
@@ -247,19 +352,46 @@ fn large_record_keeps_its_text_and_links_to_its_indicators() {
         "indicators": vec![json!({"value": "bad.example"}); 900], "indicators_total": 900,
     });
     let data = |view: &Value, kind: &str, url: &str| {
-        let config = serde_json::from_value(json!({"kind": kind, "url": url, "tlp": "green"})).unwrap();
-        let stored = StoredEvent { view: view.to_string().into_bytes().into(), ..event(1) };
+        let config =
+            serde_json::from_value(json!({"kind": kind, "url": url, "tlp": "green"})).unwrap();
+        let stored = StoredEvent {
+            view: view.to_string().into_bytes().into(),
+            ..event(1)
+        };
         let encoded = Arc::new(EncodedEvent::new(&stored, StoreId([7; 16])));
-        Sink::new(&config, "ua-1").unwrap().message(&encoded).unwrap().event["data"].clone()
+        Sink::new(&config, "ua-1")
+            .unwrap()
+            .message(&encoded)
+            .unwrap()
+            .event["data"]
+            .clone()
     };
-    let (webhook, syslog) = (data(&view, "webhook", "http://a.example"), data(&view, "syslog", "tcp://a.example"));
-    assert_eq!((&webhook["body"], &webhook["omitted"]), (&view["body"], &json!(["indicators"])));
+    let (webhook, syslog) = (
+        data(&view, "webhook", "http://a.example"),
+        data(&view, "syslog", "tcp://a.example"),
+    );
+    assert_eq!(
+        (&webhook["body"], &webhook["omitted"]),
+        (&view["body"], &json!(["indicators"]))
+    );
     assert_eq!(syslog["omitted"], json!(["indicators", "body"]));
-    assert!((6_000..=7_000).contains(&syslog.to_string().len()), "{syslog}");
+    assert!(
+        (6_000..=7_000).contains(&syslog.to_string().len()),
+        "{syslog}"
+    );
     for data in [webhook, syslog] {
-        assert_eq!(data["indicators_url"], format!("/api/v1/alerts/{}/indicators", record(1)));
-        assert_eq!(json!([data["title"], data["sectors"], data["indicators"]]), json!(["Botnet", ["energy"], null]));
+        assert_eq!(
+            data["indicators_url"],
+            format!("/api/v1/alerts/{}/indicators", record(1))
+        );
+        assert_eq!(
+            json!([data["title"], data["sectors"], data["indicators"]]),
+            json!(["Botnet", ["energy"], null])
+        );
     }
     view["audience"] = json!(["LT"]);
-    assert_eq!(data(&view, "webhook", "http://a.example"), json!({"tlp": "green", "thin": true}));
+    assert_eq!(
+        data(&view, "webhook", "http://a.example"),
+        json!({"tlp": "green", "thin": true})
+    );
 }

@@ -7,7 +7,8 @@
 use vatra_model::{RecordId, WallMs};
 
 use super::{
-    CLAIMS_MAX, Claim, Command, REMOVED_MAX, SUBSCRIPTIONS_MAX, SiteState, StreamPosition, Subscription, Version,
+    CLAIMS_MAX, Claim, Command, REMOVED_MAX, SUBSCRIPTIONS_MAX, SiteState, StreamPosition,
+    Subscription, Version,
 };
 
 /// The part of the state that a command can change.
@@ -24,9 +25,9 @@ impl Command {
     pub(crate) fn scope(&self) -> Scope {
         match self {
             Command::Found { .. } | Command::LeaseSerials { .. } => Scope::Counters,
-            Command::Claim { alert, .. } | Command::Release { alert, .. } | Command::EraseClaim { alert } => {
-                Scope::Claim(*alert)
-            }
+            Command::Claim { alert, .. }
+            | Command::Release { alert, .. }
+            | Command::EraseClaim { alert } => Scope::Claim(*alert),
             Command::Put { name, .. }
             | Command::Remove { name, .. }
             | Command::Acknowledge { name, .. }
@@ -71,7 +72,15 @@ impl Subscription {
 impl Claim {
     /// Returns the fields in order of precedence: a later claim wins, then an erasure, then a release, then a renewal.
     fn precedence(&self) -> (u64, bool, bool, WallMs, &str, &str, WallMs) {
-        (self.token, self.by.is_empty(), self.is_released, self.until, &self.by, &self.node, self.since)
+        (
+            self.token,
+            self.by.is_empty(),
+            self.is_released,
+            self.until,
+            &self.by,
+            &self.node,
+            self.since,
+        )
     }
 }
 
@@ -87,7 +96,11 @@ impl SiteState {
             *known = (*known).max(*next);
         }
         self.knows_serials |= other.knows_serials;
-        self.complete_since = self.complete_since.into_iter().chain(other.complete_since).min();
+        self.complete_since = self
+            .complete_since
+            .into_iter()
+            .chain(other.complete_since)
+            .min();
         self.last_token = self.last_token.max(other.last_token);
         for (alert, claim) in &other.claims {
             changes.claims |= self.merge_claim(*alert, claim);
@@ -99,9 +112,13 @@ impl SiteState {
             changes.revoked_tokens |= self.merge_revoked_token(name, *at);
         }
         for (name, generation) in &other.removed {
-            if self.version(name).generation < *generation && self.is_remembered(name, *generation) {
+            if self.version(name).generation < *generation && self.is_remembered(name, *generation)
+            {
                 changes.definitions = true;
-                changes.secrets |= self.subscriptions.get(name).is_some_and(Subscription::is_sink);
+                changes.secrets |= self
+                    .subscriptions
+                    .get(name)
+                    .is_some_and(Subscription::is_sink);
                 self.merge_tombstone(name, *generation);
             }
         }
@@ -124,21 +141,34 @@ impl SiteState {
         }
         self.revoked_tokens.insert(name.to_owned(), at);
         if self.revoked_tokens.len() > 2 * super::REVOKED_TOKENS_MAX {
-            let oldest = self.revoked_tokens.iter().min_by_key(|(_, at)| **at).map(|(name, _)| name.clone());
+            let oldest = self
+                .revoked_tokens
+                .iter()
+                .min_by_key(|(_, at)| **at)
+                .map(|(name, _)| name.clone());
             oldest.and_then(|name| self.revoked_tokens.remove(&name));
         }
         self.revoked_tokens.contains_key(name)
     }
 
     pub(super) fn merge_claim(&mut self, alert: RecordId, claim: &Claim) -> bool {
-        if self.claims.get(&alert).is_some_and(|known| known.precedence() >= claim.precedence()) {
+        if self
+            .claims
+            .get(&alert)
+            .is_some_and(|known| known.precedence() >= claim.precedence())
+        {
             return false;
         }
         self.last_token = self.last_token.max(claim.token);
         self.claims.insert(alert, claim.clone());
         if self.claims.len() > CLAIMS_MAX {
-            let oldest = self.claims.iter().min_by_key(|(_, claim)| (!claim.is_released, claim.until));
-            oldest.map(|(alert, _)| *alert).and_then(|alert| self.claims.remove(&alert));
+            let oldest = self
+                .claims
+                .iter()
+                .min_by_key(|(_, claim)| (!claim.is_released, claim.until));
+            oldest
+                .map(|(alert, _)| *alert)
+                .and_then(|alert| self.claims.remove(&alert));
         }
         self.claims.contains_key(&alert)
     }
@@ -147,19 +177,31 @@ impl SiteState {
         self.subscriptions.remove(name);
         self.removed.insert(name.to_owned(), generation);
         if self.removed.len() > REMOVED_MAX {
-            self.evicted_to = self.evicted_to.max(self.removed.values().copied().min().unwrap_or(0));
-            self.removed.retain(|_, generation| *generation > self.evicted_to);
+            self.evicted_to = self
+                .evicted_to
+                .max(self.removed.values().copied().min().unwrap_or(0));
+            self.removed
+                .retain(|_, generation| *generation > self.evicted_to);
         }
     }
 
-    fn merge_subscription(&mut self, name: &str, other: &Subscription, other_evicted_to: u64, changes: &mut Changes) {
+    fn merge_subscription(
+        &mut self,
+        name: &str,
+        other: &Subscription,
+        other_evicted_to: u64,
+        changes: &mut Changes,
+    ) {
         // The tombstone of such an old subscription may have been evicted, so no copy of it proves that it exists.
         let predates_eviction = other.version.generation <= self.evicted_to;
         let Some(known) = self.subscriptions.get_mut(name) else {
             let is_removed = self.removed.get(name) > Some(&other.version.generation);
             if !is_removed && self.subscriptions.len() < SUBSCRIPTIONS_MAX {
                 self.removed.remove(name);
-                let new = Subscription { is_unconfirmed: other.is_unconfirmed || predates_eviction, ..other.clone() };
+                let new = Subscription {
+                    is_unconfirmed: other.is_unconfirmed || predates_eviction,
+                    ..other.clone()
+                };
                 self.subscriptions.insert(name.to_owned(), new);
                 changes.definitions = true;
             }
@@ -168,21 +210,32 @@ impl SiteState {
         if other.version.generation < known.version.generation {
             return;
         }
-        let mut merged = if other.definition() > known.definition() { other.clone() } else { known.clone() };
+        let mut merged = if other.definition() > known.definition() {
+            other.clone()
+        } else {
+            known.clone()
+        };
         if other.version.generation == known.version.generation {
             // A state that has evicted tombstones of this age overrules one that is too old to know about them.
-            merged.is_unconfirmed = match (predates_eviction, other.version.generation <= other_evicted_to) {
+            merged.is_unconfirmed = match (
+                predates_eviction,
+                other.version.generation <= other_evicted_to,
+            ) {
                 (false, false) => known.is_unconfirmed && other.is_unconfirmed,
                 (true, false) => known.is_unconfirmed,
                 (false, true) => other.is_unconfirmed,
                 (true, true) => known.is_unconfirmed || other.is_unconfirmed,
             };
-            let ahead = if other.progress() > known.progress() { other } else { &*known };
+            let ahead = if other.progress() > known.progress() {
+                other
+            } else {
+                &*known
+            };
             merged.acknowledgements = ahead.acknowledgements;
             (merged.place, merged.report) = (ahead.place.clone(), ahead.report.clone());
         }
-        changes.definitions |=
-            (merged.definition(), merged.is_unconfirmed) != (known.definition(), known.is_unconfirmed);
+        changes.definitions |= (merged.definition(), merged.is_unconfirmed)
+            != (known.definition(), known.is_unconfirmed);
         changes.progress |= merged.progress() != known.progress();
         changes.secrets |= known.is_sink() && merged.secret != known.secret;
         *known = merged;
@@ -200,12 +253,27 @@ impl SiteState {
         };
         match scope {
             Scope::Counters => {}
-            Scope::Claim(alert) => fragment.claims.extend(self.claims.get(alert).map(|claim| (*alert, claim.clone()))),
+            Scope::Claim(alert) => fragment
+                .claims
+                .extend(self.claims.get(alert).map(|claim| (*alert, claim.clone()))),
             Scope::Subscription(name) => {
-                fragment.subscriptions.extend(self.subscriptions.get(name).map(|known| (name.clone(), known.clone())));
-                fragment.removed.extend(self.removed.get(name).map(|generation| (name.clone(), *generation)));
+                fragment.subscriptions.extend(
+                    self.subscriptions
+                        .get(name)
+                        .map(|known| (name.clone(), known.clone())),
+                );
+                fragment.removed.extend(
+                    self.removed
+                        .get(name)
+                        .map(|generation| (name.clone(), *generation)),
+                );
             }
-            Scope::All => return SiteState { founded: None, ..self.clone() },
+            Scope::All => {
+                return SiteState {
+                    founded: None,
+                    ..self.clone()
+                };
+            }
         }
         fragment
     }
@@ -213,7 +281,10 @@ impl SiteState {
     /// Like [`SiteState::fragment`], but for a receiver that may not have the other subscriptions yet. It omits the
     /// eviction of tombstones, which would make the receiver distrust the older ones when they arrive.
     pub(crate) fn excerpt(&self, scope: &Scope) -> SiteState {
-        SiteState { evicted_to: 0, ..self.fragment(scope) }
+        SiteState {
+            evicted_to: 0,
+            ..self.fragment(scope)
+        }
     }
 
     /// Returns the fragments of this state that would change `other` if they were merged, with one item in each.
@@ -221,38 +292,76 @@ impl SiteState {
     /// Claims that have expired by `now` are omitted.
     pub(crate) fn missing_from(&self, other: &SiteState, now: WallMs) -> Vec<SiteState> {
         let claims = self.claims.iter().filter(|(alert, claim)| {
-            claim.until > now && other.claims.get(alert).is_none_or(|known| known.precedence() < claim.precedence())
+            claim.until > now
+                && other
+                    .claims
+                    .get(alert)
+                    .is_none_or(|known| known.precedence() < claim.precedence())
         });
-        let removed = self.removed.keys().filter(|name| self.version(name) > other.version(name));
-        let changed = self.subscriptions.iter().filter(|(name, known)| other.subscriptions.get(*name) != Some(known));
+        let removed = self
+            .removed
+            .keys()
+            .filter(|name| self.version(name) > other.version(name));
+        let changed = self
+            .subscriptions
+            .iter()
+            .filter(|(name, known)| other.subscriptions.get(*name) != Some(known));
         let names = removed.chain(changed.map(|(name, _)| name)).cloned();
-        let scopes = names.map(Scope::Subscription).chain(claims.map(|(alert, _)| Scope::Claim(*alert)));
+        let scopes = names
+            .map(Scope::Subscription)
+            .chain(claims.map(|(alert, _)| Scope::Claim(*alert)));
         let mut missing: Vec<SiteState> = scopes
             .map(|scope| (self.excerpt(&scope), other.fragment(&scope)))
-            .filter_map(|(ours, mut theirs)| (theirs.merge(&ours) != Changes::default()).then_some(ours))
+            .filter_map(|(ours, mut theirs)| {
+                (theirs.merge(&ours) != Changes::default()).then_some(ours)
+            })
             .collect();
         for (origin, rule) in &self.quarantine {
-            let fragment = SiteState { quarantine: [(*origin, rule.clone())].into(), ..SiteState::default() };
+            let fragment = SiteState {
+                quarantine: [(*origin, rule.clone())].into(),
+                ..SiteState::default()
+            };
             missing.extend((other.quarantine.get(origin) < Some(rule)).then_some(fragment));
         }
-        for (name, at) in self.revoked_tokens.iter().filter(|(name, at)| other.revoked_tokens.get(*name) < Some(at)) {
-            missing.push(SiteState { revoked_tokens: [(name.clone(), *at)].into(), ..SiteState::default() });
+        for (name, at) in self
+            .revoked_tokens
+            .iter()
+            .filter(|(name, at)| other.revoked_tokens.get(*name) < Some(at))
+        {
+            missing.push(SiteState {
+                revoked_tokens: [(name.clone(), *at)].into(),
+                ..SiteState::default()
+            });
         }
         let counters = self.fragment(&Scope::Counters);
-        missing.extend(other.fragment(&Scope::Counters).merge(&counters).counters.then_some(counters));
+        missing.extend(
+            other
+                .fragment(&Scope::Counters)
+                .merge(&counters)
+                .counters
+                .then_some(counters),
+        );
         missing
     }
 
     /// Returns the state of a site whose member has never published an alert.
     pub(crate) fn of_new_member() -> SiteState {
-        SiteState { knows_serials: true, ..SiteState::default() }
+        SiteState {
+            knows_serials: true,
+            ..SiteState::default()
+        }
     }
 
     /// Marks this state as a copy of unknown age, such as one from a backup. Its subscriptions may have been removed
     /// since, its claims released, and further serial numbers issued.
     pub(crate) fn into_unconfirmed(mut self) -> SiteState {
-        self.subscriptions.values_mut().for_each(|subscription| subscription.is_unconfirmed = true);
+        self.subscriptions
+            .values_mut()
+            .for_each(|subscription| subscription.is_unconfirmed = true);
         self.claims.clear();
-        SiteState { knows_serials: false, ..self }
+        SiteState {
+            knows_serials: false,
+            ..self
+        }
     }
 }

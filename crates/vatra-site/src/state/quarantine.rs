@@ -61,14 +61,23 @@ impl SiteState {
     }
 
     /// Returns whether merging `rule` has changed the state.
-    pub(super) fn merge_quarantine_rule(&mut self, origin: QuarantinedOrigin, rule: &QuarantineRule) -> bool {
+    pub(super) fn merge_quarantine_rule(
+        &mut self,
+        origin: QuarantinedOrigin,
+        rule: &QuarantineRule,
+    ) -> bool {
         if self.quarantine.get(&origin) >= Some(rule) {
             return false;
         }
         self.quarantine.insert(origin, rule.clone());
         if self.quarantine.len() > RULES_MAX {
-            let oldest = self.quarantine.iter().min_by_key(|(_, rule)| (rule.is_active, rule.generation));
-            oldest.map(|(origin, _)| *origin).and_then(|origin| self.quarantine.remove(&origin));
+            let oldest = self
+                .quarantine
+                .iter()
+                .min_by_key(|(_, rule)| (rule.is_active, rule.generation));
+            oldest
+                .map(|(origin, _)| *origin)
+                .and_then(|origin| self.quarantine.remove(&origin));
         }
         self.quarantine.contains_key(&origin)
     }

@@ -9,8 +9,17 @@ use super::*;
 const ALERT: RecordId = RecordId([1; 16]);
 
 fn claim_within(by: &str, earliest: u64, latest: u64, takes_over: Option<u64>) -> Command {
-    let at = TimeBounds { earliest: WallMs(earliest), latest: WallMs(latest) };
-    Command::Claim { alert: ALERT, by: by.into(), node: "ua-1".into(), at, takes_over }
+    let at = TimeBounds {
+        earliest: WallMs(earliest),
+        latest: WallMs(latest),
+    };
+    Command::Claim {
+        alert: ALERT,
+        by: by.into(),
+        node: "ua-1".into(),
+        at,
+        takes_over,
+    }
 }
 
 fn claim(by: &str, at: u64, takes_over: Option<u64>) -> Command {
@@ -27,18 +36,32 @@ fn granted(outcome: Outcome) -> Claim {
 /// Applies a client's change to the subscription `name` at the time `now`.
 fn put(state: &mut SiteState, name: &str, now: u64, new: Subscription) -> Outcome {
     let based_on = state.generation(name);
-    let new = Box::new(Subscription { version: Version::after(based_on, WallMs(now)), ..new });
-    state.apply(Command::Put { name: name.into(), based_on, new })
+    let new = Box::new(Subscription {
+        version: Version::after(based_on, WallMs(now)),
+        ..new
+    });
+    state.apply(Command::Put {
+        name: name.into(),
+        based_on,
+        new,
+    })
 }
 
 fn remove(state: &mut SiteState, name: &str, now: u64) -> Outcome {
     let based_on = state.generation(name);
     let generation = Version::after(based_on, WallMs(now)).generation;
-    state.apply(Command::Remove { name: name.into(), based_on, generation })
+    state.apply(Command::Remove {
+        name: name.into(),
+        based_on,
+        generation,
+    })
 }
 
 fn with_settings(settings: &str) -> Subscription {
-    Subscription { settings: settings.into(), ..Subscription::default() }
+    Subscription {
+        settings: settings.into(),
+        ..Subscription::default()
+    }
 }
 
 fn merged(one: &SiteState, other: &SiteState) -> SiteState {
@@ -51,9 +74,15 @@ fn merged(one: &SiteState, other: &SiteState) -> SiteState {
 fn claim_is_exclusive_until_takeover_release_or_expiry() {
     let mut state = SiteState::default();
     let first = granted(state.apply(claim("olena", 1_000, None)));
-    assert_eq!(state.apply(claim("taras", 2_000, None)), Outcome::Held(first.clone()));
+    assert_eq!(
+        state.apply(claim("taras", 2_000, None)),
+        Outcome::Held(first.clone())
+    );
     let renewed = granted(state.apply(claim("olena", 3_000, None)));
-    assert_eq!((renewed.token, renewed.since, renewed.until), (first.token, first.since, WallMs(3_000 + CLAIM_MS)));
+    assert_eq!(
+        (renewed.token, renewed.since, renewed.until),
+        (first.token, first.since, WallMs(3_000 + CLAIM_MS))
+    );
 
     let takeover = granted(state.apply(claim("taras", 4_000, Some(first.token))));
     assert!(takeover.token > first.token);
@@ -62,27 +91,55 @@ fn claim_is_exclusive_until_takeover_release_or_expiry() {
         Outcome::Held(takeover.clone()),
         "a stale token does not allow a takeover"
     );
-    assert_eq!(state.apply(Command::Release { alert: ALERT, token: first.token }), Outcome::Stale);
+    assert_eq!(
+        state.apply(Command::Release {
+            alert: ALERT,
+            token: first.token
+        }),
+        Outcome::Stale
+    );
 
     let end = takeover.until.0;
-    assert!(state.claim(ALERT, WallMs(end - 1)).is_some() && state.claim(ALERT, WallMs(end)).is_none());
-    assert_eq!(state.apply(claim_within("olena", end - 1, end + CLAIM_MS, None)), Outcome::Held(takeover));
+    assert!(
+        state.claim(ALERT, WallMs(end - 1)).is_some() && state.claim(ALERT, WallMs(end)).is_none()
+    );
+    assert_eq!(
+        state.apply(claim_within("olena", end - 1, end + CLAIM_MS, None)),
+        Outcome::Held(takeover)
+    );
     let next = granted(state.apply(claim("olena", end, None)));
     let before_release = state.clone();
-    assert_eq!(state.apply(Command::Release { alert: ALERT, token: next.token }), Outcome::Done);
-    assert_eq!(merged(&state, &before_release).claim(ALERT, WallMs(end)), None, "an old copy does not revive a claim");
+    assert_eq!(
+        state.apply(Command::Release {
+            alert: ALERT,
+            token: next.token
+        }),
+        Outcome::Done
+    );
+    assert_eq!(
+        merged(&state, &before_release).claim(ALERT, WallMs(end)),
+        None,
+        "an old copy does not revive a claim"
+    );
     granted(state.apply(claim("taras", end, None)));
 }
 
 #[test]
 fn serial_numbers_are_never_allocated_twice() {
     let mut state = SiteState::default();
-    let mut lease = |year, count, from| match state.apply(Command::LeaseSerials { year, count, from }) {
-        Outcome::Serials { first } => first,
-        other => panic!("{other:?}"),
-    };
-    assert_eq!([lease(2026, 16, 0), lease(2026, 16, 0), lease(2027, 16, 0)], [1, 17, 1]);
-    assert_eq!([lease(2026, 0, 500), lease(2026, 16, 0), lease(2026, 1, 100)], [500, 500, 516]);
+    let mut lease =
+        |year, count, from| match state.apply(Command::LeaseSerials { year, count, from }) {
+            Outcome::Serials { first } => first,
+            other => panic!("{other:?}"),
+        };
+    assert_eq!(
+        [lease(2026, 16, 0), lease(2026, 16, 0), lease(2027, 16, 0)],
+        [1, 17, 1]
+    );
+    assert_eq!(
+        [lease(2026, 0, 500), lease(2026, 16, 0), lease(2026, 1, 100)],
+        [500, 500, 516]
+    );
 }
 
 #[test]
@@ -93,19 +150,62 @@ fn subscription_keeps_position_and_ignores_stale_commands() {
         portable: portable.map(str::to_owned),
         at: WallMs(1),
     };
-    let acknowledge =
-        |place| Command::Acknowledge { name: "siem".into(), generation: 10, place, report: String::new() };
-    put(&mut state, "siem", 10, Subscription { place: position("a.5", Some("p5")), ..Subscription::default() });
+    let acknowledge = |place| Command::Acknowledge {
+        name: "siem".into(),
+        generation: 10,
+        place,
+        report: String::new(),
+    };
+    put(
+        &mut state,
+        "siem",
+        10,
+        Subscription {
+            place: position("a.5", Some("p5")),
+            ..Subscription::default()
+        },
+    );
     state.apply(acknowledge(position("a.9", None)));
-    assert_eq!(state.subscriptions["siem"].place, position("a.9", Some("p5")));
+    assert_eq!(
+        state.subscriptions["siem"].place,
+        position("a.9", Some("p5"))
+    );
 
     // The clock has gone back, but the generation still increases.
-    put(&mut state, "siem", 5, Subscription { place: position("a.0", None), ..Subscription::default() });
+    put(
+        &mut state,
+        "siem",
+        5,
+        Subscription {
+            place: position("a.0", None),
+            ..Subscription::default()
+        },
+    );
     let rewound = state.clone();
-    let late = Box::new(Subscription { version: Version::after(10, WallMs(20)), ..with_settings("late") });
-    assert_eq!(state.apply(acknowledge(position("a.10", None))), Outcome::Stale);
-    assert_eq!(state.apply(Command::Put { name: "siem".into(), based_on: 10, new: late }), Outcome::Stale);
-    assert_eq!(state.apply(Command::Remove { name: "siem".into(), based_on: 10, generation: 20 }), Outcome::Stale);
+    let late = Box::new(Subscription {
+        version: Version::after(10, WallMs(20)),
+        ..with_settings("late")
+    });
+    assert_eq!(
+        state.apply(acknowledge(position("a.10", None))),
+        Outcome::Stale
+    );
+    assert_eq!(
+        state.apply(Command::Put {
+            name: "siem".into(),
+            based_on: 10,
+            new: late
+        }),
+        Outcome::Stale
+    );
+    assert_eq!(
+        state.apply(Command::Remove {
+            name: "siem".into(),
+            based_on: 10,
+            generation: 20
+        }),
+        Outcome::Stale
+    );
     assert_eq!(state, rewound);
 }
 
@@ -115,7 +215,9 @@ fn old_copy_and_automatic_change_undo_nothing() {
     put(&mut state, "removed", 10, with_settings("old"));
     put(&mut state, "changed", 10, with_settings("old"));
     let mut old = state.clone();
-    old.subscriptions.values_mut().for_each(|known| known.version = known.version.revised());
+    old.subscriptions
+        .values_mut()
+        .for_each(|known| known.version = known.version.revised());
     remove(&mut state, "removed", 1);
     put(&mut state, "changed", 1, with_settings("new"));
     assert_eq!(merged(&state, &old), state);
@@ -150,17 +252,43 @@ fn subscription_is_unconfirmed_once_its_tombstone_is_evicted() {
 fn clients_cannot_use_up_the_subscriptions() {
     let mut state = SiteState::default();
     let mut subscribe = |client: Option<usize>, number: usize| {
-        let new = Subscription { client: client.map(|client| client.to_string()), ..Subscription::default() };
+        let new = Subscription {
+            client: client.map(|client| client.to_string()),
+            ..Subscription::default()
+        };
         put(&mut state, &format!("{client:?}-{number}"), 1, new)
     };
-    let mut last = |client| (0..SUBSCRIPTIONS_MAX).map(|number| subscribe(client, number)).last();
+    let mut last = |client| {
+        (0..SUBSCRIPTIONS_MAX)
+            .map(|number| subscribe(client, number))
+            .last()
+    };
     let clients = CLIENT_SUBSCRIPTIONS_MAX / SUBSCRIPTIONS_PER_CLIENT_MAX;
     for client in 0..clients {
-        assert_eq!(last(Some(client)), Some(Outcome::Full { limit: SUBSCRIPTIONS_PER_CLIENT_MAX }));
+        assert_eq!(
+            last(Some(client)),
+            Some(Outcome::Full {
+                limit: SUBSCRIPTIONS_PER_CLIENT_MAX
+            })
+        );
     }
-    assert_eq!(last(Some(clients)), Some(Outcome::Full { limit: CLIENT_SUBSCRIPTIONS_MAX }));
-    assert_eq!(last(None), Some(Outcome::Full { limit: SUBSCRIPTIONS_MAX }));
-    let reserved = state.subscriptions.values().filter(|known| known.client.is_none()).count();
+    assert_eq!(
+        last(Some(clients)),
+        Some(Outcome::Full {
+            limit: CLIENT_SUBSCRIPTIONS_MAX
+        })
+    );
+    assert_eq!(
+        last(None),
+        Some(Outcome::Full {
+            limit: SUBSCRIPTIONS_MAX
+        })
+    );
+    let reserved = state
+        .subscriptions
+        .values()
+        .filter(|known| known.client.is_none())
+        .count();
     assert_eq!(reserved, SUBSCRIPTIONS_MAX - CLIENT_SUBSCRIPTIONS_MAX);
 }
 
@@ -171,9 +299,26 @@ fn maximal_state_fits_in_one_frame() {
     let now = WallMs(1_800_000_000_000);
     for number in 0..=CLAIMS_MAX {
         let alert = RecordId(u128::try_from(number).unwrap().to_be_bytes());
-        let (by, node, at) = (name(number), name(0), TimeBounds { earliest: now, latest: now });
-        let outcome = state.apply(Command::Claim { alert, by, node, at, takes_over: None });
-        assert_eq!(matches!(outcome, Outcome::Claimed(_)), number < CLAIMS_MAX, "{number}: {outcome:?}");
+        let (by, node, at) = (
+            name(number),
+            name(0),
+            TimeBounds {
+                earliest: now,
+                latest: now,
+            },
+        );
+        let outcome = state.apply(Command::Claim {
+            alert,
+            by,
+            node,
+            at,
+            takes_over: None,
+        });
+        assert_eq!(
+            matches!(outcome, Outcome::Claimed(_)),
+            number < CLAIMS_MAX,
+            "{number}: {outcome:?}"
+        );
     }
     for number in 0..REMOVED_MAX {
         remove(&mut state, &name(SUBSCRIPTIONS_MAX + number), now.0);
@@ -183,13 +328,19 @@ fn maximal_state_fits_in_one_frame() {
             secret: vec![0; SETTINGS_BYTES_MAX],
             tag: vec![0; 32],
             paused: Some(name(0)),
-            place: StreamPosition { cursor: name(0), portable: Some("x".repeat(CURSOR_BYTES_MAX)), at: now },
+            place: StreamPosition {
+                cursor: name(0),
+                portable: Some("x".repeat(CURSOR_BYTES_MAX)),
+                at: now,
+            },
             report: "x".repeat(REPORT_BYTES_MAX),
             ..Subscription::default()
         };
         assert_eq!(put(&mut state, &name(number), now.0, new), Outcome::Done);
     }
-    let heights = (0..QUARANTINE_LOGS_MAX).map(|log| (vatra_model::LogId([log as u8; 16]), 1 << 30)).collect();
+    let heights = (0..QUARANTINE_LOGS_MAX)
+        .map(|log| (vatra_model::LogId([log as u8; 16]), 1 << 30))
+        .collect();
     let active = QuarantineRule {
         generation: now.0,
         is_active: true,
@@ -199,8 +350,15 @@ fn maximal_state_fits_in_one_frame() {
         heights,
     };
     for number in 0..quarantine::RULES_MAX {
-        let rule = if number < QUARANTINES_MAX { &active } else { &QuarantineRule::default() };
-        state.merge_quarantine_rule(QuarantinedOrigin::Node(vatra_model::NodeKey([number as u8; 32])), rule);
+        let rule = if number < QUARANTINES_MAX {
+            &active
+        } else {
+            &QuarantineRule::default()
+        };
+        state.merge_quarantine_rule(
+            QuarantinedOrigin::Node(vatra_model::NodeKey([number as u8; 32])),
+            rule,
+        );
     }
     let bytes = codec::encode_serde(&state).len();
     assert!(bytes < FRAME_INFLATED_BYTES_MAX / 8 * 7, "{bytes}");
@@ -208,33 +366,68 @@ fn maximal_state_fits_in_one_frame() {
 
 /// Generates the state of a group after a few commands on two names and one alert, with arbitrary clocks.
 fn states() -> impl Strategy<Value = SiteState> {
-    (prop::collection::vec((0..9_u8, 0..2_u8, 1..6_u64), 0..10), any::<bool>()).prop_map(|(steps, is_backup)| {
-        let mut state = SiteState::default();
-        for (kind, name, now) in steps {
-            let name = name.to_string();
-            let (generation, token) = (state.generation(&name), state.claims.get(&ALERT).map(|claim| claim.token));
-            let report = now.to_string();
-            match kind {
-                0 => put(&mut state, &name, now, with_settings(&report)),
-                1 => remove(&mut state, &name, now),
-                2 => state.apply(Command::Acknowledge { name, generation, place: StreamPosition::default(), report }),
-                3 => state.apply(claim(&name, now, token)),
-                4 if token.is_some_and(|token| token % 2 == 0) => state.apply(Command::EraseClaim { alert: ALERT }),
-                4 => state.apply(Command::Release { alert: ALERT, token: token.unwrap_or(0) }),
-                5 => state.apply(Command::LeaseSerials { year: 2026, count: 1, from: now }),
-                6 | 7 => {
-                    let rule = QuarantineRule { generation: now, is_active: kind == 6, ..QuarantineRule::default() };
-                    state.merge_quarantine_rule(QuarantinedOrigin::Node(vatra_model::NodeKey([1; 32])), &rule);
-                    Outcome::Done
-                }
-                _ => {
-                    state.subscriptions.values_mut().for_each(|known| known.version = known.version.revised());
-                    Outcome::Done
-                }
-            };
-        }
-        if is_backup { state.into_unconfirmed() } else { state }
-    })
+    (
+        prop::collection::vec((0..9_u8, 0..2_u8, 1..6_u64), 0..10),
+        any::<bool>(),
+    )
+        .prop_map(|(steps, is_backup)| {
+            let mut state = SiteState::default();
+            for (kind, name, now) in steps {
+                let name = name.to_string();
+                let (generation, token) = (
+                    state.generation(&name),
+                    state.claims.get(&ALERT).map(|claim| claim.token),
+                );
+                let report = now.to_string();
+                match kind {
+                    0 => put(&mut state, &name, now, with_settings(&report)),
+                    1 => remove(&mut state, &name, now),
+                    2 => state.apply(Command::Acknowledge {
+                        name,
+                        generation,
+                        place: StreamPosition::default(),
+                        report,
+                    }),
+                    3 => state.apply(claim(&name, now, token)),
+                    4 if token.is_some_and(|token| token % 2 == 0) => {
+                        state.apply(Command::EraseClaim { alert: ALERT })
+                    }
+                    4 => state.apply(Command::Release {
+                        alert: ALERT,
+                        token: token.unwrap_or(0),
+                    }),
+                    5 => state.apply(Command::LeaseSerials {
+                        year: 2026,
+                        count: 1,
+                        from: now,
+                    }),
+                    6 | 7 => {
+                        let rule = QuarantineRule {
+                            generation: now,
+                            is_active: kind == 6,
+                            ..QuarantineRule::default()
+                        };
+                        state.merge_quarantine_rule(
+                            QuarantinedOrigin::Node(vatra_model::NodeKey([1; 32])),
+                            &rule,
+                        );
+                        Outcome::Done
+                    }
+                    _ => {
+                        state
+                            .subscriptions
+                            .values_mut()
+                            .for_each(|known| known.version = known.version.revised());
+                        Outcome::Done
+                    }
+                };
+            }
+            if is_backup {
+                state.into_unconfirmed()
+            } else {
+                state
+            }
+        })
 }
 
 proptest! {

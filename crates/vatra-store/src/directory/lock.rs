@@ -20,24 +20,37 @@ pub(super) fn lock(dir: &Path) -> Result<Locks, OpenError> {
     let directory = File::open(dir).map_err(io_error(dir, "open"))?;
     let is_taken = match &file {
         // Some file systems cannot lock directories, so ignore errors from the second lock.
-        Some(file) => is_taken(file).map_err(io_error(&path, "lock"))? || is_taken(&directory).unwrap_or(false),
+        Some(file) => {
+            is_taken(file).map_err(io_error(&path, "lock"))?
+                || is_taken(&directory).unwrap_or(false)
+        }
         None => is_taken(&directory).map_err(io_error(dir, "lock"))?,
     };
     if is_taken {
         let mut text = String::new();
         let read = file.and_then(|file| file.take(32).read_to_string(&mut text).ok());
-        let pid = read.and_then(|_| text.trim().parse().ok()).filter(|pid| is_running(*pid));
-        return Err(OpenError::Locked { dir: dir.to_path_buf(), pid });
+        let pid = read
+            .and_then(|_| text.trim().parse().ok())
+            .filter(|pid| is_running(*pid));
+        return Err(OpenError::Locked {
+            dir: dir.to_path_buf(),
+            pid,
+        });
     }
     if let Some(file) = &mut file {
         // The process ID is informational. On a read-only disk, the ID of an earlier process remains.
-        let _ = file.set_len(0).and_then(|()| file.rewind()).and_then(|()| writeln!(file, "{}", std::process::id()));
+        let _ = file
+            .set_len(0)
+            .and_then(|()| file.rewind())
+            .and_then(|()| writeln!(file, "{}", std::process::id()));
     }
     Ok((directory, file))
 }
 
 fn is_running(pid: u32) -> bool {
-    let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
+    let pid = i32::try_from(pid)
+        .ok()
+        .and_then(rustix::process::Pid::from_raw);
     pid.is_some_and(|pid| rustix::process::test_kill_process(pid) != Err(rustix::io::Errno::SRCH))
 }
 
@@ -54,12 +67,20 @@ fn is_taken(file: &File) -> io::Result<bool> {
 fn open_lock_file(path: &Path) -> io::Result<Option<File>> {
     const OWNER_ONLY: u32 = 0o600;
     let mut options = fs::OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false).mode(OWNER_ONLY);
+    options
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(OWNER_ONLY);
     // The file is truncated, and root may be locking a copy of a store that contains links made by the node's user.
     options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
-    options.open(path).map(Some).or_else(|error| match File::open(path) {
-        Ok(file) => Ok(Some(file)),
-        Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(_) => Err(error),
-    })
+    options
+        .open(path)
+        .map(Some)
+        .or_else(|error| match File::open(path) {
+            Ok(file) => Ok(Some(file)),
+            Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(_) => Err(error),
+        })
 }

@@ -15,11 +15,17 @@ fn new_directory_is_initialised_and_reopens() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("a/store");
     let mut directory = StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
-    assert_eq!(format_of(&dir), "vatra store format 5\nengine redb\nstate creating\n");
+    assert_eq!(
+        format_of(&dir),
+        "vatra store format 5\nengine redb\nstate creating\n"
+    );
     fs::write(directory.data_path(), b"data").unwrap();
     directory.mark_complete().unwrap();
     drop(directory);
-    assert_eq!(format_of(&dir), "vatra store format 5\nengine redb\nstate complete\n");
+    assert_eq!(
+        format_of(&dir),
+        "vatra store format 5\nengine redb\nstate complete\n"
+    );
     StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
     assert_eq!(fs::read(dir.join("store.redb")).unwrap(), b"data");
 }
@@ -57,12 +63,19 @@ fn data_without_format_file_is_left_untouched() {
 fn unsupported_format_error_names_version_and_remedy() {
     let temp = tempfile::tempdir().unwrap();
     create_store(temp.path());
-    for text in
-        ["vatra store format 7\nengine glacier\nmood fine\n", "vatra store format 3\nengine redb\nstate complete\n"]
-    {
+    for text in [
+        "vatra store format 7\nengine glacier\nmood fine\n",
+        "vatra store format 3\nengine redb\nstate complete\n",
+    ] {
         fs::write(temp.path().join("FORMAT"), text).unwrap();
-        let error = StoreDirectory::acquire(temp.path(), EngineKind::Redb).unwrap_err().to_string();
-        assert!(error.contains("this version reads format 5") && error.contains("move the directory away"), "{error}");
+        let error = StoreDirectory::acquire(temp.path(), EngineKind::Redb)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains("this version reads format 5")
+                && error.contains("move the directory away"),
+            "{error}"
+        );
         assert_eq!(format_of(temp.path()), text, "the file must be unchanged");
     }
 }
@@ -71,8 +84,13 @@ fn unsupported_format_error_names_version_and_remedy() {
 fn engine_mismatch_is_rejected() {
     let temp = tempfile::tempdir().unwrap();
     create_store(temp.path());
-    let text = StoreDirectory::acquire(temp.path(), EngineKind::Sled).unwrap_err().to_string();
-    assert!(text.contains("created with engine \"redb\", not \"sled\""), "{text}");
+    let text = StoreDirectory::acquire(temp.path(), EngineKind::Sled)
+        .unwrap_err()
+        .to_string();
+    assert!(
+        text.contains("created with engine \"redb\", not \"sled\""),
+        "{text}"
+    );
 }
 
 #[test]
@@ -80,7 +98,10 @@ fn locked_directory_error_names_process() {
     let temp = tempfile::tempdir().unwrap();
     let _held = StoreDirectory::acquire(temp.path(), EngineKind::Redb).unwrap();
     let error = StoreDirectory::acquire(temp.path(), EngineKind::Redb).unwrap_err();
-    assert!(matches!(error, OpenError::Locked { pid: Some(pid), .. } if pid == std::process::id()), "{error}");
+    assert!(
+        matches!(error, OpenError::Locked { pid: Some(pid), .. } if pid == std::process::id()),
+        "{error}"
+    );
 }
 
 #[test]
@@ -92,7 +113,10 @@ fn malformed_format_files_are_rejected() {
         (b"vatra store format 0\n", "format version 0 is invalid"),
         (b"vatra store format 1\n", "engine line is missing"),
         (b"vatra store format 1\nengine tape\n", "unknown engine"),
-        (b"vatra store format 1\nengine redb\n", "state line is missing or invalid"),
+        (
+            b"vatra store format 1\nengine redb\n",
+            "state line is missing or invalid",
+        ),
     ] {
         assert_eq!(parse_format(bytes), Err(reason));
     }
@@ -116,10 +140,18 @@ fn store_lock_and_open_store_exclude_each_other() {
     assert!(StoreLock::acquire(&dir).unwrap().is_none());
     assert!(!dir.exists(), "locking must not create a store");
     create_store(&dir);
-    let lock = StoreLock::acquire(&dir).unwrap().expect("store should exist");
-    assert!(matches!(StoreDirectory::acquire(&dir, EngineKind::Redb), Err(OpenError::Locked { .. })));
+    let lock = StoreLock::acquire(&dir)
+        .unwrap()
+        .expect("store should exist");
+    assert!(matches!(
+        StoreDirectory::acquire(&dir, EngineKind::Redb),
+        Err(OpenError::Locked { .. })
+    ));
     drop(lock);
     let open = StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
-    assert!(matches!(StoreLock::acquire(&dir), Err(OpenError::Locked { .. })));
+    assert!(matches!(
+        StoreLock::acquire(&dir),
+        Err(OpenError::Locked { .. })
+    ));
     drop(open);
 }

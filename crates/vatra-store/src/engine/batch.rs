@@ -39,7 +39,10 @@ impl Batch {
     /// Creates an empty batch with capacity for `ops` operations and `bytes` bytes of keys and values.
     #[must_use]
     pub fn with_capacity(ops: usize, bytes: usize) -> Batch {
-        Batch { bytes: Vec::with_capacity(bytes), ops: Vec::with_capacity(ops) }
+        Batch {
+            bytes: Vec::with_capacity(bytes),
+            ops: Vec::with_capacity(ops),
+        }
     }
 
     /// Inserts or overwrites a row.
@@ -57,7 +60,11 @@ impl Batch {
     /// Deletes a row. Deleting a missing row is not an error.
     pub fn delete(&mut self, space: Space, key: &[u8]) {
         let key = self.append(&[key]);
-        self.ops.push(Op { space, key, value: None });
+        self.ops.push(Op {
+            space,
+            key,
+            value: None,
+        });
     }
 
     /// Returns the number of operations.
@@ -125,9 +132,21 @@ mod tests {
         assert_eq!(
             batch.sorted(),
             [
-                OpRef { space: Space::Entries, key: b"z", value: Some(b"2") },
-                OpRef { space: Space::Meta, key: b"a", value: Some(b"3") },
-                OpRef { space: Space::Meta, key: b"b", value: None },
+                OpRef {
+                    space: Space::Entries,
+                    key: b"z",
+                    value: Some(b"2")
+                },
+                OpRef {
+                    space: Space::Meta,
+                    key: b"a",
+                    value: Some(b"3")
+                },
+                OpRef {
+                    space: Space::Meta,
+                    key: b"b",
+                    value: None
+                },
             ]
         );
     }

@@ -27,7 +27,9 @@ impl CircuitBreaker {
     /// Admits a commit attempt, or returns the reason for rejecting it. Corruption is never retried.
     pub(crate) fn admit(&self) -> Result<(), ReadOnlyReason> {
         match *self.lock() {
-            Some(trip) if trip.reason == ReadOnlyReason::Corrupt || Instant::now() < trip.next_probe => {
+            Some(trip)
+                if trip.reason == ReadOnlyReason::Corrupt || Instant::now() < trip.next_probe =>
+            {
                 Err(trip.reason)
             }
             _ => Ok(()),
@@ -39,7 +41,11 @@ impl CircuitBreaker {
         let mut tripped = self.lock();
         let was_healthy = tripped.is_none();
         let since = tripped.map_or_else(wall_now, |tripped| tripped.since);
-        *tripped = Some(Trip { reason, since, next_probe: Instant::now() + PROBE_INTERVAL });
+        *tripped = Some(Trip {
+            reason,
+            since,
+            next_probe: Instant::now() + PROBE_INTERVAL,
+        });
         was_healthy
     }
 
@@ -70,7 +76,9 @@ impl CircuitBreaker {
 }
 
 fn wall_now() -> WallMs {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since_epoch = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     WallMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 

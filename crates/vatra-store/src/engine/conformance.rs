@@ -55,8 +55,16 @@ fn rows(
     rows
 }
 
-fn keys(engine: &dyn Engine, space: Space, range: KeyRange<'_>, direction: Direction) -> Vec<Vec<u8>> {
-    rows(&*engine.snapshot().unwrap(), space, range, direction).into_iter().map(|(key, _)| key).collect()
+fn keys(
+    engine: &dyn Engine,
+    space: Space,
+    range: KeyRange<'_>,
+    direction: Direction,
+) -> Vec<Vec<u8>> {
+    rows(&*engine.snapshot().unwrap(), space, range, direction)
+        .into_iter()
+        .map(|(key, _)| key)
+        .collect()
 }
 
 fn put(engine: &dyn Engine, rows: &[(Space, &[u8], &[u8])]) {
@@ -72,15 +80,33 @@ fn batch_updates_and_appends_many_rows() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
         let (engine, mut expected) = (open(temp.path()), BTreeMap::new());
-        for (round, numbers) in [0..500_u16, 500..2_000, 1_999..2_100].into_iter().enumerate() {
+        for (round, numbers) in [0..500_u16, 500..2_000, 1_999..2_100]
+            .into_iter()
+            .enumerate()
+        {
             let mut batch = Batch::new();
             numbers.for_each(|number| {
-                put_checksummed(&mut batch, Space::Stream, &number.to_be_bytes(), &[round as u8; 80])
+                put_checksummed(
+                    &mut batch,
+                    Space::Stream,
+                    &number.to_be_bytes(),
+                    &[round as u8; 80],
+                )
             });
-            expected.extend(batch.sorted().iter().map(|op| (op.key.to_vec(), op.value.unwrap().to_vec())));
+            expected.extend(
+                batch
+                    .sorted()
+                    .iter()
+                    .map(|op| (op.key.to_vec(), op.value.unwrap().to_vec())),
+            );
             engine.commit(&batch).unwrap();
         }
-        let stored = rows(&*engine.snapshot().unwrap(), Space::Stream, KeyRange::ALL, Direction::Forward);
+        let stored = rows(
+            &*engine.snapshot().unwrap(),
+            Space::Stream,
+            KeyRange::ALL,
+            Direction::Forward,
+        );
         assert_eq!(stored, Vec::from_iter(expected));
     });
 }
@@ -99,9 +125,15 @@ fn batch_spans_all_spaces_and_survives_reopen() {
         let engine = open(temp.path());
         let snapshot = engine.snapshot().unwrap();
         for space in Space::ALL {
-            assert_eq!(snapshot.get(space, b"key").unwrap().as_deref(), Some(space.name().as_bytes()));
+            assert_eq!(
+                snapshot.get(space, b"key").unwrap().as_deref(),
+                Some(space.name().as_bytes())
+            );
             assert_eq!(snapshot.len(space).unwrap(), 1);
-            assert_eq!(rows(&*snapshot, space, KeyRange::ALL, Direction::Forward).len(), 1);
+            assert_eq!(
+                rows(&*snapshot, space, KeyRange::ALL, Direction::Forward).len(),
+                1
+            );
         }
         assert_eq!(snapshot.get(Space::Meta, b"other").unwrap(), None);
         assert_eq!(engine.health(), Health::Writable);
@@ -115,17 +147,41 @@ fn range_scans_are_ordered_and_inclusive() {
         let engine = open(temp.path());
         let names: [&[u8]; 6] = [b"\xff\xff", b"b", b"", b"a", b"ab", b"\x00"];
         for name in names {
-            put(&*engine, &[(Space::Index, name, b"value"), (Space::Meta, name, b"other")]);
+            put(
+                &*engine,
+                &[
+                    (Space::Index, name, b"value"),
+                    (Space::Meta, name, b"other"),
+                ],
+            );
         }
         let mut sorted = names.map(<[u8]>::to_vec).to_vec();
         sorted.sort();
-        assert_eq!(keys(&*engine, Space::Index, KeyRange::ALL, Direction::Forward), sorted);
+        assert_eq!(
+            keys(&*engine, Space::Index, KeyRange::ALL, Direction::Forward),
+            sorted
+        );
         sorted.reverse();
-        assert_eq!(keys(&*engine, Space::Index, KeyRange::ALL, Direction::Reverse), sorted);
-        let range = KeyRange { from: Some(b"a"), to: Some(b"b") };
-        assert_eq!(keys(&*engine, Space::Index, range, Direction::Forward), [&b"a"[..], b"ab", b"b"]);
-        assert_eq!(keys(&*engine, Space::Index, range, Direction::Reverse), [&b"b"[..], b"ab", b"a"]);
-        let backwards = KeyRange { from: Some(b"b"), to: Some(b"a") };
+        assert_eq!(
+            keys(&*engine, Space::Index, KeyRange::ALL, Direction::Reverse),
+            sorted
+        );
+        let range = KeyRange {
+            from: Some(b"a"),
+            to: Some(b"b"),
+        };
+        assert_eq!(
+            keys(&*engine, Space::Index, range, Direction::Forward),
+            [&b"a"[..], b"ab", b"b"]
+        );
+        assert_eq!(
+            keys(&*engine, Space::Index, range, Direction::Reverse),
+            [&b"b"[..], b"ab", b"a"]
+        );
+        let backwards = KeyRange {
+            from: Some(b"b"),
+            to: Some(b"a"),
+        };
         assert!(keys(&*engine, Space::Index, backwards, Direction::Forward).is_empty());
     });
 }
@@ -140,17 +196,31 @@ fn long_scans_are_complete_in_both_directions_and_can_stop_early() {
             batch.put(Space::Stream, &number.to_be_bytes(), b"x");
         }
         engine.commit(&batch).unwrap();
-        let all: Vec<Vec<u8>> = (0..1000_u32).map(|number| number.to_be_bytes().to_vec()).collect();
-        assert_eq!(keys(&*engine, Space::Stream, KeyRange::ALL, Direction::Forward), all);
+        let all: Vec<Vec<u8>> = (0..1000_u32)
+            .map(|number| number.to_be_bytes().to_vec())
+            .collect();
+        assert_eq!(
+            keys(&*engine, Space::Stream, KeyRange::ALL, Direction::Forward),
+            all
+        );
         let reversed: Vec<Vec<u8>> = all.into_iter().rev().collect();
-        assert_eq!(keys(&*engine, Space::Stream, KeyRange::ALL, Direction::Reverse), reversed);
+        assert_eq!(
+            keys(&*engine, Space::Stream, KeyRange::ALL, Direction::Reverse),
+            reversed
+        );
         let mut seen = 0;
         let snapshot = engine.snapshot().unwrap();
         let mut visit = |_: &[u8], _: &[u8]| {
             seen += 1;
-            if seen == 300 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if seen == 300 {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
         };
-        snapshot.scan(Space::Stream, KeyRange::ALL, Direction::Forward, &mut visit).unwrap();
+        snapshot
+            .scan(Space::Stream, KeyRange::ALL, Direction::Forward, &mut visit)
+            .unwrap();
         assert_eq!(seen, 300);
     });
 }
@@ -160,7 +230,14 @@ fn snapshot_is_isolated_from_later_commits() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
         let engine = open(temp.path());
-        put(&*engine, &[(Space::Logs, b"kept", b"1"), (Space::Logs, b"gone", b"1"), (Space::Ids, b"id", b"1")]);
+        put(
+            &*engine,
+            &[
+                (Space::Logs, b"kept", b"1"),
+                (Space::Logs, b"gone", b"1"),
+                (Space::Ids, b"id", b"1"),
+            ],
+        );
         let before = engine.snapshot().unwrap();
         let mut batch = Batch::new();
         batch.put(Space::Logs, b"kept", b"2");
@@ -170,14 +247,29 @@ fn snapshot_is_isolated_from_later_commits() {
         batch.put(Space::Ids, b"id", b"2");
         engine.commit(&batch).unwrap();
         put(&*engine, &[(Space::Logs, b"kept", b"3")]);
-        let old = [(b"gone".to_vec(), b"1".to_vec()), (b"kept".to_vec(), b"1".to_vec())];
-        assert_eq!(rows(&*before, Space::Logs, KeyRange::ALL, Direction::Forward), old);
-        assert_eq!(before.get(Space::Ids, b"id").unwrap().as_deref(), Some(&b"1"[..]));
+        let old = [
+            (b"gone".to_vec(), b"1".to_vec()),
+            (b"kept".to_vec(), b"1".to_vec()),
+        ];
+        assert_eq!(
+            rows(&*before, Space::Logs, KeyRange::ALL, Direction::Forward),
+            old
+        );
+        assert_eq!(
+            before.get(Space::Ids, b"id").unwrap().as_deref(),
+            Some(&b"1"[..])
+        );
         assert_eq!(before.get(Space::Logs, b"new").unwrap(), None);
         assert_eq!(before.len(Space::Logs).unwrap(), 2);
         let after = engine.snapshot().unwrap();
-        let new = [(b"kept".to_vec(), b"3".to_vec()), (b"new".to_vec(), b"2".to_vec())];
-        assert_eq!(rows(&*after, Space::Logs, KeyRange::ALL, Direction::Forward), new);
+        let new = [
+            (b"kept".to_vec(), b"3".to_vec()),
+            (b"new".to_vec(), b"2".to_vec()),
+        ];
+        assert_eq!(
+            rows(&*after, Space::Logs, KeyRange::ALL, Direction::Forward),
+            new
+        );
     });
 }
 
@@ -188,13 +280,19 @@ fn values_of_all_sizes_survive_reopen() {
         let engine = open(temp.path());
         let sizes = [0, 1, 4095, 4096, 4097, 128 * 1024, 2 * 1024 * 1024];
         for size in sizes {
-            put(&*engine, &[(Space::Documents, &usize::to_be_bytes(size), &vec![7; size])]);
+            put(
+                &*engine,
+                &[(Space::Documents, &usize::to_be_bytes(size), &vec![7; size])],
+            );
         }
         drop(engine);
         let snapshot = open(temp.path()).snapshot().unwrap();
         for size in sizes {
             let value = snapshot.get(Space::Documents, &size.to_be_bytes()).unwrap();
-            assert!(value.is_some_and(|value| value == vec![7; size]), "{size} bytes");
+            assert!(
+                value.is_some_and(|value| value == vec![7; size]),
+                "{size} bytes"
+            );
         }
     });
 }
@@ -204,7 +302,10 @@ fn concurrent_readers_see_only_complete_batches() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
         let engine = open(temp.path());
-        put(&*engine, &[(Space::Logs, b"n", &[0]), (Space::Meta, b"n", &[0])]);
+        put(
+            &*engine,
+            &[(Space::Logs, b"n", &[0]), (Space::Meta, b"n", &[0])],
+        );
         std::thread::scope(|scope| {
             let readers: Vec<_> = (0..2)
                 .map(|_| {
@@ -216,8 +317,15 @@ fn concurrent_readers_see_only_complete_batches() {
                             let meta = snapshot.get(Space::Meta, b"n").unwrap().unwrap();
                             assert_eq!(logs, meta);
                             assert!(logs[0] >= last, "snapshots must be monotonic");
-                            let large = snapshot.get(Space::Documents, b"large").unwrap().map_or(0, |value| value[0]);
-                            assert_eq!(large, logs[0] - logs[0] % 3, "earlier commits must be visible");
+                            let large = snapshot
+                                .get(Space::Documents, b"large")
+                                .unwrap()
+                                .map_or(0, |value| value[0]);
+                            assert_eq!(
+                                large,
+                                logs[0] - logs[0] % 3,
+                                "earlier commits must be visible"
+                            );
                             last = logs[0];
                         }
                     })
@@ -245,7 +353,11 @@ fn concurrent_readers_see_only_complete_batches() {
 type ModelOp = (usize, u8, Option<Vec<u8>>);
 
 fn batches() -> impl Strategy<Value = Vec<Vec<ModelOp>>> {
-    let op = (0..Space::COUNT, 0..24_u8, proptest::option::of(proptest::collection::vec(any::<u8>(), 0..40)));
+    let op = (
+        0..Space::COUNT,
+        0..24_u8,
+        proptest::option::of(proptest::collection::vec(any::<u8>(), 0..40)),
+    );
     proptest::collection::vec(proptest::collection::vec(op, 0..12), 1..20)
 }
 
@@ -290,9 +402,17 @@ proptest! {
     }
 }
 
-fn assert_matches_model(snapshot: &dyn EngineSnapshot, model: &BTreeMap<(Space, Vec<u8>), Vec<u8>>, from: u8, to: u8) {
+fn assert_matches_model(
+    snapshot: &dyn EngineSnapshot,
+    model: &BTreeMap<(Space, Vec<u8>), Vec<u8>>,
+    from: u8,
+    to: u8,
+) {
     let (from, to) = ([b'k', from], [b'k', to]);
-    let range = KeyRange { from: Some(&from), to: Some(&to) };
+    let range = KeyRange {
+        from: Some(&from),
+        to: Some(&to),
+    };
     for space in Space::ALL {
         let mut expected: Vec<(Vec<u8>, Vec<u8>)> = model
             .iter()

@@ -53,9 +53,15 @@ pub fn panics_are_errors() -> bool {
     CAUGHT.get()
 }
 
-pub(crate) fn from_panic(location: &'static str, panic: &(dyn std::any::Any + Send)) -> EngineError {
+pub(crate) fn from_panic(
+    location: &'static str,
+    panic: &(dyn std::any::Any + Send),
+) -> EngineError {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_string());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-    let detail = format!("internal engine failure: {}", text.unwrap_or_else(|| "no details".to_string()));
+    let detail = format!(
+        "internal engine failure: {}",
+        text.unwrap_or_else(|| "no details".to_string())
+    );
     EngineError::Corrupt { location, detail }
 }

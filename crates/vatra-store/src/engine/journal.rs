@@ -42,7 +42,11 @@ const BATCH_BYTES_MAX: usize = 128 * 1024;
 const CHECKPOINT_BYTES: u64 = JOURNAL_BYTES / 2;
 /// Time for which commits accumulate before a checkpoint. A checkpoint costs three fsyncs, which compete for the disk
 /// with any alert that arrives meanwhile.
-const CHECKPOINT_DELAY: Duration = if cfg!(test) { Duration::from_millis(3) } else { Duration::from_secs(5) };
+const CHECKPOINT_DELAY: Duration = if cfg!(test) {
+    Duration::from_millis(3)
+} else {
+    Duration::from_secs(5)
+};
 
 /// An engine with a write-ahead log in front of it.
 pub(crate) struct JournaledEngine {
@@ -91,15 +95,24 @@ struct Signal {
 
 impl JournaledEngine {
     /// Opens or creates the journal files in `dir`, and replays them into the engine.
-    pub(crate) fn open(engine: Box<dyn Engine>, dir: &Path) -> Result<JournaledEngine, EngineError> {
-        let [(file, first), (standby, second)] = [open_file(dir, FILE_NAMES[0])?, open_file(dir, FILE_NAMES[1])?];
+    pub(crate) fn open(
+        engine: Box<dyn Engine>,
+        dir: &Path,
+    ) -> Result<JournaledEngine, EngineError> {
+        let [(file, first), (standby, second)] = [
+            open_file(dir, FILE_NAMES[0])?,
+            open_file(dir, FILE_NAMES[1])?,
+        ];
         let mut rows = Memtable::default();
         let mut last = 0;
         let mut records: Vec<_> = first.iter().chain(&second).collect();
         records.sort_by_key(|record| record.number);
         for record in records {
             if last > 0 && record.number != last + 1 {
-                tracing::error!(after = last, "corrupt write-ahead log; discarding later commits");
+                tracing::error!(
+                    after = last,
+                    "corrupt write-ahead log; discarding later commits"
+                );
                 break;
             }
             last = record.number;
@@ -108,9 +121,16 @@ impl JournaledEngine {
         let is_broken = !(file.is_clear() && standby.is_clear());
         let inner = Arc::new(Inner {
             engine,
-            writer: Mutex::new(Writer { file, last, is_broken }),
+            writer: Mutex::new(Writer {
+                file,
+                last,
+                is_broken,
+            }),
             standby: Mutex::new(standby),
-            recent: Mutex::new(MemtableState { rows, generation: 0 }),
+            recent: Mutex::new(MemtableState {
+                rows,
+                generation: 0,
+            }),
             breaker: CircuitBreaker::default(),
             rotation: Mutex::default(),
             signal: Mutex::default(),
@@ -120,11 +140,16 @@ impl JournaledEngine {
             // The rows are served from the memtable, and the checkpoint is retried before the next commit.
             tracing::error!(%error, "failed to checkpoint the write-ahead log during recovery");
         }
-        let checkpointer = std::thread::Builder::new().name("store-merge".into()).spawn({
-            let inner = inner.clone();
-            move || inner.run_checkpointer()
-        });
-        Ok(JournaledEngine { inner, checkpointer: Some(checkpointer.map_err(EngineError::Io)?) })
+        let checkpointer = std::thread::Builder::new()
+            .name("store-merge".into())
+            .spawn({
+                let inner = inner.clone();
+                move || inner.run_checkpointer()
+            });
+        Ok(JournaledEngine {
+            inner,
+            checkpointer: Some(checkpointer.map_err(EngineError::Io)?),
+        })
     }
 }
 
@@ -133,7 +158,8 @@ impl JournaledEngine {
 /// An unreadable file is fatal: if it became readable later, its replay would overwrite newer rows.
 fn open_file(dir: &Path, name: &str) -> Result<(JournalFile, Vec<Record>), EngineError> {
     let path = dir.join(name);
-    let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    let named =
+        |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
     JournalFile::open(&path).map_err(|error| from_io(named(error)))
 }
 
@@ -187,7 +213,10 @@ impl Inner {
         // Set the flag first, so that after any failure below the checkpoint is repeated before the next append.
         writer.is_broken = true;
         self.checkpoint(writer.last)?;
-        standby.clear().and_then(|()| writer.file.clear()).map_err(from_io)?;
+        standby
+            .clear()
+            .and_then(|()| writer.file.clear())
+            .map_err(from_io)?;
         writer.is_broken = false;
         Ok(())
     }
@@ -208,7 +237,8 @@ impl Inner {
     fn run_checkpointer(&self) {
         loop {
             let mut signal = self.signal();
-            self.signalled.wait_while(&mut signal, |signal| !signal.has_rows && !signal.is_stopped);
+            self.signalled
+                .wait_while(&mut signal, |signal| !signal.has_rows && !signal.is_stopped);
             self.signalled.wait_while_for(
                 &mut signal,
                 |signal| !signal.is_urgent && !signal.is_stopped,
@@ -274,7 +304,10 @@ impl Engine for JournaledEngine {
             let recent = self.inner.recent();
             // Retry after a concurrent checkpoint: its rows may be in neither the snapshot nor the memtable.
             if recent.generation == before {
-                return Ok(Box::new(MemtableSnapshot { base, rows: recent.rows.clone() }));
+                return Ok(Box::new(MemtableSnapshot {
+                    base,
+                    rows: recent.rows.clone(),
+                }));
             }
         }
     }
@@ -326,6 +359,8 @@ impl Drop for JournaledEngine {
 
 impl fmt::Debug for JournaledEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JournaledEngine").field("engine", &self.inner.engine).finish_non_exhaustive()
+        f.debug_struct("JournaledEngine")
+            .field("engine", &self.inner.engine)
+            .finish_non_exhaustive()
     }
 }

@@ -11,7 +11,8 @@ use parking_lot::{Mutex, MutexGuard};
 use vatra_model::{LogId, Seq, WallMs};
 
 use crate::engine::{
-    Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, ReadOnlyReason, Visitor,
+    Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange,
+    ReadOnlyReason, Visitor,
 };
 use crate::rows::entry_key;
 use crate::space::Space;
@@ -79,7 +80,10 @@ impl MemoryDisk {
     #[must_use]
     pub fn open(&self) -> MemoryEngine {
         let generation = self.lock().generation;
-        MemoryEngine { disk: self.clone(), generation }
+        MemoryEngine {
+            disk: self.clone(),
+            generation,
+        }
     }
 
     /// Sets whether commits return before they are durable, as on a disk that ignores fsync.
@@ -107,12 +111,20 @@ impl MemoryDisk {
         state.generation += 1;
         let unsynced = std::mem::take(&mut state.unsynced);
         // Undo all unsynced operations, newest first, then redo those that survive.
-        for op in unsynced.iter().rev().flat_map(|batch| batch.ops.iter().rev()) {
+        for op in unsynced
+            .iter()
+            .rev()
+            .flat_map(|batch| batch.ops.iter().rev())
+        {
             state.set(op.space, &op.key, op.before.as_deref());
         }
         for (batch_index, batch) in unsynced.iter().enumerate() {
             for (op_index, op) in batch.ops.iter().enumerate() {
-                if keep(UnsyncedOp { batch_index, op_index, op_count: batch.ops.len() }) {
+                if keep(UnsyncedOp {
+                    batch_index,
+                    op_index,
+                    op_count: batch.ops.len(),
+                }) {
                     state.set(op.space, &op.key, op.after.as_deref());
                 }
             }
@@ -122,7 +134,9 @@ impl MemoryDisk {
     /// Copies the disk's contents, as a backup or a cloned host would.
     #[must_use]
     pub fn image(&self) -> DiskImage {
-        DiskImage { spaces: self.lock().spaces.clone() }
+        DiskImage {
+            spaces: self.lock().spaces.clone(),
+        }
     }
 
     /// Restores the disk to `image` and closes all open engines.
@@ -135,7 +149,9 @@ impl MemoryDisk {
 
     /// Empties the disk, as if it had been replaced, and closes all open engines.
     pub fn wipe(&self) {
-        self.restore(&DiskImage { spaces: Default::default() });
+        self.restore(&DiskImage {
+            spaces: Default::default(),
+        });
     }
 
     /// Makes all further commits fail with the given reason. `None` clears the fault.
@@ -171,7 +187,9 @@ impl MemoryDisk {
     /// Deletes a row, as if the disk had lost it. Returns whether the row existed.
     pub fn lose_row(&self, space: Space, key: &[u8]) -> bool {
         let mut state = self.lock();
-        Arc::make_mut(&mut state.spaces[space.slot()]).remove(key).is_some()
+        Arc::make_mut(&mut state.spaces[space.slot()])
+            .remove(key)
+            .is_some()
     }
 
     /// Returns the keys of `space`, for example to choose one for [`MemoryDisk::flip_bit`].
@@ -190,7 +208,12 @@ impl DiskState {
         let mut ops = Vec::with_capacity(batch.len());
         for op in batch.sorted() {
             let before = self.set(op.space, op.key, op.value);
-            ops.push(OwnedOp { space: op.space, key: op.key.to_vec(), after: op.value.map(<[u8]>::to_vec), before });
+            ops.push(OwnedOp {
+                space: op.space,
+                key: op.key.to_vec(),
+                after: op.value.map(<[u8]>::to_vec),
+                before,
+            });
         }
         self.unsynced.push(UnsyncedBatch { ops });
     }
@@ -214,7 +237,11 @@ pub struct MemoryEngine {
 impl MemoryEngine {
     fn lock_if_open(&self) -> Result<MutexGuard<'_, DiskState>, EngineError> {
         let state = self.disk.lock();
-        if state.generation == self.generation { Ok(state) } else { Err(EngineError::Closed) }
+        if state.generation == self.generation {
+            Ok(state)
+        } else {
+            Err(EngineError::Closed)
+        }
     }
 }
 
@@ -238,13 +265,18 @@ impl Engine for MemoryEngine {
     }
 
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {
-        Ok(Box::new(MemorySnapshot { spaces: self.lock_if_open()?.spaces.clone() }))
+        Ok(Box::new(MemorySnapshot {
+            spaces: self.lock_if_open()?.spaces.clone(),
+        }))
     }
 
     fn health(&self) -> Health {
         match self.disk.lock().fault {
             None => Health::Writable,
-            Some(reason) => Health::ReadOnly { reason, since: WallMs::default() },
+            Some(reason) => Health::ReadOnly {
+                reason,
+                since: WallMs::default(),
+            },
         }
     }
 

@@ -23,7 +23,8 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{
-    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition,
+    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata,
+    TableDefinition,
 };
 
 use crate::corruption::verify_checksum;
@@ -31,7 +32,8 @@ use crate::engine::circuit_breaker::CircuitBreaker;
 use crate::engine::fault::{catch_engine_panic, from_io, from_panic, reason};
 use crate::engine::memory::bound;
 use crate::engine::{
-    Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, OpRef, ReadOnlyReason, Visitor,
+    Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, OpRef,
+    ReadOnlyReason, Visitor,
 };
 use crate::space::Space;
 
@@ -74,15 +76,22 @@ impl RedbEngine {
             database.set_cache_size(cache_bytes);
             match access {
                 Access::Write => database.create(&file),
-                Access::Read => database.create_with_backend(Overlay::new(FileBackend::new(File::open(&file)?)?)?),
+                Access::Read => database
+                    .create_with_backend(Overlay::new(FileBackend::new(File::open(&file)?)?)?),
             }
         };
         compaction::remove_copy(path);
-        Ok(RedbEngine { cache_bytes, ..RedbEngine::open_with(Box::new(open), Some(path.to_path_buf()))? })
+        Ok(RedbEngine {
+            cache_bytes,
+            ..RedbEngine::open_with(Box::new(open), Some(path.to_path_buf()))?
+        })
     }
 
     /// Opens a database through `open`. Tests use this to inject a faulty disk.
-    pub(crate) fn open_with(open: Opener, path: Option<PathBuf>) -> Result<RedbEngine, EngineError> {
+    pub(crate) fn open_with(
+        open: Opener,
+        path: Option<PathBuf>,
+    ) -> Result<RedbEngine, EngineError> {
         let breaker = CircuitBreaker::default();
         let shared = RedbFile::open(open, Access::Write).or_else(|(open, error)| {
             let reason = reason(&error);
@@ -90,12 +99,20 @@ impl RedbEngine {
                 return Err(error);
             }
             // Report the write error, which is more informative than the subsequent read error.
-            let Ok(shared) = RedbFile::open(open, Access::Read) else { return Err(error) };
+            let Ok(shared) = RedbFile::open(open, Access::Read) else {
+                return Err(error);
+            };
             breaker.trip(reason);
             tracing::error!(%error, "store opened read-only; writes resume when the disk recovers");
             Ok(shared)
         })?;
-        Ok(RedbEngine { shared: Arc::new(shared), path, breaker, writer: Mutex::default(), cache_bytes: 0 })
+        Ok(RedbEngine {
+            shared: Arc::new(shared),
+            path,
+            breaker,
+            writer: Mutex::default(),
+            cache_bytes: 0,
+        })
     }
 
     /// Makes one commit attempt. A failure invalidates the current handle.
@@ -105,9 +122,13 @@ impl RedbEngine {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(failed)) => failed,
             // A panic can occur at any point. It trips the breaker permanently, so no rollback is needed.
-            Err(panic) => CommitFailure { error: from_panic("the database file", &*panic), before: None },
+            Err(panic) => CommitFailure {
+                error: from_panic("the database file", &*panic),
+                before: None,
+            },
         };
-        self.shared.fail(&handle, failed.before.map(|before| inverse(batch, &before)));
+        self.shared
+            .fail(&handle, failed.before.map(|before| inverse(batch, &before)));
         Err(failed.error)
     }
 }
@@ -150,7 +171,9 @@ impl Engine for RedbEngine {
     }
 
     fn compact(&self) -> Result<(), EngineError> {
-        self.path.as_deref().map_or(Ok(()), |path| self.rewrite(path))
+        self.path
+            .as_deref()
+            .map_or(Ok(()), |path| self.rewrite(path))
     }
 
     fn health(&self) -> Health {
@@ -164,13 +187,16 @@ impl Engine for RedbEngine {
     fn disk_bytes(&self) -> u64 {
         const BLOCK_BYTES: u64 = 512;
         let path = self.path.as_deref();
-        path.and_then(|path| path.metadata().ok()).map_or(0, |metadata| metadata.blocks() * BLOCK_BYTES)
+        path.and_then(|path| path.metadata().ok())
+            .map_or(0, |metadata| metadata.blocks() * BLOCK_BYTES)
     }
 }
 
 impl fmt::Debug for RedbEngine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RedbEngine").field("path", &self.path).finish_non_exhaustive()
+        f.debug_struct("RedbEngine")
+            .field("path", &self.path)
+            .finish_non_exhaustive()
     }
 }
 
@@ -189,11 +215,21 @@ struct RedbSnapshot {
 
 impl RedbSnapshot {
     /// Runs a read. After an error that invalidates the handle, the next reader or writer reopens the file.
-    fn run<T>(&self, space: Space, read: impl FnOnce(&Table) -> Result<T, redb::Error>) -> Result<T, EngineError> {
+    fn run<T>(
+        &self,
+        space: Space,
+        read: impl FnOnce(&Table) -> Result<T, redb::Error>,
+    ) -> Result<T, EngineError> {
         let result = catch_engine_panic(|| read(self.table(space)?));
         let (error, handle_is_usable) = match result {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(redb::Error::Corrupted(detail))) => (EngineError::Corrupt { location: space.name(), detail }, true),
+            Ok(Err(redb::Error::Corrupted(detail))) => (
+                EngineError::Corrupt {
+                    location: space.name(),
+                    detail,
+                },
+                true,
+            ),
             Ok(Err(error)) => (classify(error), false),
             // The panic may have poisoned redb's internal locks.
             Err(panic) => (from_panic(space.name(), &*panic), false),
@@ -216,7 +252,9 @@ impl RedbSnapshot {
 
 impl EngineSnapshot for RedbSnapshot {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {
-        self.run(space, |table| Ok(table.get(key)?.map(|value| value.value().to_vec())))
+        self.run(space, |table| {
+            Ok(table.get(key)?.map(|value| value.value().to_vec()))
+        })
     }
 
     fn scan(
@@ -252,15 +290,24 @@ impl EngineSnapshot for RedbSnapshot {
 
 /// Writes `batch` in one transaction. A failure of the final commit step also returns the rows' previous values.
 fn write(database: &Database, batch: &Batch) -> Result<(), CommitFailure> {
-    let early = |error: redb::Error| CommitFailure { error: classify(error), before: None };
-    let mut transaction = database.begin_write().map_err(|error| early(error.into()))?;
-    transaction.set_durability(Durability::Immediate).map_err(|error| early(error.into()))?;
+    let early = |error: redb::Error| CommitFailure {
+        error: classify(error),
+        before: None,
+    };
+    let mut transaction = database
+        .begin_write()
+        .map_err(|error| early(error.into()))?;
+    transaction
+        .set_durability(Durability::Immediate)
+        .map_err(|error| early(error.into()))?;
     // Persist the allocator state, so that recovery after a crash takes a millisecond instead of a full file scan.
     transaction.set_quick_repair(true);
     let ops = batch.sorted();
     let mut before = Vec::with_capacity(ops.len());
     for run in ops.chunk_by(|a, b| a.space == b.space) {
-        let mut table = transaction.open_table(table(run[0].space)).map_err(|error| early(error.into()))?;
+        let mut table = transaction
+            .open_table(table(run[0].space))
+            .map_err(|error| early(error.into()))?;
         // Only the stream is always written at its end.
         if run[0].space == Space::Stream && try_append(&mut table, run).map_err(early)? {
             before.extend(run.iter().map(|_| None));
@@ -271,25 +318,40 @@ fn write(database: &Database, batch: &Batch) -> Result<(), CommitFailure> {
                 Some(value) => table.insert(op.key, value),
                 None => table.remove(op.key),
             };
-            before.push(old.map_err(|error| early(error.into()))?.map(|old| old.value().to_vec()));
+            before.push(
+                old.map_err(|error| early(error.into()))?
+                    .map(|old| old.value().to_vec()),
+            );
         }
     }
-    transaction.commit().map_err(|error| CommitFailure { error: classify(error), before: Some(before) })
+    transaction.commit().map_err(|error| CommitFailure {
+        error: classify(error),
+        before: Some(before),
+    })
 }
 
 /// Appends `ops` with a cursor, which is about three times as fast as `insert`, if they are many sorted puts that all follow
 /// the last row. Returns whether it did.
-fn try_append(table: &mut redb::Table<'_, &[u8], &[u8]>, ops: &[OpRef<'_>]) -> Result<bool, redb::Error> {
+fn try_append(
+    table: &mut redb::Table<'_, &[u8], &[u8]>,
+    ops: &[OpRef<'_>],
+) -> Result<bool, redb::Error> {
     if ops.len() < CURSOR_ROWS_MIN || ops.iter().any(|op| op.value.is_none()) {
         return Ok(false);
     }
     // The cursor compares only with the last key. If that were corrupt, rows could land where lookups never find them.
-    let is_before = |key: &[u8], stored: &[u8]| key < ops[0].key && verify_checksum(ops[0].space, key, stored).is_ok();
-    if !table.last()?.is_none_or(|(key, stored)| is_before(key.value(), stored.value())) {
+    let is_before = |key: &[u8], stored: &[u8]| {
+        key < ops[0].key && verify_checksum(ops[0].space, key, stored).is_ok()
+    };
+    if !table
+        .last()?
+        .is_none_or(|(key, stored)| is_before(key.value(), stored.value()))
+    {
         return Ok(false);
     }
     let mut cursor = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
-    ops.iter().try_for_each(|op| cursor.insert_before(op.key, op.value.unwrap_or_default()))?;
+    ops.iter()
+        .try_for_each(|op| cursor.insert_before(op.key, op.value.unwrap_or_default()))?;
     cursor.close()?;
     Ok(true)
 }
@@ -310,10 +372,13 @@ fn classify(error: impl Into<redb::Error>) -> EngineError {
     match error.into() {
         redb::Error::Io(error) => from_io(error),
         redb::Error::PreviousIo | redb::Error::DatabaseClosed => EngineError::Reopened,
-        redb::Error::LockPoisoned(_) | redb::Error::TransactionPoisoned => {
-            EngineError::Io(io::Error::other("an earlier engine operation was interrupted"))
-        }
-        other => EngineError::Corrupt { location: "the database file", detail: other.to_string() },
+        redb::Error::LockPoisoned(_) | redb::Error::TransactionPoisoned => EngineError::Io(
+            io::Error::other("an earlier engine operation was interrupted"),
+        ),
+        other => EngineError::Corrupt {
+            location: "the database file",
+            detail: other.to_string(),
+        },
     }
 }
 

@@ -22,7 +22,9 @@ use self::files::{SyncedFiles, allocated_bytes, check_free_space, open_database}
 use crate::engine::circuit_breaker::CircuitBreaker;
 use crate::engine::fault::{catch_engine_panic, from_io, guarded, reason};
 use crate::engine::undo::UndoLog;
-use crate::engine::{Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, Visitor};
+use crate::engine::{
+    Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, Visitor,
+};
 use crate::space::Space;
 
 /// Number of rows that a scan reads per lock acquisition, so that a long scan does not block commits.
@@ -56,9 +58,17 @@ impl SledEngine {
     pub(crate) fn open(path: &Path, cache_bytes: usize) -> Result<SledEngine, EngineError> {
         let (database, files) = open_database(path, cache_bytes)?;
         Ok(SledEngine {
-            shared: Arc::new(Mutex::new(SledState { database: Some(database), undo: UndoLog::default() })),
+            shared: Arc::new(Mutex::new(SledState {
+                database: Some(database),
+                undo: UndoLog::default(),
+            })),
             breaker: CircuitBreaker::default(),
-            writer: Mutex::new(Writer { path: path.to_path_buf(), cache_bytes, files, is_broken: false }),
+            writer: Mutex::new(Writer {
+                path: path.to_path_buf(),
+                cache_bytes,
+                files,
+                is_broken: false,
+            }),
         })
     }
 
@@ -84,7 +94,9 @@ impl SledEngine {
         }
         shared.database = Some(database.clone());
         drop(shared);
-        guarded("the database directory", || database.apply_batch(inverse).map_err(classify))?;
+        guarded("the database directory", || {
+            database.apply_batch(inverse).map_err(classify)
+        })?;
         writer.make_durable(&database)?;
         writer.is_broken = false;
         Ok(())
@@ -143,7 +155,10 @@ impl Engine for SledEngine {
 
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError> {
         let generation = self.lock().undo.begin();
-        Ok(Box::new(SledSnapshot { shared: Arc::clone(&self.shared), generation }))
+        Ok(Box::new(SledSnapshot {
+            shared: Arc::clone(&self.shared),
+            generation,
+        }))
     }
 
     fn health(&self) -> Health {
@@ -169,7 +184,9 @@ impl fmt::Debug for SledEngine {
 impl Writer {
     /// Blocks until all applied batches are durable.
     fn make_durable(&mut self, database: &sled::Db) -> Result<(), EngineError> {
-        guarded("the database directory", || database.flush().map(|_| ()).map_err(classify))?;
+        guarded("the database directory", || {
+            database.flush().map(|_| ()).map_err(classify)
+        })?;
         self.files.sync(&self.path).map_err(from_io)
     }
 }
@@ -244,9 +261,14 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 impl EngineSnapshot for SledSnapshot {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {
         let key = tagged(space, key);
-        self.run(space, |database, undo| match undo.old(&key, self.generation) {
-            Some(old) => Ok(old.map(<[u8]>::to_vec)),
-            None => Ok(database.get(&key).map_err(classify)?.map(|value| value.to_vec())),
+        self.run(space, |database, undo| {
+            match undo.old(&key, self.generation) {
+                Some(old) => Ok(old.map(<[u8]>::to_vec)),
+                None => Ok(database
+                    .get(&key)
+                    .map_err(classify)?
+                    .map(|value| value.to_vec())),
+            }
         })
     }
 
@@ -262,8 +284,10 @@ impl EngineSnapshot for SledSnapshot {
         }
         let from = Bound::Included(tagged(space, range.from.unwrap_or_default()));
         // The tag of the next key space is greater than every key of this one.
-        let to =
-            range.to.map_or_else(|| Bound::Excluded(vec![space as u8 + 1]), |to| Bound::Included(tagged(space, to)));
+        let to = range.to.map_or_else(
+            || Bound::Excluded(vec![space as u8 + 1]),
+            |to| Bound::Included(tagged(space, to)),
+        );
         let mut remaining = (from, to);
         loop {
             let (rows, end) = self.chunk(space, &remaining, direction)?;
@@ -272,7 +296,9 @@ impl EngineSnapshot for SledSnapshot {
                 Direction::Forward => rows.iter().try_for_each(&mut step),
                 Direction::Reverse => rows.iter().rev().try_for_each(&mut step),
             };
-            let (Some(end), ControlFlow::Continue(())) = (end, flow) else { return Ok(()) };
+            let (Some(end), ControlFlow::Continue(())) = (end, flow) else {
+                return Ok(());
+            };
             match direction {
                 Direction::Forward => remaining.0 = Bound::Excluded(end),
                 Direction::Reverse => remaining.1 = Bound::Excluded(end),
@@ -306,6 +332,9 @@ fn tagged(space: Space, key: &[u8]) -> Vec<u8> {
 fn classify(error: sled::Error) -> EngineError {
     match error {
         sled::Error::Io(error) => from_io(error),
-        other => EngineError::Corrupt { location: "the database directory", detail: other.to_string() },
+        other => EngineError::Corrupt {
+            location: "the database directory",
+            detail: other.to_string(),
+        },
     }
 }

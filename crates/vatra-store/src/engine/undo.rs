@@ -47,7 +47,9 @@ impl UndoLog {
     /// Returns the previous values of the rows that the unpublished commit may have changed.
     pub(crate) fn unpublished(&self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         let changed = self.rows.iter().filter_map(|(key, olds)| {
-            let last = olds.last().filter(|last| last.generation > self.published)?;
+            let last = olds
+                .last()
+                .filter(|last| last.generation > self.published)?;
             Some((key.clone(), last.value.clone()))
         });
         changed.collect()
@@ -102,7 +104,11 @@ impl UndoLog {
         if self.row_count > UNDO_ROWS_MAX {
             self.floor = self.published;
         }
-        let oldest = self.open.range(self.floor..).next().map_or(self.published, |(generation, _)| *generation);
+        let oldest = self
+            .open
+            .range(self.floor..)
+            .next()
+            .map_or(self.published, |(generation, _)| *generation);
         if self.row_count == 0 {
             return;
         }
@@ -117,7 +123,9 @@ impl UndoLog {
 }
 
 fn first_after(olds: &[PreviousValue], generation: u64) -> Option<Option<&[u8]>> {
-    olds.iter().find(|old| old.generation > generation).map(|old| old.value.as_deref())
+    olds.iter()
+        .find(|old| old.generation > generation)
+        .map(|old| old.value.as_deref())
 }
 
 #[cfg(test)]
@@ -128,7 +136,11 @@ mod tests {
     fn snapshot_sees_previous_values_until_closed() {
         let mut undo = UndoLog::default();
         undo.record(b"a", None);
-        assert_eq!(undo.old(b"a", 0), Some(None), "unpublished rows must be hidden");
+        assert_eq!(
+            undo.old(b"a", 0),
+            Some(None),
+            "unpublished rows must be hidden"
+        );
         undo.publish();
         assert_eq!(undo.row_count, 0, "no snapshot needs generation 0");
         let first = undo.begin();
@@ -149,7 +161,13 @@ mod tests {
         let mut undo = UndoLog::default();
         undo.record(b"a", Some(b"old".to_vec()));
         undo.record(b"b", None);
-        assert_eq!(undo.unpublished(), [(b"a".to_vec(), Some(b"old".to_vec())), (b"b".to_vec(), None)]);
+        assert_eq!(
+            undo.unpublished(),
+            [
+                (b"a".to_vec(), Some(b"old".to_vec())),
+                (b"b".to_vec(), None)
+            ]
+        );
         undo.publish();
         assert_eq!(undo.unpublished(), []);
     }

@@ -8,12 +8,19 @@ fn populated_store() -> (MemoryDisk, Store) {
     let mut store = Store::open_memory(&disk).unwrap();
     store.commit(&create_commit(0, Position(1), 4)).unwrap();
     store.commit(&create_commit(1, Position(5), 2)).unwrap();
-    store.commit(&edit_commit(2, Position(7), Position(3))).unwrap();
+    store
+        .commit(&edit_commit(2, Position(7), Position(3)))
+        .unwrap();
     (disk, store)
 }
 
 fn findings(store: &Store) -> Vec<String> {
-    verify(&store.reader(), &mut ()).unwrap().findings.iter().map(ToString::to_string).collect()
+    verify(&store.reader(), &mut ())
+        .unwrap()
+        .findings
+        .iter()
+        .map(ToString::to_string)
+        .collect()
 }
 
 #[test]
@@ -54,8 +61,14 @@ fn intact_store_is_clean_and_fully_inspected() {
     let mut seen = Seen::default();
     let report = verify(&store.reader(), &mut seen).unwrap();
     assert!(report.is_clean(), "{:?}", report.findings);
-    assert_eq!((seen.entries, seen.changes, seen.documents, seen.logs), (3, 7, 1, 1));
-    assert_eq!(seen.last_progress, (seen.last_progress.1, report.rows.iter().sum()));
+    assert_eq!(
+        (seen.entries, seen.changes, seen.documents, seen.logs),
+        (3, 7, 1, 1)
+    );
+    assert_eq!(
+        seen.last_progress,
+        (seen.last_progress.1, report.rows.iter().sum())
+    );
     assert_eq!(report.rows_of(Space::Stream), 7);
 }
 
@@ -64,20 +77,30 @@ fn inspector_rejection_is_reported() {
     struct RejectingInspector;
     impl Inspector for RejectingInspector {
         fn entry(&mut self, entry: &EntryRow) -> Result<(), String> {
-            if entry.seq == Seq(1) { Err("its signature is wrong".to_string()) } else { Ok(()) }
+            if entry.seq == Seq(1) {
+                Err("its signature is wrong".to_string())
+            } else {
+                Ok(())
+            }
         }
     }
     let (_, store) = populated_store();
     let report = verify(&store.reader(), &mut RejectingInspector).unwrap();
     let text: Vec<String> = report.findings.iter().map(ToString::to_string).collect();
-    assert_eq!(text, ["entries 090909090909090909090909090909090000000000000001: its signature is wrong"]);
+    assert_eq!(
+        text,
+        ["entries 090909090909090909090909090909090000000000000001: its signature is wrong"]
+    );
 }
 
 #[test]
 fn bit_flip_in_any_row_is_reported() {
     let (disk, store) = populated_store();
     let mut flipped = 0;
-    for space in Space::ALL.into_iter().filter(|space| *space != Space::Recent) {
+    for space in Space::ALL
+        .into_iter()
+        .filter(|space| *space != Space::Recent)
+    {
         for key in disk.keys(space) {
             let image = disk.image();
             assert!(disk.flip_bit(space, &key, 13));
@@ -94,7 +117,11 @@ fn bit_flip_in_any_row_is_reported() {
         }
     }
     assert_eq!(flipped, 14, "every row must be flipped once");
-    assert!(verify(&Store::open_memory(&disk).unwrap().reader(), &mut ()).unwrap().is_clean());
+    assert!(
+        verify(&Store::open_memory(&disk).unwrap().reader(), &mut ())
+            .unwrap()
+            .is_clean()
+    );
     drop(store);
 }
 
@@ -102,8 +129,13 @@ fn bit_flip_in_any_row_is_reported() {
 fn corrupt_id_rows_are_rebuilt_on_open() {
     let (disk, store) = populated_store();
     let reader = store.reader();
-    let ids: Vec<_> = (1..7).map(|position| reader.id(record(position)).unwrap()).collect();
-    let kept: Vec<_> = ids.iter().map(|id| id.map(|id| (id.created, id.latest, id.flags[0] & 1))).collect();
+    let ids: Vec<_> = (1..7)
+        .map(|position| reader.id(record(position)).unwrap())
+        .collect();
+    let kept: Vec<_> = ids
+        .iter()
+        .map(|id| id.map(|id| (id.created, id.latest, id.flags[0] & 1)))
+        .collect();
     drop(store);
     for key in disk.keys(Space::Recent) {
         let image = disk.image();
@@ -118,7 +150,11 @@ fn corrupt_id_rows_are_rebuilt_on_open() {
         }
         store.commit(&create_commit(9, Position(8), 1)).unwrap();
         drop(store);
-        assert!(verify(&Store::open_memory(&disk).unwrap().reader(), &mut ()).unwrap().is_clean());
+        assert!(
+            verify(&Store::open_memory(&disk).unwrap().reader(), &mut ())
+                .unwrap()
+                .is_clean()
+        );
         disk.restore(&image);
     }
 }
@@ -151,22 +187,64 @@ fn missing_and_inconsistent_rows_are_reported() {
         drop(store);
         findings(&Store::open_memory(&disk).unwrap())
     };
-    let lost = delete(Space::Entries, &crate::rows::entry_key(crate::testing::LOG, Seq(1)));
-    assert_eq!(lost.len(), 2, "both changes of the entry must be reported: {lost:?}");
-    assert!(lost[0].starts_with("stream 0000000000000005: refers to entries 0909"), "{lost:?}");
+    let lost = delete(
+        Space::Entries,
+        &crate::rows::entry_key(crate::testing::LOG, Seq(1)),
+    );
+    assert_eq!(
+        lost.len(),
+        2,
+        "both changes of the entry must be reported: {lost:?}"
+    );
+    assert!(
+        lost[0].starts_with("stream 0000000000000005: refers to entries 0909"),
+        "{lost:?}"
+    );
     let lost = delete(Space::Stream, &position_key(Position(2)));
-    assert!(lost.iter().any(|text| text.contains("positions 2 to 2 are missing")), "{lost:?}");
-    assert!(lost.iter().any(|text| text.contains("refers to stream 0000000000000002")), "{lost:?}");
+    assert!(
+        lost.iter()
+            .any(|text| text.contains("positions 2 to 2 are missing")),
+        "{lost:?}"
+    );
+    assert!(
+        lost.iter()
+            .any(|text| text.contains("refers to stream 0000000000000002")),
+        "{lost:?}"
+    );
     let lost = delete(Space::Recent, &3_u64.to_be_bytes());
-    assert!(lost.iter().any(|text| text.contains("is outside the position range of its record's ID row")), "{lost:?}");
+    assert!(
+        lost.iter()
+            .any(|text| text.contains("is outside the position range of its record's ID row")),
+        "{lost:?}"
+    );
     let lost = delete(Space::History, &history_key(record(3), Position(7)));
-    assert!(lost.iter().any(|text| text.contains("refers to history")), "{lost:?}");
+    assert!(
+        lost.iter().any(|text| text.contains("refers to history")),
+        "{lost:?}"
+    );
 
     let (_, mut store) = populated_store();
     let mut wrong = crate::Commit::default();
-    wrong.ids.push((record(1), IdRow { created: Position(2), latest: Position(2), flags: [0; 8] }));
+    wrong.ids.push((
+        record(1),
+        IdRow {
+            created: Position(2),
+            latest: Position(2),
+            flags: [0; 8],
+        },
+    ));
     store.commit(&wrong).unwrap();
     let found = findings(&store);
-    assert!(found.iter().any(|text| text.contains("points at a stream row of another record")), "{found:?}");
-    assert!(found.iter().any(|text| text.contains("is outside the position range")), "{found:?}");
+    assert!(
+        found
+            .iter()
+            .any(|text| text.contains("points at a stream row of another record")),
+        "{found:?}"
+    );
+    assert!(
+        found
+            .iter()
+            .any(|text| text.contains("is outside the position range")),
+        "{found:?}"
+    );
 }

@@ -5,7 +5,11 @@ use crate::engine::{Direction, Engine, KeyRange, MemoryDisk};
 use crate::{Commit, Store};
 
 fn id_row(number: u64) -> IdRow {
-    IdRow { created: Position(0), latest: Position(0), flags: number.to_be_bytes() }
+    IdRow {
+        created: Position(0),
+        latest: Position(0),
+        flags: number.to_be_bytes(),
+    }
 }
 
 /// Returns all ID rows visible through `disk` and `recent`.
@@ -14,10 +18,15 @@ fn all(disk: &MemoryDisk, recent: &RecentIds) -> Vec<(RecordId, IdRow)> {
     let snapshot = disk.open().snapshot().unwrap();
     let mut visit = |key: &[u8], stored: &[u8]| {
         let value = crate::corruption::verify_checksum(Space::Ids, key, stored).unwrap();
-        rows.insert(RecordId::from_slice(key).unwrap(), IdRow::decode(value).unwrap());
+        rows.insert(
+            RecordId::from_slice(key).unwrap(),
+            IdRow::decode(value).unwrap(),
+        );
         std::ops::ControlFlow::Continue(())
     };
-    snapshot.scan(Space::Ids, KeyRange::ALL, Direction::Forward, &mut visit).unwrap();
+    snapshot
+        .scan(Space::Ids, KeyRange::ALL, Direction::Forward, &mut visit)
+        .unwrap();
     rows.extend(recent.iter_from(RecordId([0; 16])));
     rows.into_iter().collect()
 }
@@ -27,10 +36,14 @@ fn replayed(disk: &MemoryDisk) -> RecentIds {
     let snapshot = disk.open().snapshot().unwrap();
     let mut visit = |key: &[u8], stored: &[u8]| {
         let value = crate::corruption::verify_checksum(Space::Recent, key, stored).unwrap();
-        recent.replay(u64::from_be_bytes(key.try_into().unwrap()), value).unwrap();
+        recent
+            .replay(u64::from_be_bytes(key.try_into().unwrap()), value)
+            .unwrap();
         std::ops::ControlFlow::Continue(())
     };
-    snapshot.scan(Space::Recent, KeyRange::ALL, Direction::Forward, &mut visit).unwrap();
+    snapshot
+        .scan(Space::Recent, KeyRange::ALL, Direction::Forward, &mut visit)
+        .unwrap();
     recent
 }
 
@@ -50,53 +63,109 @@ fn sweep_bounds_memory_and_disk_and_replay_matches() {
     // Commit groups of 2,000 new and updated rows, until the sweep has wrapped around several times.
     for group in 0..250_u64 {
         let numbers = group * 1500..group * 1500 + 2000;
-        let ids: Vec<_> = numbers.map(|number| (scattered(number), id_row(group))).collect();
+        let ids: Vec<_> = numbers
+            .map(|number| (scattered(number), id_row(group)))
+            .collect();
         let mut batch = Batch::new();
         recent = recent.staged(&ids, Position(1), &mut batch);
         disk.open().commit(&batch).unwrap();
         model.extend(ids);
-        assert!(recent.row_count <= RECENT_ROWS_MAX + 2000, "{} rows are in memory", recent.row_count);
-        assert_eq!(recent.row_count, recent.iter_from(RecordId([0; 16])).count());
+        assert!(
+            recent.row_count <= RECENT_ROWS_MAX + 2000,
+            "{} rows are in memory",
+            recent.row_count
+        );
+        assert_eq!(
+            recent.row_count,
+            recent.iter_from(RecordId([0; 16])).count()
+        );
         most_stages = most_stages.max(disk.keys(Space::Recent).len());
         if group % 25 == 24 {
             let replayed = replayed(&disk);
             for probe in (0..group * 1500).step_by(97) {
-                assert_eq!(replayed.id(scattered(probe)), recent.id(scattered(probe)), "{probe} in group {group}");
+                assert_eq!(
+                    replayed.id(scattered(probe)),
+                    recent.id(scattered(probe)),
+                    "{probe} in group {group}"
+                );
             }
             assert_eq!(replayed.row_count, recent.row_count);
-            assert_eq!((replayed.stage, replayed.next_bucket), (recent.stage, recent.next_bucket));
+            assert_eq!(
+                (replayed.stage, replayed.next_bucket),
+                (recent.stage, recent.next_bucket)
+            );
         }
     }
-    assert!(most_stages < 160, "{most_stages} rows of 250 were kept at once");
-    assert_eq!(all(&disk, &recent), model.clone().into_iter().collect::<Vec<_>>());
-    assert_eq!(all(&disk, &replayed(&disk)), model.into_iter().collect::<Vec<_>>());
+    assert!(
+        most_stages < 160,
+        "{most_stages} rows of 250 were kept at once"
+    );
+    assert_eq!(
+        all(&disk, &recent),
+        model.clone().into_iter().collect::<Vec<_>>()
+    );
+    assert_eq!(
+        all(&disk, &replayed(&disk)),
+        model.into_iter().collect::<Vec<_>>()
+    );
 }
 
 #[test]
 fn single_row_commits_have_bounded_spill_cost() {
     let mut recent = RecentIds::new();
     let mut batch = Batch::new();
-    let many: Vec<_> = (0..RECENT_ROWS_MAX as u64).map(|number| (scattered(number), id_row(0))).collect();
+    let many: Vec<_> = (0..RECENT_ROWS_MAX as u64)
+        .map(|number| (scattered(number), id_row(0)))
+        .collect();
     recent = recent.staged(&many, Position(1), &mut batch);
     let mut moving = 0;
     for number in 0..2000 {
         let mut batch = Batch::new();
-        recent = recent.staged(&[(scattered(1_000_000 + number), id_row(1))], Position(1), &mut batch);
-        assert!(batch.len() < 2 * SPILL_ROWS_MIN, "{} rows in one commit", batch.len());
+        recent = recent.staged(
+            &[(scattered(1_000_000 + number), id_row(1))],
+            Position(1),
+            &mut batch,
+        );
+        assert!(
+            batch.len() < 2 * SPILL_ROWS_MIN,
+            "{} rows in one commit",
+            batch.len()
+        );
         moving += u32::from(batch.len() > 1);
     }
-    assert!((1..10).contains(&moving), "{moving} of 2000 commits moved rows");
+    assert!(
+        (1..10).contains(&moving),
+        "{moving} of 2000 commits moved rows"
+    );
 }
 
 #[test]
 fn malformed_stage_rows_are_rejected() {
-    let good = StageRow { record_count: 1, spilled: (0, 4096), ids: vec![(scattered(1), id_row(2))] }.encode();
+    let good = StageRow {
+        record_count: 1,
+        spilled: (0, 4096),
+        ids: vec![(scattered(1), id_row(2))],
+    }
+    .encode();
     assert!(StageRow::decode(&good).is_some());
     for cut in 0..good.len() {
-        assert!(StageRow::decode(&good[..cut]).is_none() || cut == 12, "cut at {cut}");
+        assert!(
+            StageRow::decode(&good[..cut]).is_none() || cut == 12,
+            "cut at {cut}"
+        );
     }
     for spilled in [(1, 0), (0, 4097)] {
-        assert!(StageRow::decode(&StageRow { record_count: 0, spilled, ids: Vec::new() }.encode()).is_none());
+        assert!(
+            StageRow::decode(
+                &StageRow {
+                    record_count: 0,
+                    spilled,
+                    ids: Vec::new()
+                }
+                .encode()
+            )
+            .is_none()
+        );
     }
 }
 
@@ -143,7 +212,10 @@ proptest! {
 fn failed_commit_leaves_no_buffered_rows() {
     let disk = MemoryDisk::new();
     let mut store = Store::open_memory(&disk).unwrap();
-    let commit = |number| Commit { ids: vec![(scattered(number), id_row(number))], ..Commit::default() };
+    let commit = |number| Commit {
+        ids: vec![(scattered(number), id_row(number))],
+        ..Commit::default()
+    };
     store.commit(&commit(1)).unwrap();
     disk.set_fault(Some(crate::ReadOnlyReason::Full));
     store.commit(&commit(2)).unwrap_err();
@@ -159,7 +231,10 @@ fn failed_commit_leaves_no_buffered_rows() {
 #[test]
 fn snapshot_id_rows_are_isolated_from_later_commits() {
     let mut store = Store::open_memory(&MemoryDisk::new()).unwrap();
-    let commit = |number, flags| Commit { ids: vec![(scattered(number), id_row(flags))], ..Commit::default() };
+    let commit = |number, flags| Commit {
+        ids: vec![(scattered(number), id_row(flags))],
+        ..Commit::default()
+    };
     store.commit(&commit(1, 10)).unwrap();
     let before = store.reader().snapshot().unwrap();
     store.commit(&commit(1, 11)).unwrap();

@@ -21,18 +21,27 @@ impl Snapshot {
         // cannot make the position jump.
         let mut corrupt_positions = Vec::new();
         let mut last_intact = Position(0);
-        self.engine.scan(Space::Stream, KeyRange::ALL, Direction::Reverse, &mut |key, stored| {
-            let position = parse_position_key(key);
-            match (verify_checksum(Space::Stream, key, stored), position) {
-                (Ok(_), Some(position)) => {
-                    last_intact = position;
-                    return ControlFlow::Break(());
+        self.engine.scan(
+            Space::Stream,
+            KeyRange::ALL,
+            Direction::Reverse,
+            &mut |key, stored| {
+                let position = parse_position_key(key);
+                match (verify_checksum(Space::Stream, key, stored), position) {
+                    (Ok(_), Some(position)) => {
+                        last_intact = position;
+                        return ControlFlow::Break(());
+                    }
+                    (_, Some(position)) => corrupt_positions.push(position),
+                    (_, None) => {}
                 }
-                (_, Some(position)) => corrupt_positions.push(position),
-                (_, None) => {}
-            }
-            if corrupt_positions.len() < PAGE_CORRUPT_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        })?;
+                if corrupt_positions.len() < PAGE_CORRUPT_MAX {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            },
+        )?;
         let mut last = last_intact.max(self.gaps_up_to()?);
         for position in corrupt_positions.into_iter().rev() {
             if position.0 == last.0 + 1 {
@@ -47,7 +56,10 @@ impl Snapshot {
         match self.meta(crate::MetaKey::GAPS_UP_TO) {
             // The read has recorded the corruption, which triggers a rebuild of the store.
             Err(ReadError::Corrupt(_)) => Ok(Position(0)),
-            row => Ok(row?.as_deref().and_then(parse_position_key).unwrap_or_default()),
+            row => Ok(row?
+                .as_deref()
+                .and_then(parse_position_key)
+                .unwrap_or_default()),
         }
     }
 
@@ -57,18 +69,34 @@ impl Snapshot {
     /// See [`ReadError`].
     pub fn stream_row(&self, position: Position) -> Result<Option<StreamRow>, ReadError> {
         let key = position_key(position);
-        let Some(value) = self.value(Space::Stream, &key)? else { return Ok(None) };
-        self.decoded(Space::Stream, &key, StreamRow::decode(position, &value)).map(Some)
+        let Some(value) = self.value(Space::Stream, &key)? else {
+            return Ok(None);
+        };
+        self.decoded(Space::Stream, &key, StreamRow::decode(position, &value))
+            .map(Some)
     }
 
     /// Returns up to `limit` stream rows after `after`, oldest first.
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn stream_after(&self, after: Position, limit: usize) -> Result<Page<StreamRow, Position>, ReadError> {
-        let Some(first) = after.0.checked_add(1) else { return Ok(Page::empty()) };
+    pub fn stream_after(
+        &self,
+        after: Position,
+        limit: usize,
+    ) -> Result<Page<StreamRow, Position>, ReadError> {
+        let Some(first) = after.0.checked_add(1) else {
+            return Ok(Page::empty());
+        };
         let from = position_key(Position(first));
-        self.stream_page(KeyRange { from: Some(&from), to: None }, Direction::Forward, limit)
+        self.stream_page(
+            KeyRange {
+                from: Some(&from),
+                to: None,
+            },
+            Direction::Forward,
+            limit,
+        )
     }
 
     /// Returns up to `limit` stream rows before `before`, or from the end of the stream, newest first.
@@ -85,7 +113,10 @@ impl Snapshot {
             Some(Position(0)) => return Ok(Page::empty()),
             Some(before) => Some(position_key(Position(before.0 - 1))),
         };
-        let range = KeyRange { from: None, to: to.as_ref().map(|key| &key[..]) };
+        let range = KeyRange {
+            from: None,
+            to: to.as_ref().map(|key| &key[..]),
+        };
         self.stream_page(range, Direction::Reverse, limit)
     }
 
@@ -93,20 +124,38 @@ impl Snapshot {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn history(&self, record: RecordId, after: Position, limit: usize) -> Result<Vec<Position>, ReadError> {
-        let Some(id) = self.id(record)? else { return Ok(Vec::new()) };
+    pub fn history(
+        &self,
+        record: RecordId,
+        after: Position,
+        limit: usize,
+    ) -> Result<Vec<Position>, ReadError> {
+        let Some(id) = self.id(record)? else {
+            return Ok(Vec::new());
+        };
         let limit = limit.min(PAGE_ROWS_MAX);
         let mut positions = Vec::new();
         if id.created > after && limit > 0 {
             positions.push(id.created);
         }
-        let Some(first) = after.0.checked_add(1) else { return Ok(positions) };
+        let Some(first) = after.0.checked_add(1) else {
+            return Ok(positions);
+        };
         let from = history_key(record, Position(first));
         let to = history_key(record, Position(u64::MAX));
-        let range = KeyRange { from: Some(&from), to: Some(&to) };
+        let range = KeyRange {
+            from: Some(&from),
+            to: Some(&to),
+        };
         let limits = PageLimits::rows(limit.saturating_sub(positions.len()));
-        let page =
-            self.page(Space::History, range, Direction::Forward, limits, parse_history_key, |key, _| Some(key))?;
+        let page = self.page(
+            Space::History,
+            range,
+            Direction::Forward,
+            limits,
+            parse_history_key,
+            |key, _| Some(key),
+        )?;
         match page.corrupt.into_iter().next() {
             Some(corruption) => Err(corruption.into()),
             None => {
@@ -122,6 +171,13 @@ impl Snapshot {
         direction: Direction,
         limit: usize,
     ) -> Result<Page<StreamRow, Position>, ReadError> {
-        self.page(Space::Stream, range, direction, PageLimits::rows(limit), parse_position_key, StreamRow::decode)
+        self.page(
+            Space::Stream,
+            range,
+            direction,
+            PageLimits::rows(limit),
+            parse_position_key,
+            StreamRow::decode,
+        )
     }
 }

@@ -25,7 +25,9 @@ const PAGE_BYTES: usize = 4096;
 /// It writes each acknowledgement to a file beside the store, so that the trace orders acknowledgements and writes.
 #[test]
 fn child_process_records_commits() {
-    let (Ok(dir), Ok(engine)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ENGINE)) else { return };
+    let (Ok(dir), Ok(engine)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ENGINE)) else {
+        return;
+    };
     let dir = Path::new(&dir);
     let mut store = open(&dir.join("store"), engine.parse().unwrap()).unwrap();
     for seq in 0..COMMITS {
@@ -33,7 +35,12 @@ fn child_process_records_commits() {
         if seq % 16 == 8 {
             // Large enough for sled to store it in a blob file.
             let large = vec![seq as u8; 1536 * 1024];
-            store.commit(&Commit { documents: vec![(record(1), large)], ..Commit::default() }).unwrap();
+            store
+                .commit(&Commit {
+                    documents: vec![(record(1), large)],
+                    ..Commit::default()
+                })
+                .unwrap();
         }
         std::fs::write(dir.join("acknowledged"), (seq + 1).to_string()).unwrap();
     }
@@ -42,7 +49,8 @@ fn child_process_records_commits() {
 /// The child process that verifies a crash image. Does nothing when run as an ordinary test.
 #[test]
 fn child_process_verifies_image() {
-    let [Ok(dir), Ok(engine), Ok(acknowledged)] = [CHILD_DIR, CHILD_ENGINE, CHILD_ACKNOWLEDGED].map(std::env::var)
+    let [Ok(dir), Ok(engine), Ok(acknowledged)] =
+        [CHILD_DIR, CHILD_ENGINE, CHILD_ACKNOWLEDGED].map(std::env::var)
     else {
         return;
     };
@@ -63,14 +71,26 @@ fn record_trace(dir: &Path, engine: EngineKind) -> Vec<Event> {
     let source = dir.join("record.c");
     let library = dir.join("record.so");
     std::fs::write(&source, include_str!("power_cut_tests/record.c")).unwrap();
-    let built =
-        Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).args([&library, &source]).arg("-ldl").status();
-    assert!(built.expect("cc is installed, because Rust links with it").success(), "failed to compile the recorder");
+    let built = Command::new("cc")
+        .args(["-shared", "-fPIC", "-O1", "-o"])
+        .args([&library, &source])
+        .arg("-ldl")
+        .status();
+    assert!(
+        built
+            .expect("cc is installed, because Rust links with it")
+            .success(),
+        "failed to compile the recorder"
+    );
     let watched = dir.join("watched");
     std::fs::create_dir(&watched).unwrap();
     let log = dir.join("events");
     let status = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "store::power_cut_tests::child_process_records_commits", "--test-threads=1"])
+        .args([
+            "--exact",
+            "store::power_cut_tests::child_process_records_commits",
+            "--test-threads=1",
+        ])
         .env(CHILD_DIR, &watched)
         .env(CHILD_ENGINE, engine.name())
         .env("RECORD_PREFIX", &watched)
@@ -95,14 +115,26 @@ fn parse(mut log: &[u8], watched: &Path) -> Vec<Event> {
         let path_len = u32::from_ne_bytes(take(&mut log, 4).try_into().unwrap());
         let path = PathBuf::from(std::str::from_utf8(take(&mut log, path_len as usize)).unwrap());
         let path = path.strip_prefix(watched).unwrap().to_path_buf();
-        let offset = usize::try_from(u64::from_ne_bytes(take(&mut log, 8).try_into().unwrap())).unwrap();
+        let offset =
+            usize::try_from(u64::from_ne_bytes(take(&mut log, 8).try_into().unwrap())).unwrap();
         let data_len = u32::from_ne_bytes(take(&mut log, 4).try_into().unwrap());
         let mut data = take(&mut log, data_len as usize).to_vec();
         if kind == b'R' {
             let target = PathBuf::from(String::from_utf8(data).unwrap());
-            data = target.strip_prefix(watched).unwrap().to_str().unwrap().as_bytes().to_vec();
+            data = target
+                .strip_prefix(watched)
+                .unwrap()
+                .to_str()
+                .unwrap()
+                .as_bytes()
+                .to_vec();
         }
-        events.push(Event { kind, path, offset, data });
+        events.push(Event {
+            kind,
+            path,
+            offset,
+            data,
+        });
     }
     events
 }
@@ -115,7 +147,10 @@ struct FileState {
 }
 
 /// Replays `events`. Returns the resulting file states and the number of acknowledged commits.
-fn replay(events: &[Event], obey_sync: impl Fn(&Path) -> bool) -> (BTreeMap<PathBuf, FileState>, u64) {
+fn replay(
+    events: &[Event],
+    obey_sync: impl Fn(&Path) -> bool,
+) -> (BTreeMap<PathBuf, FileState>, u64) {
     let mut files: BTreeMap<PathBuf, FileState> = BTreeMap::new();
     let mut acknowledged = 0;
     for event in events {
@@ -136,7 +171,8 @@ fn replay(events: &[Event], obey_sync: impl Fn(&Path) -> bool) -> (BTreeMap<Path
             }
             b'T' => {
                 file.durable.truncate(event.offset);
-                file.pending.retain(|(offset, data)| offset + data.len() <= event.offset);
+                file.pending
+                    .retain(|(offset, data)| offset + data.len() <= event.offset);
                 file.len = event.offset;
             }
             b'S' if obey_sync(&event.path) => {
@@ -147,7 +183,10 @@ fn replay(events: &[Event], obey_sync: impl Fn(&Path) -> bool) -> (BTreeMap<Path
             b'S' => {}
             b'R' => {
                 let file = files.remove(&event.path).unwrap();
-                files.insert(PathBuf::from(std::str::from_utf8(&event.data).unwrap()), file);
+                files.insert(
+                    PathBuf::from(std::str::from_utf8(&event.data).unwrap()),
+                    file,
+                );
             }
             b'U' => {
                 files.remove(&event.path);
@@ -212,7 +251,11 @@ fn check_power_cut(
     let dir = tempfile::tempdir().unwrap();
     write_crash_image(dir.path(), files, rng);
     let output = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "store::power_cut_tests::child_process_verifies_image", "--nocapture"])
+        .args([
+            "--exact",
+            "store::power_cut_tests::child_process_verifies_image",
+            "--nocapture",
+        ])
         .env(CHILD_DIR, dir.path())
         .env(CHILD_ENGINE, engine.name())
         .env(CHILD_ACKNOWLEDGED, acknowledged.to_string())
@@ -223,7 +266,9 @@ fn check_power_cut(
         return Ok(());
     }
     let details = String::from_utf8_lossy(&output.stderr);
-    Err(format!("store is inconsistent after {acknowledged} acknowledged commits: {details}"))
+    Err(format!(
+        "store is inconsistent after {acknowledged} acknowledged commits: {details}"
+    ))
 }
 
 #[test]
@@ -234,15 +279,24 @@ fn power_failure_preserves_acknowledged_commits() {
         let events = record_trace(temp.path(), engine);
         let syncs = events.iter().filter(|event| event.kind == b'S').count();
         assert!(syncs as u64 > COMMITS, "{engine}: only {syncs} syncs");
-        let spilled = events.iter().any(|event| event.path.starts_with("store/sled/blobs"));
+        let spilled = events
+            .iter()
+            .any(|event| event.path.starts_with("store/sled/blobs"));
         assert_eq!(spilled, engine == EngineKind::Sled);
         let mut rng = Random(0x1234_5678_9abc_def1);
         for cut in 0..CUTS {
             // A quarter of the failures target the creation of the store.
-            let range = if cut % 4 == 0 { events.len() / 10 } else { events.len() };
+            let range = if cut % 4 == 0 {
+                events.len() / 10
+            } else {
+                events.len()
+            };
             let at = rng.below(range) + 1;
             if let Err(error) = check_power_cut(&events[..at], engine, &mut rng, |_| true) {
-                panic!("{engine}: cut {cut} after event {at} of {}: {error}", events.len());
+                panic!(
+                    "{engine}: cut {cut} after event {at} of {}: {error}",
+                    events.len()
+                );
             }
         }
     }
@@ -255,7 +309,12 @@ fn ignored_fsync_is_detected() {
         let temp = tempfile::tempdir().unwrap();
         let events = record_trace(temp.path(), engine);
         let mut rng = Random(0x0fed_cba9_8765_4321);
-        let data = ["store/store.redb", "store/journal-a", "store/journal-b", "store/sled/db"];
+        let data = [
+            "store/store.redb",
+            "store/journal-a",
+            "store/journal-b",
+            "store/sled/db",
+        ];
         let is_sync_obeyed = |path: &Path| !data.iter().any(|data| path.starts_with(data));
         let bad = (0..20)
             .filter(|_| {
@@ -263,6 +322,9 @@ fn ignored_fsync_is_detected() {
                 check_power_cut(&events[..at], engine, &mut rng, is_sync_obeyed).is_err()
             })
             .count();
-        assert!(bad > 5, "{engine}: only {bad} of 20 power failures were detected");
+        assert!(
+            bad > 5,
+            "{engine}: only {bad} of 20 power failures were detected"
+        );
     }
 }

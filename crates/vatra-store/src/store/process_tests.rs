@@ -24,7 +24,13 @@ pub(super) fn engines() -> Vec<EngineKind> {
 }
 
 pub(super) fn open(dir: &Path, engine: EngineKind) -> Result<Store, OpenError> {
-    Store::open(dir, OpenOptions { engine, ..OpenOptions::default() })
+    Store::open(
+        dir,
+        OpenOptions {
+            engine,
+            ..OpenOptions::default()
+        },
+    )
 }
 
 /// Writes commit `seq`, which creates 1, 16 or 64 records. Every third commit also edits its first record.
@@ -52,8 +58,13 @@ pub(super) fn assert_intact(store: &Store, acknowledged: u64) -> u64 {
         assert_eq!(bytes, entry_bytes(2 * present));
         present += 1;
     }
-    assert!(present >= acknowledged, "only {present} of {acknowledged} acknowledged commits are stored");
-    let entries = (0..present).map(|seq| 1 + u64::from(seq.is_multiple_of(3))).sum::<u64>();
+    assert!(
+        present >= acknowledged,
+        "only {present} of {acknowledged} acknowledged commits are stored"
+    );
+    let entries = (0..present)
+        .map(|seq| 1 + u64::from(seq.is_multiple_of(3)))
+        .sum::<u64>();
     assert_eq!(reader.counts().unwrap().entries, entries);
     present
 }
@@ -61,7 +72,9 @@ pub(super) fn assert_intact(store: &Store, acknowledged: u64) -> u64 {
 /// The child process that the tests below start and kill. Does nothing when run as an ordinary test.
 #[test]
 fn child_process_writes_commits() {
-    let (Ok(dir), Ok(engine)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ENGINE)) else { return };
+    let (Ok(dir), Ok(engine)) = (std::env::var(CHILD_DIR), std::env::var(CHILD_ENGINE)) else {
+        return;
+    };
     let mut store = open(Path::new(&dir), engine.parse().unwrap()).unwrap();
     let mut seq = 0;
     while store.reader().entry(LOG, Seq(2 * seq)).unwrap().is_some() {
@@ -83,7 +96,12 @@ struct WriterProcess {
 impl WriterProcess {
     fn start(dir: &Path, engine: EngineKind) -> WriterProcess {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "store::process_tests::child_process_writes_commits", "--nocapture", "--test-threads=1"])
+            .args([
+                "--exact",
+                "store::process_tests::child_process_writes_commits",
+                "--nocapture",
+                "--test-threads=1",
+            ])
             .env(CHILD_DIR, dir)
             .env(CHILD_ENGINE, engine.name())
             .stdout(Stdio::piped())
@@ -93,7 +111,10 @@ impl WriterProcess {
         let mut line = String::new();
         while line.trim() != "open" {
             line.clear();
-            assert!(lines.read_line(&mut line).unwrap() > 0, "the child exited before it opened the store");
+            assert!(
+                lines.read_line(&mut line).unwrap() > 0,
+                "the child exited before it opened the store"
+            );
         }
         WriterProcess { child, lines }
     }
@@ -102,7 +123,10 @@ impl WriterProcess {
     fn kill_after(mut self, acknowledgements: u64) -> Option<u64> {
         let mut text = String::new();
         for _ in 0..acknowledgements {
-            assert!(self.lines.read_line(&mut text).unwrap() > 0, "the child exited unexpectedly");
+            assert!(
+                self.lines.read_line(&mut text).unwrap() > 0,
+                "the child exited unexpectedly"
+            );
         }
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -110,7 +134,13 @@ impl WriterProcess {
         self.lines.read_to_string(&mut text).unwrap();
         let whole_lines = text.rsplit_once('\n').map_or("", |(whole, _)| whole);
         let last = whole_lines.lines().last()?;
-        Some(last.strip_prefix("acknowledged ").unwrap().parse::<u64>().unwrap() + 1)
+        Some(
+            last.strip_prefix("acknowledged ")
+                .unwrap()
+                .parse::<u64>()
+                .unwrap()
+                + 1,
+        )
     }
 }
 
@@ -124,10 +154,17 @@ fn sigkill_preserves_acknowledged_commits() {
             acknowledged = writer.kill_after(round * 7 % 30).unwrap_or(acknowledged);
             let started = Instant::now();
             let store = open(temp.path(), engine).unwrap();
-            assert!(started.elapsed() < Duration::from_secs(5), "opening took {:?}", started.elapsed());
+            assert!(
+                started.elapsed() < Duration::from_secs(5),
+                "opening took {:?}",
+                started.elapsed()
+            );
             acknowledged = assert_intact(&store, acknowledged);
         }
-        assert!(acknowledged > 100, "{engine}: only {acknowledged} commits were written");
+        assert!(
+            acknowledged > 100,
+            "{engine}: only {acknowledged} commits were written"
+        );
     }
 }
 
@@ -138,8 +175,16 @@ fn second_process_is_rejected_with_holder_pid() {
         let writer = WriterProcess::start(temp.path(), engine);
         let pid = writer.child.id();
         let error = open(temp.path(), engine).unwrap_err();
-        assert!(matches!(error, OpenError::Locked { pid: Some(found), .. } if found == pid), "{error}");
-        assert!(error.to_string().ends_with(&format!("is open in another process (pid {pid})")), "{error}");
+        assert!(
+            matches!(error, OpenError::Locked { pid: Some(found), .. } if found == pid),
+            "{error}"
+        );
+        assert!(
+            error
+                .to_string()
+                .ends_with(&format!("is open in another process (pid {pid})")),
+            "{error}"
+        );
         writer.kill_after(1);
         open(temp.path(), engine).unwrap();
     }
@@ -181,8 +226,14 @@ impl Drop for SmallDisk {
 fn full_disk_rejects_writes_serves_reads_and_recovers() {
     for engine in engines() {
         // sled needs more space: its files start large, and it rejects commits below 8 MiB of free space.
-        let (size, filler_bytes) = if engine == EngineKind::Sled { ("56m", 24 << 20) } else { ("16m", 8 << 20) };
-        let Some(disk) = SmallDisk::mount(size) else { return };
+        let (size, filler_bytes) = if engine == EngineKind::Sled {
+            ("56m", 24 << 20)
+        } else {
+            ("16m", 8 << 20)
+        };
+        let Some(disk) = SmallDisk::mount(size) else {
+            return;
+        };
         let filler = disk.mount.join("filler");
         std::fs::write(&filler, vec![1; filler_bytes]).unwrap();
         let dir = disk.mount.join("store");
@@ -197,14 +248,24 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
         assert!(matches!(error, CommitError::Full(_)), "{engine}: {error}");
         assert_eq!(error.to_string(), "commit failed: the store's disk is full");
         assert!(count > 20, "{engine}: {count}");
-        assert!(matches!(store.health(), Health::ReadOnly { reason: ReadOnlyReason::Full, .. }));
-        assert_eq!(assert_intact(&store, count), count, "{engine}: reads must continue");
+        assert!(matches!(
+            store.health(),
+            Health::ReadOnly {
+                reason: ReadOnlyReason::Full,
+                ..
+            }
+        ));
+        assert_eq!(
+            assert_intact(&store, count),
+            count,
+            "{engine}: reads must continue"
+        );
         let again = commit_numbered(&mut store, count).unwrap_err();
         assert!(matches!(again, CommitError::Full(_)), "{engine}: {again}");
 
         drop(store);
-        let mut store =
-            open(&dir, engine).unwrap_or_else(|error| panic!("{engine} failed to open on a full disk: {error}"));
+        let mut store = open(&dir, engine)
+            .unwrap_or_else(|error| panic!("{engine} failed to open on a full disk: {error}"));
         assert_eq!(assert_intact(&store, count), count);
         while commit_numbered(&mut store, count).is_ok() {
             count += 1;
@@ -213,14 +274,23 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
         let since = Instant::now();
         while let Err(error) = commit_numbered(&mut store, count) {
             assert!(matches!(error, CommitError::Full(_)), "{engine}: {error}");
-            assert!(since.elapsed() < Duration::from_secs(10), "{engine}: writing did not resume");
-            assert_eq!(store.reader().entry(LOG, Seq(0)).unwrap(), Some(entry_bytes(0)));
+            assert!(
+                since.elapsed() < Duration::from_secs(10),
+                "{engine}: writing did not resume"
+            );
+            assert_eq!(
+                store.reader().entry(LOG, Seq(0)).unwrap(),
+                Some(entry_bytes(0))
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
         assert_eq!(store.health(), Health::Writable);
         assert_eq!(assert_intact(&store, count + 1), count + 1);
         drop(store);
-        assert_eq!(assert_intact(&open(&dir, engine).unwrap(), count + 1), count + 1);
+        assert_eq!(
+            assert_intact(&open(&dir, engine).unwrap(), count + 1),
+            count + 1
+        );
     }
 }
 
@@ -233,10 +303,17 @@ fn reading_a_store_commits_nothing() {
         commit_numbered(&mut store, seq).unwrap();
     }
     drop(store);
-    let pages = || std::fs::read(dir.path().join("store.redb")).unwrap().split_off(HEADER_BYTES);
+    let pages = || {
+        std::fs::read(dir.path().join("store.redb"))
+            .unwrap()
+            .split_off(HEADER_BYTES)
+    };
     let before = pages();
     for _ in 0..2 {
-        assert_eq!(assert_intact(&open(dir.path(), EngineKind::Redb).unwrap(), 3), 3);
+        assert_eq!(
+            assert_intact(&open(dir.path(), EngineKind::Redb).unwrap(), 3),
+            3
+        );
         assert!(pages() == before, "closing the store modified its pages");
     }
 }
@@ -256,7 +333,9 @@ fn bit_flips_at_rest_are_detected_and_never_served() {
     let mut rng = 99_u64;
     let (mut missing, mut detected) = (0, 0);
     for round in 0..100 {
-        rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        rng = rng
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         let bit = usize::try_from(rng >> 20).unwrap() % (used * 8);
         let dir = temp.path().join("flipped");
         std::fs::create_dir_all(&dir).unwrap();
@@ -264,12 +343,18 @@ fn bit_flips_at_rest_are_detected_and_never_served() {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
         std::fs::write(dir.join("store.redb"), &flipped).unwrap();
-        let Ok(store) = open(&dir, EngineKind::Redb) else { continue };
+        let Ok(store) = open(&dir, EngineKind::Redb) else {
+            continue;
+        };
         let reader = store.reader();
         let mut lost = 0;
         for seq in 0..40_u64 {
             match reader.entry(LOG, Seq(seq)) {
-                Ok(Some(served)) => assert_eq!(served, entry_bytes(seq), "round {round}: bit {bit} was served"),
+                Ok(Some(served)) => assert_eq!(
+                    served,
+                    entry_bytes(seq),
+                    "round {round}: bit {bit} was served"
+                ),
                 Ok(None) if seq % 2 == 0 || seq % 6 == 1 => lost += 1,
                 Ok(None) => {}
                 Err(_) => lost += 1,
@@ -278,7 +363,10 @@ fn bit_flips_at_rest_are_detected_and_never_served() {
         for position in 1..=last {
             match reader.stream_row(Position(position)) {
                 Ok(Some(row)) => {
-                    assert!(row.log == LOG && row.summary == [5; SUMMARY_BYTES], "round {round}: bit {bit}")
+                    assert!(
+                        row.log == LOG && row.summary == [5; SUMMARY_BYTES],
+                        "round {round}: bit {bit}"
+                    )
                 }
                 Ok(None) | Err(_) => lost += 1,
             }
@@ -289,7 +377,13 @@ fn bit_flips_at_rest_are_detected_and_never_served() {
         let clean = fsck::verify(&reader, &mut ()).is_ok_and(|report| report.is_clean());
         missing += u32::from(lost > 0);
         detected += u32::from(!clean);
-        assert!(lost == 0 || !clean, "round {round}: bit {bit} lost {lost} rows but fsck found nothing");
+        assert!(
+            lost == 0 || !clean,
+            "round {round}: bit {bit} lost {lost} rows but fsck found nothing"
+        );
     }
-    assert!(missing > 5 && detected >= missing, "{missing} stores lost rows, {detected} were detected");
+    assert!(
+        missing > 5 && detected >= missing,
+        "{missing} stores lost rows, {detected} were detected"
+    );
 }

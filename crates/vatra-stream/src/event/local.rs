@@ -89,16 +89,26 @@ impl LocalEvent {
             LocalEvent::Checkpoint { at } => ("checkpoint", at, format!("{{\"position\":{at}}}")),
             LocalEvent::NodeChanged { at, change } => (change.as_str(), at, "{}".to_owned()),
             LocalEvent::Lagged { from, to } => {
-                let data = format!("{{\"from\":\"{}\",\"to\":\"{}\"}}", cursor_at(from), cursor_at(to));
+                let data = format!(
+                    "{{\"from\":\"{}\",\"to\":\"{}\"}}",
+                    cursor_at(from),
+                    cursor_at(to)
+                );
                 ("lagged", from, data)
             }
             LocalEvent::Reset { to, reason } => {
                 let reason = serde_json::Value::from(reason);
-                ("reset", to, format!("{{\"to\":\"{}\",\"reason\":{reason}}}", cursor_at(to)))
+                (
+                    "reset",
+                    to,
+                    format!("{{\"to\":\"{}\",\"reason\":{reason}}}", cursor_at(to)),
+                )
             }
-            LocalEvent::Incomplete { at, reason } => {
-                ("incomplete", at, serde_json::json!({"reason": reason}).to_string())
-            }
+            LocalEvent::Incomplete { at, reason } => (
+                "incomplete",
+                at,
+                serde_json::json!({"reason": reason}).to_string(),
+            ),
         };
         let cursor = cursor_at(at);
         let (mut frame, json_from) = open_frame(&cursor, 0);

@@ -41,7 +41,10 @@ const VIEW: &[u8] = br#"{"class":"flash","title":"Grid down in \"Vilnius\"","bod
     "vulnerabilities":["CVE-2026-1"],"sectors":["energy"]}"#;
 
 fn is_match(text: &str, summary: &Summary) -> bool {
-    let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap());
+    let pairs = text
+        .split('&')
+        .filter(|pair| !pair.is_empty())
+        .map(|pair| pair.split_once('=').unwrap());
     Filter::parse(pairs).unwrap().matches(summary, VIEW)
 }
 
@@ -80,11 +83,23 @@ fn conditions_are_conjunctive_and_values_disjunctive() {
 
 #[test]
 fn alert_conditions_exclude_contacts() {
-    let left = Summary { status: AlertStatus::Cancelled, ..contact() };
+    let left = Summary {
+        status: AlertStatus::Cancelled,
+        ..contact()
+    };
     assert!(is_match("status=left", &left) && !is_match("status=left", &contact()));
-    assert!(Filter::parse([("status", "left")]).unwrap().has("status") && !Filter::default().has("status"));
+    assert!(
+        Filter::parse([("status", "left")]).unwrap().has("status")
+            && !Filter::default().has("status")
+    );
     assert!(is_match("", &contact()) && is_match("record=contact&owner=LT&text=grid", &contact()));
-    for bad in ["severity=unknown", "min_severity=unknown", "sector=energy", "kind=outage", "class=flash"] {
+    for bad in [
+        "severity=unknown",
+        "min_severity=unknown",
+        "sector=energy",
+        "kind=outage",
+        "class=flash",
+    ] {
         assert!(!is_match(bad, &contact()), "{bad}");
     }
 }
@@ -94,10 +109,20 @@ fn errors_name_invalid_field() {
     let error_for = |name: &str, value: &str| Filter::parse([(name, value)]).unwrap_err();
     assert_eq!(error_for("colour", "red").field(), Some("colour"));
     assert_eq!(error_for("severity", "loud").field(), Some("severity"));
-    assert!(error_for("severity", "loud").to_string().contains("extreme"));
+    assert!(
+        error_for("severity", "loud")
+            .to_string()
+            .contains("extreme")
+    );
     assert!(error_for("owner", "LT,lt").to_string().contains("lt"));
-    assert_eq!(error_for("text", ""), FilterError::BadLength { field: "text" });
-    assert_eq!(error_for("text", &"a".repeat(513)), FilterError::BadLength { field: "text" });
+    assert_eq!(
+        error_for("text", ""),
+        FilterError::BadLength { field: "text" }
+    );
+    assert_eq!(
+        error_for("text", &"a".repeat(513)),
+        FilterError::BadLength { field: "text" }
+    );
     assert!(error_for("record", "annex").to_string().contains("contact"));
     let many = vec![("owner", "LT"); FILTER_CONDITIONS_MAX + 1];
     assert_eq!(Filter::parse(many), Err(FilterError::TooMany));
@@ -139,8 +164,14 @@ proptest! {
 
 fn conditions() -> impl Strategy<Value = (&'static str, String)> {
     prop_oneof![
-        prop::sample::subsequence(Sector::ALL, 1..4)
-            .prop_map(|sectors| ("sector", sectors.iter().map(|s| s.as_str()).collect::<Vec<_>>().join(","))),
+        prop::sample::subsequence(Sector::ALL, 1..4).prop_map(|sectors| (
+            "sector",
+            sectors
+                .iter()
+                .map(|s| s.as_str())
+                .collect::<Vec<_>>()
+                .join(",")
+        )),
         prop::sample::select(Severity::ALL).prop_map(|word| ("severity", word.to_string())),
         prop::sample::select(vec!["LT", "UA"]).prop_map(|member| ("owner", member.to_owned())),
         "[a-z]{1,3}".prop_map(|text| ("text", text)),
@@ -149,13 +180,32 @@ fn conditions() -> impl Strategy<Value = (&'static str, String)> {
 
 #[test]
 fn earlier_match_is_assumed_only_for_changed_fields() {
-    let (earlier, now) =
-        (Summary { text_hash: 1, ..alert() }, Summary { text_hash: 2, severity: Severity::Extreme, ..alert() });
+    let (earlier, now) = (
+        Summary {
+            text_hash: 1,
+            ..alert()
+        },
+        Summary {
+            text_hash: 2,
+            severity: Severity::Extreme,
+            ..alert()
+        },
+    );
     let may_have_matched = |name: &str, value: &str| {
         let filter = Filter::parse([(name, value)]).unwrap();
-        filter.may_have_matched(&earlier, &now, br#"{"class":"flash","external_id":"kev:1","title":"New words"}"#)
+        filter.may_have_matched(
+            &earlier,
+            &now,
+            br#"{"class":"flash","external_id":"kev:1","title":"New words"}"#,
+        )
     };
     assert!(may_have_matched("text", "old words") && may_have_matched("external_id", "kev:*"));
-    assert!(!may_have_matched("external_id", "misp:*"), "the external ID is immutable");
-    assert!(may_have_matched("class", "flash") && !may_have_matched("class", "bulk"), "uses the earlier class");
+    assert!(
+        !may_have_matched("external_id", "misp:*"),
+        "the external ID is immutable"
+    );
+    assert!(
+        may_have_matched("class", "flash") && !may_have_matched("class", "bulk"),
+        "uses the earlier class"
+    );
 }

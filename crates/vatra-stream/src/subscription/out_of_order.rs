@@ -35,35 +35,61 @@ impl Subscription {
     }
 
     pub(super) fn was_delivered_early(&self, position: Position) -> bool {
-        self.flash_priority.as_ref().is_some_and(|priority| priority.delivered_early.contains(&position))
+        self.flash_priority
+            .as_ref()
+            .is_some_and(|priority| priority.delivered_early.contains(&position))
     }
 
     /// Moves newly created flash alerts to the front of the buffer if the subscriber has a backlog.
     pub(super) async fn prioritize_flash(&mut self) {
-        let Some(priority) = &mut self.flash_priority else { return };
+        let Some(priority) = &mut self.flash_priority else {
+            return;
+        };
         let (at, last) = (self.at, *self.shared.source.durable().borrow());
         let after = priority.scanned_to.max(self.scanned_to);
-        let has_early_event = self.buffer.front().is_some_and(|event| event.position() == at);
-        if after >= last || last.0 <= at.0 + BACKLOG_THRESHOLD || has_early_event || self.cursor_error.is_some() {
+        let has_early_event = self
+            .buffer
+            .front()
+            .is_some_and(|event| event.position() == at);
+        if after >= last
+            || last.0 <= at.0 + BACKLOG_THRESHOLD
+            || has_early_event
+            || self.cursor_error.is_some()
+        {
             return;
         }
         priority.delivered_early = priority.delivered_early.split_off(&at);
         if priority.delivered_early.len() >= DELIVERED_EARLY_MAX {
             return;
         }
-        let (shared, interest, undelivered) = (self.shared.clone(), self.interest.clone(), self.undelivered.clone());
+        let (shared, interest, undelivered) = (
+            self.shared.clone(),
+            self.interest.clone(),
+            self.undelivered.clone(),
+        );
         let is_wanted = move |position, summary: &Summary| {
             position <= last && interest.matches_summary(summary) && undelivered.contains(position)
         };
-        let flash_events =
-            tokio::task::spawn_blocking(move || shared.source.new_flash_alerts(after, FLASH_BATCH_SIZE, &is_wanted))
-                .await;
+        let flash_events = tokio::task::spawn_blocking(move || {
+            shared
+                .source
+                .new_flash_alerts(after, FLASH_BATCH_SIZE, &is_wanted)
+        })
+        .await;
         // If the read fails, the alerts are delivered in stream order.
         let flash_events = flash_events.ok().and_then(Result::ok).unwrap_or_default();
-        priority.scanned_to = flash_events.get(FLASH_BATCH_SIZE - 1).map_or(last, |event| event.position);
+        priority.scanned_to = flash_events
+            .get(FLASH_BATCH_SIZE - 1)
+            .map_or(last, |event| event.position);
         for event in flash_events.into_iter().rev() {
             let position = event.position;
-            let early = EncodedEvent::new(&StoredEvent { position: at, ..event }, self.shared.store);
+            let early = EncodedEvent::new(
+                &StoredEvent {
+                    position: at,
+                    ..event
+                },
+                self.shared.store,
+            );
             if let Some(early) = self.interest.select(Arc::new(early)) {
                 priority.delivered_early.insert(position);
                 self.buffer.push_front(early);
@@ -76,9 +102,17 @@ impl Subscription {
     /// The erased changes are no longer known, so the event's ID is derived from the record's, and its source is this
     /// node.
     #[must_use]
-    pub fn erasure_notice(&self, record: RecordId, is_contact: bool, at: WallMs) -> Arc<EncodedEvent> {
-        let (event_type, kind) =
-            if is_contact { (EventType::ContactRetracted, "contact") } else { (EventType::AlertRetracted, "alert") };
+    pub fn erasure_notice(
+        &self,
+        record: RecordId,
+        is_contact: bool,
+        at: WallMs,
+    ) -> Arc<EncodedEvent> {
+        let (event_type, kind) = if is_contact {
+            (EventType::ContactRetracted, "contact")
+        } else {
+            (EventType::AlertRetracted, "alert")
+        };
         let event = StoredEvent {
             position: self.at,
             event_type,
@@ -91,7 +125,9 @@ impl Subscription {
             is_void: false,
             summary: None,
             earlier: [None; 2],
-            view: format!("{{\"id\":\"{record}\",\"kind\":\"{kind}\",\"shown\":false}}").into_bytes().into(),
+            view: format!("{{\"id\":\"{record}\",\"kind\":\"{kind}\",\"shown\":false}}")
+                .into_bytes()
+                .into(),
         };
         Arc::new(EncodedEvent::new(&event, self.shared.store))
     }
@@ -103,19 +139,34 @@ impl Subscription {
     ///
     /// # Errors
     /// Returns a [`StreamError`] if the store cannot be read.
-    pub async fn redeliver(&self, record: RecordId) -> Result<Option<Arc<EncodedEvent>>, StreamError> {
+    pub async fn redeliver(
+        &self,
+        record: RecordId,
+    ) -> Result<Option<Arc<EncodedEvent>>, StreamError> {
         let (shared, at) = (self.shared.clone(), self.at);
         let read = tokio::task::spawn_blocking(move || shared.source.latest(record))
             .await
             .map_err(|_| StreamError::Internal { at })?;
-        let Some(event) = read.map_err(|source| StreamError::Read { at, source })? else { return Ok(None) };
+        let Some(event) = read.map_err(|source| StreamError::Read { at, source })? else {
+            return Ok(None);
+        };
         // Delivering it now would put it ahead of older events of the same record.
         if event.position > at {
             return Ok(None);
         }
-        let event =
-            Arc::new(EncodedEvent::new(&StoredEvent { earlier: [event.summary, None], ..event }, self.shared.store));
-        let Some(now) = event.summary() else { return Ok(Some(event)) };
-        Ok(self.interest.select(event.clone()).or_else(|| event.left(now.tlp <= self.interest.clearance)))
+        let event = Arc::new(EncodedEvent::new(
+            &StoredEvent {
+                earlier: [event.summary, None],
+                ..event
+            },
+            self.shared.store,
+        ));
+        let Some(now) = event.summary() else {
+            return Ok(Some(event));
+        };
+        Ok(self
+            .interest
+            .select(event.clone())
+            .or_else(|| event.left(now.tlp <= self.interest.clearance)))
     }
 }

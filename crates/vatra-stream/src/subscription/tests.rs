@@ -64,7 +64,11 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
         earlier: [None; 2],
         summary: Some(Summary {
             record_kind: RecordKind::Alert,
-            tlp: if position.is_multiple_of(5) { Tlp::Green } else { Tlp::Clear },
+            tlp: if position.is_multiple_of(5) {
+                Tlp::Green
+            } else {
+                Tlp::Clear
+            },
             alert_kind: Some(AlertKind::Outage),
             severity,
             status: AlertStatus::Active,
@@ -100,8 +104,13 @@ impl EventSource for MemorySource {
         let from = usize::try_from(after.0).unwrap();
         let to = (from + limit).min(all.len());
         let positions = (from..to).map(|index| (index as u64 + 1, all[index]));
-        let events = positions.filter(|(position, _)| is_event(*position)).map(|(p, severity)| stored(p, severity));
-        Ok(EventBatch { events: events.collect(), end: Position(to as u64) })
+        let events = positions
+            .filter(|(position, _)| is_event(*position))
+            .map(|(p, severity)| stored(p, severity));
+        Ok(EventBatch {
+            events: events.collect(),
+            end: Position(to as u64),
+        })
     }
 
     fn durable(&self) -> watch::Receiver<Position> {
@@ -110,16 +119,29 @@ impl EventSource for MemorySource {
 }
 
 fn origin() -> Origin {
-    Origin { member: "UA".parse().unwrap(), node: NodeKey([1; 32]) }
+    Origin {
+        member: "UA".parse().unwrap(),
+        node: NodeKey([1; 32]),
+    }
 }
 
 fn config() -> HubConfig {
-    HubConfig { ring_events_max: 100, ..HubConfig::default() }
+    HubConfig {
+        ring_events_max: 100,
+        ..HubConfig::default()
+    }
 }
 
 fn hub(source: MemorySource) -> (Hub, Arc<MemorySource>) {
     let source = Arc::new(source);
-    (Hub::start(Arc::clone(&source) as Arc<dyn EventSource>, origin(), config()), source)
+    (
+        Hub::start(
+            Arc::clone(&source) as Arc<dyn EventSource>,
+            origin(),
+            config(),
+        ),
+        source,
+    )
 }
 
 fn open(hub: &Hub, start: Start) -> Subscription {
@@ -127,7 +149,10 @@ fn open(hub: &Hub, start: Start) -> Subscription {
 }
 
 fn after(position: u64) -> Start {
-    Start::After(ResumePoint::Cursor(Cursor { store: STORE, position: Position(position) }))
+    Start::After(ResumePoint::Cursor(Cursor {
+        store: STORE,
+        position: Position(position),
+    }))
 }
 
 /// Consumes a subscription up to position `last`, and returns the positions of its events.
@@ -154,7 +179,10 @@ async fn replay_larger_than_ring_delivers_every_event() {
     let mut subscription = open(&hub, Start::Beginning);
     assert_eq!(events_to(&mut subscription, 1000).await, expected(1, 1000));
     source.push(&[Severity::Minor; 3]);
-    assert_eq!(events_to(&mut subscription, 1003).await, expected(1001, 1003));
+    assert_eq!(
+        events_to(&mut subscription, 1003).await,
+        expected(1001, 1003)
+    );
 }
 
 #[tokio::test]
@@ -162,9 +190,14 @@ async fn start_now_begins_after_last_durable_position() {
     let (hub, source) = hub(MemorySource::new());
     source.push(&[Severity::Minor; 500]);
     let mut subscription = open(&hub, Start::Now);
-    assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(at))) if at.position() == Position(500)));
+    assert!(
+        matches!(subscription.next().await, Ok(Some(Item::Checkpoint(at))) if at.position() == Position(500))
+    );
     source.push(&[Severity::Minor; 500]);
-    assert_eq!(events_to(&mut subscription, 1000).await, expected(501, 1000));
+    assert_eq!(
+        events_to(&mut subscription, 1000).await,
+        expected(501, 1000)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -200,23 +233,39 @@ async fn checkpoint_advances_cursor_when_nothing_matches() {
     let (hub, source) = hub(MemorySource::new());
     let filter = Filter::parse([("severity", "extreme")]).unwrap();
     let mut subscription = hub.subscribe(&Start::Now, filter, Tlp::Red).unwrap();
-    assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(_)))));
+    assert!(matches!(
+        subscription.next().await,
+        Ok(Some(Item::Checkpoint(_)))
+    ));
     source.push(&[Severity::Minor; 70]);
     let item = subscription.next().await.unwrap().unwrap();
-    assert!(matches!(&item, Item::Checkpoint(at) if at.position() == Position(70)), "{item:?}");
+    assert!(
+        matches!(&item, Item::Checkpoint(at) if at.position() == Position(70)),
+        "{item:?}"
+    );
     let line: Value = serde_json::from_slice(&item.encoded().line()).unwrap();
     assert_eq!(line["cursor"], format!("{STORE}.70"));
     // Without new events, the checkpoint repeats as a heartbeat.
-    assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(at))) if at.position() == Position(70)));
+    assert!(
+        matches!(subscription.next().await, Ok(Some(Item::Checkpoint(at))) if at.position() == Position(70))
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn events_above_clearance_are_not_delivered() {
     let (hub, source) = hub(MemorySource::new());
     source.push(&[Severity::Minor; 20]);
-    let mut subscription = hub.subscribe(&Start::Beginning, Filter::default(), Tlp::Clear).unwrap();
+    let mut subscription = hub
+        .subscribe(&Start::Beginning, Filter::default(), Tlp::Clear)
+        .unwrap();
     let seen = events_to(&mut subscription, 20).await;
-    assert_eq!(seen, expected(1, 20).into_iter().filter(|p| p % 5 != 0).collect::<Vec<_>>());
+    assert_eq!(
+        seen,
+        expected(1, 20)
+            .into_iter()
+            .filter(|p| p % 5 != 0)
+            .collect::<Vec<_>>()
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -229,11 +278,16 @@ async fn lagged_subscriber_resumes_without_loss() {
     tokio::time::advance(config().lag_after + Duration::from_millis(1)).await;
     source.push(&[Severity::Minor; 200]);
     let item = subscription.next().await.unwrap().unwrap();
-    let Item::Lagged(lagged) = &item else { panic!("unexpected {item:?}") };
+    let Item::Lagged(lagged) = &item else {
+        panic!("unexpected {item:?}")
+    };
     let line: Value = serde_json::from_slice(&lagged.line()).unwrap();
     assert_eq!(line["type"], "vatra.lagged");
     assert_eq!(line["data"]["from"], format!("{STORE}.5"));
-    assert!(matches!(subscription.next().await, Ok(None)), "lagged is the last item");
+    assert!(
+        matches!(subscription.next().await, Ok(None)),
+        "lagged is the last item"
+    );
     assert_eq!(hub.stats().lagged_count, 1);
     drop(subscription);
     let cursor = line["cursor"].as_str().unwrap().parse().unwrap();
@@ -245,27 +299,44 @@ async fn lagged_subscriber_resumes_without_loss() {
 async fn idle_stream_does_not_trigger_lag_timeout() {
     let (hub, _source) = hub(MemorySource::new());
     let mut subscription = open(&hub, Start::Now);
-    assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(_)))));
+    assert!(matches!(
+        subscription.next().await,
+        Ok(Some(Item::Checkpoint(_)))
+    ));
     tokio::time::advance(Duration::from_secs(3600)).await;
-    assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(_)))));
+    assert!(matches!(
+        subscription.next().await,
+        Ok(Some(Item::Checkpoint(_)))
+    ));
 }
 
 #[tokio::test]
 async fn unusable_cursor_resets_to_oldest_event() {
     let (hub, source) = hub(MemorySource::new());
     source.push(&[Severity::Minor; 10]);
-    let foreign = Cursor { store: StoreId([8; 16]), position: Position(1) };
+    let foreign = Cursor {
+        store: StoreId([8; 16]),
+        position: Position(1),
+    };
     let malformed = "nonsense".parse::<ResumePoint>().unwrap_err();
     for (start, reason) in [
         (after(11), "the store ends at 10"),
-        (Start::After(ResumePoint::Cursor(foreign)), "belongs to store 0808"),
+        (
+            Start::After(ResumePoint::Cursor(foreign)),
+            "belongs to store 0808",
+        ),
         (Start::InvalidCursor(malformed), "nonsense"),
     ] {
         let mut subscription = open(&hub, start);
         let item = subscription.next().await.unwrap().unwrap();
-        let Item::Reset(reset) = &item else { panic!("unexpected {item:?}") };
+        let Item::Reset(reset) = &item else {
+            panic!("unexpected {item:?}")
+        };
         let line: Value = serde_json::from_slice(&reset.line()).unwrap();
-        assert!(line["data"]["reason"].as_str().unwrap().contains(reason), "{line}");
+        assert!(
+            line["data"]["reason"].as_str().unwrap().contains(reason),
+            "{line}"
+        );
         assert_eq!(line["cursor"], format!("{STORE}.0"));
         assert_eq!(events_to(&mut subscription, 10).await, expected(1, 10));
     }
@@ -274,34 +345,56 @@ async fn unusable_cursor_resets_to_oldest_event() {
 #[tokio::test]
 async fn subscriber_limit_is_enforced_and_slots_are_released() {
     let source = Arc::new(MemorySource::new());
-    let config = HubConfig { subscribers_max: 2, ..config() };
+    let config = HubConfig {
+        subscribers_max: 2,
+        ..config()
+    };
     let hub = Hub::start(source, origin(), config);
     let (first, _second) = (open(&hub, Start::Now), open(&hub, Start::Now));
-    let full = hub.subscribe(&Start::Now, Filter::default(), Tlp::Red).unwrap_err();
+    let full = hub
+        .subscribe(&Start::Now, Filter::default(), Tlp::Red)
+        .unwrap_err();
     assert_eq!(full, SubscribeError::Full { max: 2 });
     drop(first);
     let _third = open(&hub, Start::Now);
-    assert_eq!((hub.stats().subscribers, hub.stats().rejected_count), (2, 1));
+    assert_eq!(
+        (hub.stats().subscribers, hub.stats().rejected_count),
+        (2, 1)
+    );
 }
 
 #[tokio::test]
 async fn pruned_cursor_resets_to_oldest_retained_event() {
-    let (hub, source) = hub(MemorySource { pruned_to: Position(50), ..MemorySource::new() });
+    let (hub, source) = hub(MemorySource {
+        pruned_to: Position(50),
+        ..MemorySource::new()
+    });
     source.push(&[Severity::Minor; 60]);
     let mut subscription = open(&hub, after(10));
     let item = subscription.next().await.unwrap().unwrap();
-    let Item::Reset(reset) = &item else { panic!("unexpected {item:?}") };
+    let Item::Reset(reset) = &item else {
+        panic!("unexpected {item:?}")
+    };
     assert_eq!(reset.position(), Position(50));
     assert_eq!(events_to(&mut subscription, 60).await, expected(51, 60));
 }
 
 #[tokio::test]
 async fn source_panic_ends_only_affected_subscriptions() {
-    let (hub, source) = hub(MemorySource { panic_at: Some(Position(0)), ..MemorySource::new() });
+    let (hub, source) = hub(MemorySource {
+        panic_at: Some(Position(0)),
+        ..MemorySource::new()
+    });
     source.push(&[Severity::Minor; 10]);
     let mut subscription = open(&hub, Start::Beginning);
-    assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(_)))));
-    assert!(matches!(subscription.next().await, Err(StreamError::Internal { at: Position(0) })));
+    assert!(matches!(
+        subscription.next().await,
+        Ok(Some(Item::Checkpoint(_)))
+    ));
+    assert!(matches!(
+        subscription.next().await,
+        Err(StreamError::Internal { at: Position(0) })
+    ));
     assert!(matches!(subscription.next().await, Ok(None)));
     let mut other = open(&hub, after(1));
     assert_eq!(events_to(&mut other, 10).await, expected(2, 10));
@@ -313,7 +406,10 @@ async fn source_panic_ends_only_affected_subscriptions() {
 async fn dropping_hub_ends_subscriptions() {
     let (hub, _source) = hub(MemorySource::new());
     let mut subscription = open(&hub, Start::Now);
-    assert!(matches!(subscription.next().await, Ok(Some(Item::Checkpoint(_)))));
+    assert!(matches!(
+        subscription.next().await,
+        Ok(Some(Item::Checkpoint(_)))
+    ));
     drop(hub);
     assert!(matches!(subscription.next().await, Ok(None)));
 }
@@ -327,15 +423,27 @@ struct SingleRecordSource {
 
 impl SingleRecordSource {
     fn start() -> (Hub, Arc<SingleRecordSource>) {
-        let source =
-            Arc::new(SingleRecordSource { states: Mutex::default(), durable: watch::Sender::new(Position(0)) });
-        (Hub::start(Arc::clone(&source) as Arc<dyn EventSource>, origin(), config()), source)
+        let source = Arc::new(SingleRecordSource {
+            states: Mutex::default(),
+            durable: watch::Sender::new(Position(0)),
+        });
+        (
+            Hub::start(
+                Arc::clone(&source) as Arc<dyn EventSource>,
+                origin(),
+                config(),
+            ),
+            source,
+        )
     }
 
     /// Appends an event that applies `change` to the summary and sets the title.
     fn change(&self, change: impl FnOnce(&mut Summary), title: &'static str) {
         let mut states = self.states.lock();
-        let mut next = states.last().map_or_else(|| stored(1, Severity::Severe).summary.unwrap(), |(last, _)| *last);
+        let mut next = states.last().map_or_else(
+            || stored(1, Severity::Severe).summary.unwrap(),
+            |(last, _)| *last,
+        );
         next.text_hash = u32::from(title.as_bytes()[0]);
         change(&mut next);
         states.push((next, title));
@@ -357,13 +465,29 @@ impl EventSource for SingleRecordSource {
         let (now, title) = *states.last().unwrap();
         let from = usize::try_from(after.0).unwrap();
         let event = |(index, (state, _)): (usize, &(Summary, &str))| StoredEvent {
-            event_type: if index == 0 { EventType::AlertCreated } else { EventType::AlertUpdated },
+            event_type: if index == 0 {
+                EventType::AlertCreated
+            } else {
+                EventType::AlertUpdated
+            },
             summary: Some(now),
-            earlier: [index.checked_sub(1).map(|before| states[before].0).filter(|before| before != state), None],
+            earlier: [
+                index
+                    .checked_sub(1)
+                    .map(|before| states[before].0)
+                    .filter(|before| before != state),
+                None,
+            ],
             view: Arc::from(format!("{{\"title\":\"{title}\"}}").into_bytes()),
             ..stored(index as u64 + 1, now.severity)
         };
-        let events: Vec<_> = states.iter().enumerate().skip(from).take(limit).map(event).collect();
+        let events: Vec<_> = states
+            .iter()
+            .enumerate()
+            .skip(from)
+            .take(limit)
+            .map(event)
+            .collect();
         let end = events.last().map_or(after, |event| event.position);
         Ok(EventBatch { events, end })
     }
@@ -379,23 +503,42 @@ async fn receive_to(subscription: &mut Subscription, last: u64) -> Vec<(String, 
     while subscription.position() < Position(last) {
         if let Some(Item::Event(event)) = subscription.next().await.unwrap() {
             let mut line: Value = serde_json::from_slice(&event.line()).unwrap();
-            received.push((line["type"].as_str().unwrap().to_owned(), line["data"].take()));
+            received.push((
+                line["type"].as_str().unwrap().to_owned(),
+                line["data"].take(),
+            ));
         }
     }
     received
 }
 
 fn kinds(received: &[(String, Value)]) -> Vec<&str> {
-    received.iter().map(|(kind, _)| kind.strip_prefix("vatra.alert.").unwrap()).collect()
+    received
+        .iter()
+        .map(|(kind, _)| kind.strip_prefix("vatra.alert.").unwrap())
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn record_leaving_filter_emits_left_event() {
     let (hub, source) = SingleRecordSource::start();
     let mut subscribers = BTreeMap::new();
-    for filter in ["min_severity=severe", "status=active", "sector=energy", "text=grid", "severity=minor"] {
+    for filter in [
+        "min_severity=severe",
+        "status=active",
+        "sector=energy",
+        "text=grid",
+        "severity=minor",
+    ] {
         let parsed = Filter::parse([filter.split_once('=').unwrap()]).unwrap();
-        subscribers.insert(filter, (hub.subscribe(&Start::Beginning, parsed, Tlp::Green).unwrap(), Vec::new()));
+        subscribers.insert(
+            filter,
+            (
+                hub.subscribe(&Start::Beginning, parsed, Tlp::Green)
+                    .unwrap(),
+                Vec::new(),
+            ),
+        );
     }
     type Change = fn(&mut Summary);
     let changes: [(&str, Change); 5] = [
@@ -409,31 +552,80 @@ async fn record_leaving_filter_emits_left_event() {
         source.change(change, title);
         for (subscription, received) in subscribers.values_mut() {
             let events = receive_to(subscription, index as u64 + 1).await;
-            received.extend(kinds(&events).into_iter().map(|kind| (index + 1, kind.to_owned())));
+            received.extend(
+                kinds(&events)
+                    .into_iter()
+                    .map(|kind| (index + 1, kind.to_owned())),
+            );
         }
     }
-    let received =
-        |filter: &str| subscribers[filter].1.iter().map(|(at, kind)| (*at, kind.as_str())).collect::<Vec<_>>();
-    assert_eq!(received("min_severity=severe"), [(1, "created"), (2, "left")]);
-    assert_eq!(received("status=active"), [(1, "created"), (2, "updated"), (3, "left")]);
-    assert_eq!(received("sector=energy"), [(1, "created"), (2, "updated"), (3, "updated"), (4, "left")]);
-    assert_eq!(received("text=grid"), [(1, "created"), (2, "updated"), (3, "updated"), (4, "updated"), (5, "left")]);
-    assert_eq!(received("severity=minor"), [(2, "updated"), (3, "updated"), (4, "updated"), (5, "updated")]);
+    let received = |filter: &str| {
+        subscribers[filter]
+            .1
+            .iter()
+            .map(|(at, kind)| (*at, kind.as_str()))
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(
+        received("min_severity=severe"),
+        [(1, "created"), (2, "left")]
+    );
+    assert_eq!(
+        received("status=active"),
+        [(1, "created"), (2, "updated"), (3, "left")]
+    );
+    assert_eq!(
+        received("sector=energy"),
+        [(1, "created"), (2, "updated"), (3, "updated"), (4, "left")]
+    );
+    assert_eq!(
+        received("text=grid"),
+        [
+            (1, "created"),
+            (2, "updated"),
+            (3, "updated"),
+            (4, "updated"),
+            (5, "left")
+        ]
+    );
+    assert_eq!(
+        received("severity=minor"),
+        [
+            (2, "updated"),
+            (3, "updated"),
+            (4, "updated"),
+            (5, "updated")
+        ]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn record_exceeding_clearance_emits_only_its_id() {
     let (hub, source) = SingleRecordSource::start();
     source.change(|_| {}, "secret");
-    let mut clear = hub.subscribe(&Start::Beginning, Filter::default(), Tlp::Clear).unwrap();
-    let mut green = hub.subscribe(&Start::Beginning, Filter::default(), Tlp::Green).unwrap();
+    let mut clear = hub
+        .subscribe(&Start::Beginning, Filter::default(), Tlp::Clear)
+        .unwrap();
+    let mut green = hub
+        .subscribe(&Start::Beginning, Filter::default(), Tlp::Green)
+        .unwrap();
     assert_eq!(kinds(&receive_to(&mut clear, 1).await), ["created"]);
     source.change(|now| now.tlp = Tlp::Green, "secret");
     source.change(|now| now.severity = Severity::Extreme, "more secret");
     let received = receive_to(&mut clear, 3).await;
-    assert_eq!(kinds(&received), ["left"], "later changes must not be delivered");
-    assert_eq!(received[0].1, serde_json::json!({"id": "03".repeat(16), "kind": "alert"}));
-    assert_eq!(kinds(&receive_to(&mut green, 3).await), ["created", "updated", "updated"]);
+    assert_eq!(
+        kinds(&received),
+        ["left"],
+        "later changes must not be delivered"
+    );
+    assert_eq!(
+        received[0].1,
+        serde_json::json!({"id": "03".repeat(16), "kind": "alert"})
+    );
+    assert_eq!(
+        kinds(&receive_to(&mut green, 3).await),
+        ["created", "updated", "updated"]
+    );
 }
 
 fn changes() -> impl Strategy<Value = Vec<(u8, usize)>> {

@@ -16,7 +16,10 @@ impl UndeliveredRanges {
 
     /// Returns whether the event at `position` still has to be delivered.
     pub(super) fn contains(&self, position: Position) -> bool {
-        position > self.end || self.range_from(position).is_some_and(|(first, _)| *first <= position)
+        position > self.end
+            || self
+                .range_from(position)
+                .is_some_and(|(first, _)| *first <= position)
     }
 
     /// Advances `at` over the positions that were already delivered, and returns the position just before the next
@@ -30,7 +33,8 @@ impl UndeliveredRanges {
 
     /// Returns the first range that ends at or after `position`.
     fn range_from(&self, position: Position) -> Option<&(Position, Position)> {
-        self.ranges.get(self.ranges.partition_point(|(_, last)| *last < position))
+        self.ranges
+            .get(self.ranges.partition_point(|(_, last)| *last < position))
     }
 }
 
@@ -43,10 +47,16 @@ mod tests {
         let ranges = vec![(Position(3), Position(4)), (Position(8), Position(8))];
         let undelivered = UndeliveredRanges::new(ranges, Position(10));
         assert_eq!(undelivered.skip_from(Position(0)), Position(2));
-        let selected: Vec<u64> = (1..=13).filter(|position| undelivered.contains(Position(*position))).collect();
+        let selected: Vec<u64> = (1..=13)
+            .filter(|position| undelivered.contains(Position(*position)))
+            .collect();
         assert_eq!(selected, [3, 4, 8, 11, 12, 13]);
         assert_eq!(undelivered.skip_from(Position(12)), Position(12));
-        assert_eq!(UndeliveredRanges::default().skip_from(Position(5)), Position(5), "the default skips nothing");
+        assert_eq!(
+            UndeliveredRanges::default().skip_from(Position(5)),
+            Position(5),
+            "the default skips nothing"
+        );
         assert!(UndeliveredRanges::default().contains(Position(1)));
     }
 }

@@ -42,22 +42,40 @@ pub(crate) struct Effort {
 impl Effort {
     /// Returns the effort of the attempt that follows `attempts` others, of which the last `timeouts` timed out in the
     /// handshake.
-    pub(super) fn new(attempts: u32, is_exempt: bool, timeouts: u32, addresses: &[DialAddress]) -> Effort {
+    pub(super) fn new(
+        attempts: u32,
+        is_exempt: bool,
+        timeouts: u32,
+        addresses: &[DialAddress],
+    ) -> Effort {
         // The quick attempts use only the default route, so that a peer that is just starting is reached by it.
-        let round = attempts.checked_sub(QUICK_ATTEMPTS).map(|round| round as usize);
+        let round = attempts
+            .checked_sub(QUICK_ATTEMPTS)
+            .map(|round| round as usize);
         let every = |period: usize| match round {
             Some(round) if !is_exempt => round.is_multiple_of(period).then_some(round / period),
             round => round,
         };
-        let needs_tcp = round.is_none() || timeouts > 0 || !addresses.iter().any(DialAddress::has_quic);
+        let needs_tcp =
+            round.is_none() || timeouts > 0 || !addresses.iter().any(DialAddress::has_quic);
         let tcp_round = every(if needs_tcp { 1 } else { TCP_EVERY }).or(needs_tcp.then_some(0));
         let is_long = round.is_some_and(|round| (round + 1).is_multiple_of(LONG_TIMEOUT_EVERY));
         Effort {
             udp_source: every(UDP_SOURCE_EVERY),
             // Every second TCP attempt uses the default route.
-            tcp_source: tcp_round.map(|round| if round.is_multiple_of(2) { 0 } else { round.div_ceil(2) }),
+            tcp_source: tcp_round.map(|round| {
+                if round.is_multiple_of(2) {
+                    0
+                } else {
+                    round.div_ceil(2)
+                }
+            }),
             skips_probe: false,
-            response_timeout: if is_long { RESPONSE_TIMEOUT_LONG } else { RESPONSE_TIMEOUT },
+            response_timeout: if is_long {
+                RESPONSE_TIMEOUT_LONG
+            } else {
+                RESPONSE_TIMEOUT
+            },
             handshake_timeout: HANDSHAKE_TIMEOUT * (1 << timeouts.min(HANDSHAKE_DOUBLINGS_MAX)),
         }
     }
@@ -78,7 +96,8 @@ impl Effort {
     pub(super) fn cost_bytes(self, addresses: &[DialAddress]) -> u32 {
         let cost = |address: &DialAddress| {
             let probes = u32::from(address.has_quic()) * (1 + u32::from(self.udp_source.is_some()));
-            probes * PROBE_BYTES + u32::from(self.tcp_source.is_some() && address.scheme != Scheme::Quic) * SYN_BYTES
+            probes * PROBE_BYTES
+                + u32::from(self.tcp_source.is_some() && address.scheme != Scheme::Quic) * SYN_BYTES
         };
         addresses.iter().map(cost).sum()
     }

@@ -31,7 +31,14 @@ impl World {
     fn new(peers: u8, in_flight_max: usize) -> World {
         let start = Instant::now();
         let mut dialer = Dialer::new(key(0), in_flight_max, 7);
-        let plan = (1..=peers).map(|n| (Destination::Node(key(n)), vec![address(1_000 + u16::from(n))])).collect();
+        let plan = (1..=peers)
+            .map(|n| {
+                (
+                    Destination::Node(key(n)),
+                    vec![address(1_000 + u16::from(n))],
+                )
+            })
+            .collect();
         dialer.set_targets(start, plan, &BTreeMap::new());
         World {
             start,
@@ -49,13 +56,20 @@ impl World {
         let until = self.now + time;
         let mut dialled = Vec::new();
         while self.now < until {
-            let (ended, going): (Vec<_>, Vec<_>) = self.in_flight.iter().partition(|(at, _)| *at <= self.now);
+            let (ended, going): (Vec<_>, Vec<_>) =
+                self.in_flight.iter().partition(|(at, _)| *at <= self.now);
             self.in_flight = going;
-            ended.iter().for_each(|(_, node)| self.dialer.attempt_ended(&Destination::Node(*node), self.outcome));
+            ended.iter().for_each(|(_, node)| {
+                self.dialer
+                    .attempt_ended(&Destination::Node(*node), self.outcome)
+            });
             for attempt in self.dialer.due(self.now) {
-                let Destination::Node(node) = attempt.to else { panic!("all destinations should have a key") };
+                let Destination::Node(node) = attempt.to else {
+                    panic!("all destinations should have a key")
+                };
                 dialled.push((self.now - self.start, node));
-                self.in_flight.push((self.now + self.attempt_duration, node));
+                self.in_flight
+                    .push((self.now + self.attempt_duration, node));
                 self.attempts.push(attempt);
             }
             self.now += 5 * MS;
@@ -64,7 +78,10 @@ impl World {
     }
 
     fn gaps(dialled: &[(Duration, NodeKey)]) -> Vec<Duration> {
-        dialled.windows(2).map(|pair| pair[1].0 - pair[0].0).collect()
+        dialled
+            .windows(2)
+            .map(|pair| pair[1].0 - pair[0].0)
+            .collect()
     }
 }
 
@@ -74,11 +91,33 @@ fn dial_schedule_is_quick_then_steady_then_backs_off() {
     let dialled = world.advance(300 * SECOND);
     assert!(dialled[0].0 <= START_JITTER, "{:?}", dialled[0]);
     let gaps = World::gaps(&dialled);
-    assert!(gaps[..2].iter().all(|gap| gap.abs_diff(400 * MS) <= 10 * MS), "{:?}", &gaps[..2]);
-    assert!(gaps[2..24].iter().all(|gap| gap.abs_diff(SECOND) <= 260 * MS), "{:?}", &gaps[2..24]);
-    assert!(gaps[2..24].windows(2).any(|pair| pair[0].abs_diff(pair[1]) > 20 * MS), "no jitter: {:?}", &gaps[2..24]);
+    assert!(
+        gaps[..2]
+            .iter()
+            .all(|gap| gap.abs_diff(400 * MS) <= 10 * MS),
+        "{:?}",
+        &gaps[..2]
+    );
+    assert!(
+        gaps[2..24]
+            .iter()
+            .all(|gap| gap.abs_diff(SECOND) <= 260 * MS),
+        "{:?}",
+        &gaps[2..24]
+    );
+    assert!(
+        gaps[2..24]
+            .windows(2)
+            .any(|pair| pair[0].abs_diff(pair[1]) > 20 * MS),
+        "no jitter: {:?}",
+        &gaps[2..24]
+    );
     let late = &gaps[gaps.len() - 20..];
-    assert!(late.iter().all(|gap| (4 * SECOND..=5 * SECOND + 10 * MS).contains(gap)), "{late:?}");
+    assert!(
+        late.iter()
+            .all(|gap| (4 * SECOND..=5 * SECOND + 10 * MS).contains(gap)),
+        "{late:?}"
+    );
 }
 
 #[test]
@@ -117,7 +156,11 @@ fn reset_backoff_affects_only_old_schedules() {
     world.dialer.reset_backoff(world.now);
     assert_eq!(world.advance(SECOND).len(), 3);
     world.dialer.reset_backoff(world.now);
-    assert_eq!(world.advance(1_100 * MS).len(), 1, "a schedule that is one second old must not restart");
+    assert_eq!(
+        world.advance(1_100 * MS).len(),
+        1,
+        "a schedule that is one second old must not restart"
+    );
 }
 
 /// Advances the clock by `time` and returns the peak number of attempts in flight.
@@ -144,9 +187,21 @@ fn concurrency_limit_adapts_to_outcomes() {
         }
         peak
     };
-    assert_eq!(peak_after(Outcome::Failed), IN_FLIGHT_START, "silent peers must not change the limit");
-    assert_eq!(peak_after(Outcome::TimedOut), IN_FLIGHT_MIN, "timeouts must reduce the limit to its minimum");
-    assert_eq!(peak_after(Outcome::Connected), 20, "the limit must not exceed its maximum");
+    assert_eq!(
+        peak_after(Outcome::Failed),
+        IN_FLIGHT_START,
+        "silent peers must not change the limit"
+    );
+    assert_eq!(
+        peak_after(Outcome::TimedOut),
+        IN_FLIGHT_MIN,
+        "timeouts must reduce the limit to its minimum"
+    );
+    assert_eq!(
+        peak_after(Outcome::Connected),
+        20,
+        "the limit must not exceed its maximum"
+    );
 }
 
 #[test]
@@ -156,12 +211,34 @@ fn silent_peers_share_byte_budget_fairly() {
         world.advance(60 * SECOND);
         world.attempts.clear();
         let dialled = world.advance(600 * SECOND);
-        let bytes: u32 = world.attempts.iter().map(|attempt| attempt.effort.cost_bytes(&attempt.addresses)).sum();
-        assert!(bytes <= 611 * BUDGET_BYTES_PER_SECOND, "{peers} peers: {bytes} bytes");
-        assert_eq!(world.attempts.iter().filter(|attempt| attempt.effort.skips_probe).count(), 5);
+        let bytes: u32 = world
+            .attempts
+            .iter()
+            .map(|attempt| attempt.effort.cost_bytes(&attempt.addresses))
+            .sum();
+        assert!(
+            bytes <= 611 * BUDGET_BYTES_PER_SECOND,
+            "{peers} peers: {bytes} bytes"
+        );
+        assert_eq!(
+            world
+                .attempts
+                .iter()
+                .filter(|attempt| attempt.effort.skips_probe)
+                .count(),
+            5
+        );
         let share = dialled.len() / usize::from(peers);
-        let counts = Vec::from_iter((1..=peers).map(|n| dialled.iter().filter(|(_, node)| *node == key(n)).count()));
-        assert!(share >= 20 && counts.iter().all(|count| count.abs_diff(share) <= share / 5), "{counts:?}");
+        let counts = Vec::from_iter(
+            (1..=peers).map(|n| dialled.iter().filter(|(_, node)| *node == key(n)).count()),
+        );
+        assert!(
+            share >= 20
+                && counts
+                    .iter()
+                    .all(|count| count.abs_diff(share) <= share / 5),
+            "{counts:?}"
+        );
     }
 }
 
@@ -173,10 +250,25 @@ fn lost_link_is_redialled_on_all_routes_although_budget_is_spent() {
     world.dialer.disconnected(world.now, key(1), true);
     world.attempts.clear();
     world.advance(6 * SECOND);
-    let efforts = world.attempts.iter().filter(|attempt| attempt.to == Destination::Node(key(1)));
-    let sources = Vec::from_iter(efforts.map(|attempt| (attempt.effort.udp_source, attempt.effort.tcp_source)));
+    let efforts = world
+        .attempts
+        .iter()
+        .filter(|attempt| attempt.to == Destination::Node(key(1)));
+    let sources = Vec::from_iter(
+        efforts.map(|attempt| (attempt.effort.udp_source, attempt.effort.tcp_source)),
+    );
     let default = (None, Some(0));
-    assert_eq!(sources[..6], [default, default, default, (Some(0), Some(0)), (Some(1), Some(1)), (Some(2), Some(0))]);
+    assert_eq!(
+        sources[..6],
+        [
+            default,
+            default,
+            default,
+            (Some(0), Some(0)),
+            (Some(1), Some(1)),
+            (Some(2), Some(0))
+        ]
+    );
 }
 
 #[test]
@@ -184,7 +276,12 @@ fn handshake_timeout_grows_and_attempts_stop_overlapping() {
     let mut world = World::new(1, 64);
     (world.outcome, world.attempt_duration) = (Outcome::TimedOut, 300 * MS);
     world.advance(3 * SECOND);
-    let timeouts = Vec::from_iter(world.attempts.iter().map(|attempt| attempt.effort.handshake_timeout.as_secs()));
+    let timeouts = Vec::from_iter(
+        world
+            .attempts
+            .iter()
+            .map(|attempt| attempt.effort.handshake_timeout.as_secs()),
+    );
     assert_eq!(timeouts[..4], [4, 8, 16, 16]);
     world.attempt_duration = 16 * SECOND;
     assert_eq!(peak_in_flight(&mut world, 60 * SECOND), 1);
@@ -194,7 +291,11 @@ fn handshake_timeout_grows_and_attempts_stop_overlapping() {
 fn every_peer_is_dialled_under_low_concurrency_limit() {
     let mut world = World::new(20, 3);
     assert_eq!(peak_in_flight(&mut world, SECOND), 3);
-    let reached: BTreeSet<NodeKey> = world.advance(30 * SECOND).into_iter().map(|(_, node)| node).collect();
+    let reached: BTreeSet<NodeKey> = world
+        .advance(30 * SECOND)
+        .into_iter()
+        .map(|(_, node)| node)
+        .collect();
     assert_eq!(reached.len(), 20);
 }
 
@@ -203,7 +304,11 @@ fn overlapping_attempts_leave_capacity_for_other_peers() {
     let mut world = World::new(12, 64);
     let dialled = world.advance(900 * MS);
     let peers: BTreeSet<NodeKey> = dialled.iter().map(|(_, node)| *node).collect();
-    assert_eq!((dialled.len(), peers.len()), (12, 12), "attempts must not overlap once half of the limit is used");
+    assert_eq!(
+        (dialled.len(), peers.len()),
+        (12, 12),
+        "attempts must not overlap once half of the limit is used"
+    );
 }
 
 #[test]
@@ -211,7 +316,9 @@ fn larger_key_starts_half_interval_later() {
     let mut world = World::new(1, 8);
     world.dialer.own = key(2);
     let plan = BTreeMap::from([(Destination::Node(key(1)), vec![address(9)])]);
-    world.dialer.set_targets(world.now, BTreeMap::new(), &BTreeMap::new());
+    world
+        .dialer
+        .set_targets(world.now, BTreeMap::new(), &BTreeMap::new());
     world.dialer.set_targets(world.now, plan, &BTreeMap::new());
     let dialled = world.advance(SECOND);
     assert!((200 * MS..=260 * MS).contains(&dialled[0].0), "{dialled:?}");
@@ -232,8 +339,13 @@ fn removed_targets_are_not_dialled_but_their_attempts_are_counted() {
     let plan = BTreeMap::from([(Destination::Node(key(1)), vec![address(9)])]);
     world.dialer.set_targets(world.now, plan, &BTreeMap::new());
     let dialled = world.advance(10 * SECOND);
-    assert!(dialled.iter().all(|(_, node)| *node == key(1)), "{dialled:?}");
-    world.dialer.set_targets(world.now, BTreeMap::new(), &BTreeMap::new());
+    assert!(
+        dialled.iter().all(|(_, node)| *node == key(1)),
+        "{dialled:?}"
+    );
+    world
+        .dialer
+        .set_targets(world.now, BTreeMap::new(), &BTreeMap::new());
     assert_eq!(world.advance(10 * SECOND), []);
     assert_eq!((world.dialer.in_flight, world.dialer.orphans.len()), (0, 0));
     assert_eq!(world.dialer.deadline(), None);
@@ -243,7 +355,9 @@ fn removed_targets_are_not_dialled_but_their_attempts_are_counted() {
 fn already_connected_target_is_not_dialled() {
     let mut world = World::new(0, 4);
     let plan = BTreeMap::from([(Destination::Node(key(1)), vec![address(9)])]);
-    world.dialer.set_targets(world.now, plan, &BTreeMap::from([(key(1), 1)]));
+    world
+        .dialer
+        .set_targets(world.now, plan, &BTreeMap::from([(key(1), 1)]));
     assert_eq!(world.advance(10 * SECOND), []);
     world.dialer.disconnected(world.now, key(1), true);
     assert!(!world.advance(SECOND).is_empty());
@@ -253,6 +367,12 @@ fn already_connected_target_is_not_dialled() {
 fn expedited_peer_is_dialled_at_once() {
     let mut world = World::new(2, 16);
     world.dialer.expedite(world.now, [key(2)].into_iter());
-    let due = Vec::from_iter(world.dialer.due(world.now).into_iter().map(|attempt| attempt.to));
+    let due = Vec::from_iter(
+        world
+            .dialer
+            .due(world.now)
+            .into_iter()
+            .map(|attempt| attempt.to),
+    );
     assert_eq!(due, [Destination::Node(key(2))]);
 }

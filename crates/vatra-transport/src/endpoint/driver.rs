@@ -24,7 +24,9 @@ use crate::events::{DownReason, EventSenders, LinkEvent, LinkId, PendingEvent};
 use crate::handle::{DesiredState, MeshState};
 use crate::history::PathHistory;
 use crate::lane::Lane;
-use crate::link::tasks::{PeerStream, Report, ReportSender, TaskEvent, accept_streams, run_inbound, run_outbound};
+use crate::link::tasks::{
+    PeerStream, Report, ReportSender, TaskEvent, accept_streams, run_inbound, run_outbound,
+};
 use crate::link::{LaneReceivers, Link, LinkRoute};
 use crate::liveness::{CHECK_INTERVAL, LivenessAction, LivenessMonitor};
 use crate::race::{Network, Route};
@@ -186,12 +188,18 @@ impl Driver {
 
     fn deadline(&self) -> Instant {
         let provisional = self.provisional_links().map(|(_, until)| until).min();
-        let liveness_check = (!self.state.is_empty()).then(|| self.liveness_checked_at + CHECK_INTERVAL);
-        [self.dialer.deadline(), self.selector.deadline(), provisional, liveness_check]
-            .into_iter()
-            .flatten()
-            .min()
-            .unwrap_or_else(|| Instant::now() + IDLE_SLEEP)
+        let liveness_check =
+            (!self.state.is_empty()).then(|| self.liveness_checked_at + CHECK_INTERVAL);
+        [
+            self.dialer.deadline(),
+            self.selector.deadline(),
+            provisional,
+            liveness_check,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+        .unwrap_or_else(|| Instant::now() + IDLE_SLEEP)
     }
 
     fn handle_timers(&mut self) {
@@ -201,7 +209,11 @@ impl Driver {
         for attempt in self.dialer.due(now) {
             self.dial(attempt);
         }
-        let late: Vec<LinkId> = self.provisional_links().filter(|(_, until)| *until <= now).map(|(id, _)| id).collect();
+        let late: Vec<LinkId> = self
+            .provisional_links()
+            .filter(|(_, until)| *until <= now)
+            .map(|(id, _)| id)
+            .collect();
         for id in late {
             self.end(id, DownReason::NotAdmitted);
         }
@@ -224,7 +236,8 @@ impl Driver {
 
     /// Checks the liveness of every connection, sending probes and closing the links that make no progress.
     fn check_liveness(&mut self, now: Instant) {
-        let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.liveness_checked_at, now));
+        let elapsed =
+            now.saturating_duration_since(std::mem::replace(&mut self.liveness_checked_at, now));
         let (mut failed, mut has_probed) = (Vec::new(), false);
         for (id, state) in &mut self.state {
             let stats = state.connection.stats();
@@ -235,7 +248,9 @@ impl Driver {
                     state.connection.probe();
                     has_probed = true;
                 }
-                LivenessAction::TimedOut(silence) => failed.push((*id, DownReason::Silent { silence })),
+                LivenessAction::TimedOut(silence) => {
+                    failed.push((*id, DownReason::Silent { silence }))
+                }
                 LivenessAction::Stalled => failed.push((*id, DownReason::Stalled)),
             }
         }
@@ -255,13 +270,19 @@ impl Driver {
 
     /// Returns the provisional links, whose keys are not yet allowed, with their expiry times.
     fn provisional_links(&self) -> impl Iterator<Item = (LinkId, Instant)> {
-        let is_provisional =
-            |state: &&ConnectionState| !state.link.has_ended() && !self.admitted.contains(&state.link.node);
-        self.state.values().filter(is_provisional).map(|state| (state.link.id, state.since + PROVISIONAL_LINK_TIMEOUT))
+        let is_provisional = |state: &&ConnectionState| {
+            !state.link.has_ended() && !self.admitted.contains(&state.link.node)
+        };
+        self.state
+            .values()
+            .filter(is_provisional)
+            .map(|state| (state.link.id, state.since + PROVISIONAL_LINK_TIMEOUT))
     }
 
     fn on_accepted(&mut self, peer: Authenticated) {
-        let is_migration = peer.introduction.is_some_and(|introduction| introduction.is_migration);
+        let is_migration = peer
+            .introduction
+            .is_some_and(|introduction| introduction.is_migration);
         self.on_authenticated(peer, None, is_migration);
     }
 
@@ -269,7 +290,13 @@ impl Driver {
     ///
     /// `route` is `None` if the connection is incoming.
     fn on_authenticated(&mut self, peer: Authenticated, route: Option<Route>, is_migration: bool) {
-        let Authenticated { connection, node, remote, transport, introduction } = peer;
+        let Authenticated {
+            connection,
+            node,
+            remote,
+            transport,
+            introduction,
+        } = peer;
         if let Some(reason) = self.reject_reason(node) {
             drop(connection.close(reason.into()));
             return self.reject(node, remote, reason);
@@ -283,7 +310,17 @@ impl Driver {
         let id = LinkId(self.last_link);
         let totals = self.shared.totals.clone();
         let (dialled, source) = route.map(|route| (route.address, route.source)).unzip();
-        let (mut link, outlets) = Link::new(id, LinkRoute { node, remote, transport, source }, &self.limits, totals);
+        let (mut link, outlets) = Link::new(
+            id,
+            LinkRoute {
+                node,
+                remote,
+                transport,
+                source,
+            },
+            &self.limits,
+            totals,
+        );
         let (now, rtt, dialed_by_us) = (Instant::now(), connection.stats().rtt, source.is_some());
         let extension = (4 * rtt).min(LINK_SETUP_EXTENSION_MAX);
         link.set_rtt(rtt);
@@ -294,7 +331,11 @@ impl Driver {
         let link = Arc::new(link);
         tracing::debug!(%node, link = %id, %remote, %transport, dialed_by_us, is_migration, "connected");
         let mut tasks = JoinSet::new();
-        tasks.spawn(accept_streams(connection.clone(), id, self.report_sender.clone()));
+        tasks.spawn(accept_streams(
+            connection.clone(),
+            id,
+            self.report_sender.clone(),
+        ));
         let state = ConnectionState {
             connection,
             since: now,
@@ -319,27 +360,42 @@ impl Driver {
         let actions = if is_migration {
             self.selector.migrated(now, id, node)
         } else {
-            self.selector.established(now, id, node, dialed_by_us, self.protects_link(now, id))
+            self.selector
+                .established(now, id, node, dialed_by_us, self.protects_link(now, id))
         };
         self.selector.extend_setup(id, extension);
         self.record_takeover(now, id, &actions);
         self.perform(actions);
     }
 
-    fn on_report(&mut self, Report { link: id, event: what }: Report) {
-        let Some(state) = self.state.get_mut(&id) else { return };
+    fn on_report(
+        &mut self,
+        Report {
+            link: id,
+            event: what,
+        }: Report,
+    ) {
+        let Some(state) = self.state.get_mut(&id) else {
+            return;
+        };
         match what {
             TaskEvent::Opened(stream) => return self.on_stream(id, stream),
             TaskEvent::OutboundReady(lane) => state.outbound_ready[lane.index()] = true,
             TaskEvent::InboundReady(lane) if state.inbound_ready[lane.index()] => {
-                return self.end(id, DownReason::Protocol { detail: format!("lane {lane} was opened twice") });
+                return self.end(
+                    id,
+                    DownReason::Protocol {
+                        detail: format!("lane {lane} was opened twice"),
+                    },
+                );
             }
             TaskEvent::InboundReady(lane) => state.inbound_ready[lane.index()] = true,
             TaskEvent::KeyShared(holders) => return self.on_own_key_shared(id, holders),
             TaskEvent::Failed(DownReason::Lost { detail }) => return self.on_lost(id, detail),
             TaskEvent::Failed(reason) => return self.end(id, reason),
         }
-        if state.outbound_ready == [true; Lane::COUNT] && state.inbound_ready == [true; Lane::COUNT] {
+        if state.outbound_ready == [true; Lane::COUNT] && state.inbound_ready == [true; Lane::COUNT]
+        {
             let actions = self.selector.ready(Instant::now(), id);
             self.perform(actions);
         }
@@ -347,31 +403,49 @@ impl Driver {
 
     /// Handles a stream opened by the peer.
     fn on_stream(&mut self, id: LinkId, stream: PeerStream) {
-        let Some(state) = self.state.get_mut(&id) else { return };
+        let Some(state) = self.state.get_mut(&id) else {
+            return;
+        };
         state.streams += 1;
         if state.streams > Lane::COUNT {
             let detail = format!("the peer opened more than {} streams", Lane::COUNT);
             return self.end(id, DownReason::Protocol { detail });
         }
         let now = Instant::now();
-        let (accepted, steps) = self.selector.stream_arrived(id, self.protects_link(now, id));
+        let (accepted, steps) = self
+            .selector
+            .stream_arrived(id, self.protects_link(now, id));
         self.record_takeover(now, id, &steps);
         self.perform(steps);
-        let Some(state) = self.state.get_mut(&id).filter(|_| accepted) else { return };
+        let Some(state) = self.state.get_mut(&id).filter(|_| accepted) else {
+            return;
+        };
         let inlets = Lane::ALL.map(|lane| self.senders.inlet(lane));
         let inlet_of = move |lane: Lane| inlets[lane.index()].clone();
         let (reports, bytes_max) = (self.report_sender.clone(), self.limits.frame_bytes_max);
-        state.tasks.spawn(run_inbound(state.link.clone(), inlet_of, stream, bytes_max, state.setup_timeout, reports));
+        state.tasks.spawn(run_inbound(
+            state.link.clone(),
+            inlet_of,
+            stream,
+            bytes_max,
+            state.setup_timeout,
+            reports,
+        ));
     }
 
     /// Handles a failed stream or connection. If the connection has closed, its close reason replaces `detail`.
     fn on_lost(&mut self, id: LinkId, detail: String) {
-        let Some(state) = self.state.get(&id) else { return };
+        let Some(state) = self.state.get(&id) else {
+            return;
+        };
         let ended = state.connection.close_cause();
         let detail = ended.as_ref().map_or(detail, CloseCause::to_string);
         let actions = self.selector.closed(id, &detail);
         self.perform(actions);
-        let has_timed_out = matches!(ended, Some(CloseCause::ByPeer(CloseCode::Silent | CloseCode::Stalled)));
+        let has_timed_out = matches!(
+            ended,
+            Some(CloseCause::ByPeer(CloseCode::Silent | CloseCode::Stalled))
+        );
         if let Some(state) = self.remove_connection(id, CloseCode::Done, has_timed_out) {
             tracing::debug!(node = %state.link.node, link = %id, %detail, "disconnected");
             self.record_setup_failure(&state.link, ended.as_ref());
@@ -390,9 +464,13 @@ impl Driver {
                 Action::Up(id) => self.up(id),
                 Action::Down(id, reason) => self.down(id, reason),
                 Action::Close(id, reason) => {
-                    let has_timed_out =
-                        matches!(reason, CloseReason::Down(DownReason::Silent { .. } | DownReason::Stalled));
-                    if let Some(state) = self.remove_connection(id, CloseCode::from(&reason), has_timed_out) {
+                    let has_timed_out = matches!(
+                        reason,
+                        CloseReason::Down(DownReason::Silent { .. } | DownReason::Stalled)
+                    );
+                    if let Some(state) =
+                        self.remove_connection(id, CloseCode::from(&reason), has_timed_out)
+                    {
                         tracing::debug!(node = %state.link.node, link = %id, ?reason, "closed");
                     }
                 }
@@ -401,28 +479,54 @@ impl Driver {
     }
 
     fn open_streams(&mut self, id: LinkId) {
-        let Some(state) = self.state.get_mut(&id) else { return };
-        for (lane, outlet) in Lane::ALL.into_iter().zip(std::mem::take(&mut state.outlets)) {
+        let Some(state) = self.state.get_mut(&id) else {
+            return;
+        };
+        for (lane, outlet) in Lane::ALL
+            .into_iter()
+            .zip(std::mem::take(&mut state.outlets))
+        {
             let Some(outlet) = outlet else { continue };
-            let (connection, link, reports) =
-                (state.connection.clone(), state.link.clone(), self.report_sender.clone());
+            let (connection, link, reports) = (
+                state.connection.clone(),
+                state.link.clone(),
+                self.report_sender.clone(),
+            );
             let (process, timeout) = (self.network.process, state.setup_timeout);
-            state.tasks.spawn(run_outbound(connection, link, lane, outlet, process, timeout, reports));
+            state.tasks.spawn(run_outbound(
+                connection, link, lane, outlet, process, timeout, reports,
+            ));
         }
     }
 
     fn up(&mut self, id: LinkId) {
-        let Some(state) = self.state.get_mut(&id) else { return };
+        let Some(state) = self.state.get_mut(&id) else {
+            return;
+        };
         state.healthy = true;
         let link = state.link.clone();
-        let (node, remote, transport, dialed_by_us) = (link.node, link.remote, link.transport, link.source.is_some());
+        let (node, remote, transport, dialed_by_us) = (
+            link.node,
+            link.remote,
+            link.transport,
+            link.source.is_some(),
+        );
         link.mark_up(SystemTime::now());
         self.shared.add_link(link.clone());
         increment(&self.shared.totals.links_up);
         tracing::debug!(%node, link = %id, %remote, dialed_by_us, "link up");
-        let event =
-            LinkEvent::Up { node, link: id, remote, transport, dialed_by_us, rtt: state.connection.stats().min_rtt };
-        self.pending_events.push_back(PendingEvent { event, starts: Some(link) });
+        let event = LinkEvent::Up {
+            node,
+            link: id,
+            remote,
+            transport,
+            dialed_by_us,
+            rtt: state.connection.stats().min_rtt,
+        };
+        self.pending_events.push_back(PendingEvent {
+            event,
+            starts: Some(link),
+        });
         self.dialer.reset_backoff(Instant::now());
         // The peer would take a late connection for a reconnect.
         self.dials.cancel(|to| *to == Destination::Node(node));
@@ -430,18 +534,32 @@ impl Driver {
     }
 
     fn down(&mut self, id: LinkId, reason: DownReason) {
-        let Some(state) = self.state.get_mut(&id) else { return };
+        let Some(state) = self.state.get_mut(&id) else {
+            return;
+        };
         state.healthy = !reason.is_misbehaviour();
         state.link.mark_ended();
         self.shared.remove_link(&state.link);
         increment(&self.shared.totals.links_down);
         let node = state.link.node;
         tracing::debug!(%node, link = %id, %reason, "link down");
-        self.pending_events.push_back(PendingEvent { event: LinkEvent::Down { node, link: id, reason }, starts: None });
+        self.pending_events.push_back(PendingEvent {
+            event: LinkEvent::Down {
+                node,
+                link: id,
+                reason,
+            },
+            starts: None,
+        });
     }
 
     /// Closes and removes a connection. Dropping the returned state aborts its tasks.
-    fn remove_connection(&mut self, id: LinkId, code: CloseCode, has_timed_out: bool) -> Option<ConnectionState> {
+    fn remove_connection(
+        &mut self,
+        id: LinkId,
+        code: CloseCode,
+        has_timed_out: bool,
+    ) -> Option<ConnectionState> {
         let state = self.state.remove(&id)?;
         state.link.mark_ended();
         drop(state.connection.close(code));
@@ -449,13 +567,17 @@ impl Driver {
             let history = self.histories.entry(state.link.node).or_default();
             history.record(state.link.transport, state.since.elapsed(), has_timed_out);
         }
-        self.dialer.disconnected(Instant::now(), state.link.node, state.healthy);
+        self.dialer
+            .disconnected(Instant::now(), state.link.node, state.healthy);
         Some(state)
     }
 }
 
 /// Waits for either future, choosing at random if both are ready, so that neither can starve the other.
-async fn either<A, B>(left: impl Future<Output = A>, right: impl Future<Output = B>) -> Either<A, B> {
+async fn either<A, B>(
+    left: impl Future<Output = A>,
+    right: impl Future<Output = B>,
+) -> Either<A, B> {
     tokio::select! {
         left = left => Either::Left(left),
         right = right => Either::Right(right),

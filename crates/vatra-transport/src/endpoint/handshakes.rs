@@ -69,7 +69,10 @@ impl Handshakes {
 
     /// Sets the addresses at which peers are dialled.
     pub(super) fn set_dialled(&mut self, addresses: &[IpAddr]) {
-        self.dialled = addresses.iter().map(|ip| self.source(SocketAddr::new(*ip, 0), true).network).collect();
+        self.dialled = addresses
+            .iter()
+            .map(|ip| self.source(SocketAddr::new(*ip, 0), true).network)
+            .collect();
     }
 
     /// Records that an admitted peer has connected from `remote`.
@@ -77,12 +80,15 @@ impl Handshakes {
         let network = self.source(remote, true).network;
         self.authenticated.retain(|other| *other != network);
         self.authenticated.push_back(network);
-        self.authenticated.drain(..self.authenticated.len().saturating_sub(AUTHENTICATED_MAX));
+        self.authenticated
+            .drain(..self.authenticated.len().saturating_sub(AUTHENTICATED_MAX));
     }
 
     /// Returns whether `source` is probably a peer, whose handshakes take precedence over those of strangers.
     pub(super) fn is_known(&self, source: Source) -> bool {
-        let is_listed = || self.dialled.contains(&source.network) || self.authenticated.contains(&source.network);
+        let is_listed = || {
+            self.dialled.contains(&source.network) || self.authenticated.contains(&source.network)
+        };
         source.is_validated && !source.is_reverse_proxy && is_listed()
     }
 
@@ -91,10 +97,16 @@ impl Handshakes {
         let ip = remote.ip().to_canonical();
         let is_reverse_proxy = ip.is_loopback() || self.reverse_proxies.contains(&ip);
         let network = match ip {
-            IpAddr::V6(ip) if !is_reverse_proxy => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+            IpAddr::V6(ip) if !is_reverse_proxy => {
+                Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into()
+            }
             _ => ip,
         };
-        Source { network, is_validated, is_reverse_proxy }
+        Source {
+            network,
+            is_validated,
+            is_reverse_proxy,
+        }
     }
 
     /// Returns the number of handshakes in progress.
@@ -110,24 +122,39 @@ impl Handshakes {
             self.starts.clear();
         }
         self.pending();
-        let factor = if source.is_reverse_proxy { REVERSE_PROXY_FACTOR } else { 1 };
+        let factor = if source.is_reverse_proxy {
+            REVERSE_PROXY_FACTOR
+        } else {
+            1
+        };
         let is_within_rate = match self.starts.get(&source) {
             Some(starts) => *starts < STARTS_PER_SECOND_MAX * factor,
-            None => self.starts.len() < SOURCES_MAX >> u8::from(!source.is_validated) || self.is_known(source),
+            None => {
+                self.starts.len() < SOURCES_MAX >> u8::from(!source.is_validated)
+                    || self.is_known(source)
+            }
         };
         is_within_rate && self.count(source) < PENDING_PER_SOURCE_MAX * factor
     }
 
     fn count(&self, source: Source) -> usize {
-        self.pending.iter().filter(|(other, _)| *other == source).count()
+        self.pending
+            .iter()
+            .filter(|(other, _)| *other == source)
+            .count()
     }
 
     /// Aborts the oldest handshake of the unknown source that has the most, so that idle connections cannot lock peers out.
     pub(super) fn evict(&mut self) {
         let mut counts = HashMap::<Source, usize>::new();
-        self.pending.iter().for_each(|(source, _)| *counts.entry(*source).or_default() += 1);
-        let precedence = |source: Source| (self.is_known(source), std::cmp::Reverse(counts[&source]));
-        if let Some(index) = (0..self.pending.len()).min_by_key(|index| precedence(self.pending[*index].0)) {
+        self.pending
+            .iter()
+            .for_each(|(source, _)| *counts.entry(*source).or_default() += 1);
+        let precedence =
+            |source: Source| (self.is_known(source), std::cmp::Reverse(counts[&source]));
+        if let Some(index) =
+            (0..self.pending.len()).min_by_key(|index| precedence(self.pending[*index].0))
+        {
             self.pending.remove(index).1.abort();
             increment(&self.totals.handshakes_rejected);
         }
@@ -141,7 +168,9 @@ impl Handshakes {
         *self.starts.entry(source).or_default() += 1;
         let totals = self.totals.clone();
         let task = self.tasks.spawn(async move {
-            let result = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+            let result = timeout(HANDSHAKE_TIMEOUT, handshake)
+                .await
+                .unwrap_or_else(|elapsed| Err(elapsed.into()));
             let log = |error: &io::Error| {
                 increment(&totals.handshakes_rejected);
                 tracing::debug!(source = %source.network, %error, "incoming handshake failed");
@@ -186,9 +215,21 @@ mod tests {
     #[tokio::test]
     async fn limits_apply_per_address_or_prefix_and_allow_for_reverse_proxy() {
         let mut handshakes = Handshakes::new(vec![[192, 0, 2, 9].into()], Arc::default());
-        let addresses = ["192.0.2.1:1", "[::ffff:192.0.2.1]:2", "[2001:db8::1]:1", "[2001:db8::2]:1", "192.0.2.9:1"];
-        let (now, sources) = (Instant::now(), addresses.map(|address| source(&handshakes, address)));
-        assert_eq!(sources.map(|source| fill(&mut handshakes, now, source)), [8, 0, 8, 0, 128]);
+        let addresses = [
+            "192.0.2.1:1",
+            "[::ffff:192.0.2.1]:2",
+            "[2001:db8::1]:1",
+            "[2001:db8::2]:1",
+            "192.0.2.9:1",
+        ];
+        let (now, sources) = (
+            Instant::now(),
+            addresses.map(|address| source(&handshakes, address)),
+        );
+        assert_eq!(
+            sources.map(|source| fill(&mut handshakes, now, source)),
+            [8, 0, 8, 0, 128]
+        );
     }
 
     #[tokio::test]
@@ -200,17 +241,26 @@ mod tests {
         handshakes.start(peers[0], std::future::pending());
         handshakes.start(peers[0], std::future::pending());
         for number in 0..SOURCES_MAX as u32 {
-            handshakes.start(handshakes.source((number.to_be_bytes(), 1).into(), true), std::future::pending());
+            handshakes.start(
+                handshakes.source((number.to_be_bytes(), 1).into(), true),
+                std::future::pending(),
+            );
             handshakes.evict();
         }
         assert_eq!(handshakes.count(peers[0]), 2);
-        assert!(handshakes.allows(now, peers[1]) && !handshakes.allows(now, source(&handshakes, "192.0.2.3:7")));
+        assert!(
+            handshakes.allows(now, peers[1])
+                && !handshakes.allows(now, source(&handshakes, "192.0.2.3:7"))
+        );
     }
 
     #[tokio::test]
     async fn eviction_takes_from_busiest_source_and_rate_limits_its_retries() {
         let (mut handshakes, now) = (Handshakes::new(Vec::new(), Arc::default()), Instant::now());
-        let (peer, flood) = (source(&handshakes, "192.0.2.1:1"), source(&handshakes, "192.0.2.2:1"));
+        let (peer, flood) = (
+            source(&handshakes, "192.0.2.1:1"),
+            source(&handshakes, "192.0.2.2:1"),
+        );
         handshakes.start(peer, std::future::pending());
         let mut started = 0;
         for _ in 0..20 {
@@ -220,7 +270,10 @@ mod tests {
                 break;
             }
         }
-        assert_eq!((started, handshakes.count(peer)), (STARTS_PER_SECOND_MAX, 1));
+        assert_eq!(
+            (started, handshakes.count(peer)),
+            (STARTS_PER_SECOND_MAX, 1)
+        );
         assert!(handshakes.allows(now + Duration::from_secs(2), flood));
     }
 }

@@ -29,7 +29,9 @@ impl RejectionLimiter {
             return Some(std::mem::take(count));
         }
         if self.keys.len() >= KEYS_MAX {
-            self.keys.retain(|_, (reported_at, _)| now.saturating_duration_since(*reported_at) < REPORT_INTERVAL);
+            self.keys.retain(|_, (reported_at, _)| {
+                now.saturating_duration_since(*reported_at) < REPORT_INTERVAL
+            });
         }
         if self.keys.len() >= KEYS_MAX {
             return None;
@@ -49,7 +51,12 @@ mod tests {
         let mut limiter = RejectionLimiter::default();
         let node = NodeKey([1; 32]);
         let reported: Vec<(u64, u64)> = (0..25)
-            .filter_map(|second| Some((second, limiter.record(start + Duration::from_secs(second), node)?)))
+            .filter_map(|second| {
+                Some((
+                    second,
+                    limiter.record(start + Duration::from_secs(second), node)?,
+                ))
+            })
             .collect();
         assert_eq!(reported, [(0, 1), (10, 10), (20, 10)]);
     }
@@ -63,7 +70,9 @@ mod tests {
             bytes[..4].copy_from_slice(&n.to_le_bytes());
             NodeKey(bytes)
         };
-        let reported = (0..5_000).filter(|&n| limiter.record(now, key(n)).is_some()).count();
+        let reported = (0..5_000)
+            .filter(|&n| limiter.record(now, key(n)).is_some())
+            .count();
         assert_eq!((reported, limiter.keys.len()), (KEYS_MAX, KEYS_MAX));
         assert_eq!(limiter.record(now + REPORT_INTERVAL, key(9_999)), Some(1));
         assert_eq!(limiter.keys.len(), 1);

@@ -15,8 +15,8 @@ use super::Link;
 use crate::connection::{Connection, ProcessId, Stream};
 use crate::events::{DownReason, Frame, FrameSender, LinkId};
 use crate::frame::{
-    FRAME_HEADER_BYTES, FrameError, FrameReader, HelloError, HelloResponse, check_accept, decode_hello, decode_process,
-    encode_accept, encode_hello_from, write_frames,
+    FRAME_HEADER_BYTES, FrameError, FrameReader, HelloError, HelloResponse, check_accept,
+    decode_hello, decode_process, encode_accept, encode_hello_from, write_frames,
 };
 use crate::lane::Lane;
 use crate::takeovers::Holders;
@@ -60,7 +60,11 @@ pub(crate) enum TaskEvent {
 pub(crate) type ReportSender = mpsc::Sender<Report>;
 
 /// Forwards the streams that the peer opens to the driver, until the connection ends.
-pub(crate) async fn accept_streams(connection: Arc<dyn Connection>, link: LinkId, reports: ReportSender) {
+pub(crate) async fn accept_streams(
+    connection: Arc<dyn Connection>,
+    link: LinkId,
+    reports: ReportSender,
+) {
     let error = loop {
         match connection.accept().await {
             Ok(stream) => report(&reports, link, TaskEvent::Opened(stream)).await,
@@ -81,7 +85,10 @@ pub(crate) async fn run_outbound(
     reports: ReportSender,
 ) {
     let handshake = async {
-        let mut stream = connection.open().await.map_err(|error| lost(&error.to_string()))?;
+        let mut stream = connection
+            .open()
+            .await
+            .map_err(|error| lost(&error.to_string()))?;
         stream.set_lane(lane);
         send_hello(&link, lane, process, stream, hello_timeout).await
     };
@@ -132,12 +139,21 @@ fn protocol(detail: String) -> DownReason {
 }
 
 fn lost(detail: &str) -> DownReason {
-    DownReason::Lost { detail: detail.to_owned() }
+    DownReason::Lost {
+        detail: detail.to_owned(),
+    }
 }
 
 fn down_reason(lane: Lane, error: FrameError) -> DownReason {
     match error {
-        FrameError::TooLarge { length_bytes, bytes_max } => DownReason::FrameTooLarge { lane, length_bytes, bytes_max },
+        FrameError::TooLarge {
+            length_bytes,
+            bytes_max,
+        } => DownReason::FrameTooLarge {
+            lane,
+            length_bytes,
+            bytes_max,
+        },
         FrameError::Truncated | FrameError::Io(_) => lost(&format!("{lane}: {error}")),
     }
 }
@@ -157,13 +173,20 @@ async fn send_hello<S: AsyncRead + AsyncWrite + Unpin>(
     let hello = [Bytes::from(encode_hello_from(process, lane))];
     let exchange = async {
         write_frames(&mut stream, &mut Vec::new(), &hello).await?;
-        FrameReader::new(&mut stream, HELLO_RESPONSE_BYTES_MAX).next().await
+        FrameReader::new(&mut stream, HELLO_RESPONSE_BYTES_MAX)
+            .next()
+            .await
     };
     let reply = match timeout(hello_timeout, exchange).await {
         Ok(Ok(Some(reply))) => reply,
         Ok(Ok(None)) => return Err(lost(&format!("{lane}: the peer dropped the stream"))),
         Ok(Err(error)) => return Err(down_reason(lane, error)),
-        Err(_) => return Err(lost(&format!("{lane}: no response to hello within {} ms", hello_timeout.as_millis()))),
+        Err(_) => {
+            return Err(lost(&format!(
+                "{lane}: no response to hello within {} ms",
+                hello_timeout.as_millis()
+            )));
+        }
     };
     let response = check_accept(&reply, lane).map_err(|error| hello_failure(&error))?;
     link.count_sent(lane, 1, (hello[0].len() + FRAME_HEADER_BYTES) as u64);
@@ -188,8 +211,10 @@ async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
             link.process.get_or_init(|| process);
         }
         // Report the addresses on the control lane only.
-        let response =
-            (lane == Lane::Control).then_some(HelloResponse { seen_at: link.remote, holders: link.key_holders });
+        let response = (lane == Lane::Control).then_some(HelloResponse {
+            seen_at: link.remote,
+            holders: link.key_holders,
+        });
         reader.reply(&encode_accept(lane, response)).await?;
         Ok(Ok(lane))
     };
@@ -198,7 +223,10 @@ async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
         Ok(Ok(Err(error))) => Err(hello_failure(&error)),
         Ok(Err(error @ FrameError::TooLarge { .. })) => Err(protocol(format!("hello: {error}"))),
         Ok(Err(error)) => Err(lost(&format!("hello: {error}"))),
-        Err(_) => Err(lost(&format!("no hello received within {} ms", hello_timeout.as_millis()))),
+        Err(_) => Err(lost(&format!(
+            "no hello received within {} ms",
+            hello_timeout.as_millis()
+        ))),
     }
 }
 
@@ -231,7 +259,11 @@ async fn read_lane<S: AsyncRead + Unpin>(
     mut stream: FrameReader<S>,
 ) -> DownReason {
     link.until_started().await;
-    let per_lane = Arc::new(Semaphore::new(LANE_RECEIVED_BYTES_MAX.max(frame_bytes_max).min(Semaphore::MAX_PERMITS)));
+    let per_lane = Arc::new(Semaphore::new(
+        LANE_RECEIVED_BYTES_MAX
+            .max(frame_bytes_max)
+            .min(Semaphore::MAX_PERMITS),
+    ));
     loop {
         let bytes = match stream.next().await {
             Ok(Some(bytes)) => bytes,
@@ -248,8 +280,14 @@ async fn read_lane<S: AsyncRead + Unpin>(
         let Ok(shared) = sender.budget.clone().acquire_many_owned(cost).await else {
             return DownReason::Shutdown;
         };
-        let frame =
-            Frame { node: link.node, link: link.id, lane, bytes, source: link.clone(), _budget: [per_lane, shared] };
+        let frame = Frame {
+            node: link.node,
+            link: link.id,
+            lane,
+            bytes,
+            source: link.clone(),
+            _budget: [per_lane, shared],
+        };
         if sender.frames.send(frame).await.is_err() {
             return DownReason::Shutdown;
         }

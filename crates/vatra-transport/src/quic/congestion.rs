@@ -74,7 +74,12 @@ pub(crate) fn close(connection: &Connection, code: VarInt) {
 
 /// Marks the end of the handshake, some of whose packets are never acknowledged.
 pub(crate) fn mark_established(connection: &Connection) {
-    controller(connection).inspect(|controller| controller.phase.is_established.store(true, Ordering::Relaxed));
+    controller(connection).inspect(|controller| {
+        controller
+            .phase
+            .is_established
+            .store(true, Ordering::Relaxed)
+    });
 }
 
 /// Returns the time since which large packets have been sent repeatedly without any being acknowledged.
@@ -101,9 +106,14 @@ struct LargePackets {
 impl LargePackets {
     fn sent(&mut self, now: Instant, bytes: u64) {
         if self.unacknowledged == 0 {
-            self.bytes_min = bytes.min(BASE_PACKET_BYTES).saturating_sub(SIZE_TOLERANCE_BYTES).max(SMALL_PACKET_BYTES);
+            self.bytes_min = bytes
+                .min(BASE_PACKET_BYTES)
+                .saturating_sub(SIZE_TOLERANCE_BYTES)
+                .max(SMALL_PACKET_BYTES);
         }
-        self.unacknowledged = self.unacknowledged.saturating_add(u32::from(bytes >= self.bytes_min));
+        self.unacknowledged = self
+            .unacknowledged
+            .saturating_add(u32::from(bytes >= self.bytes_min));
         if self.unacknowledged >= UNACKNOWLEDGED_MAX {
             self.failing_since.get_or_insert(now);
         }
@@ -163,7 +173,12 @@ struct MinRtt {
 
 impl Round {
     fn new(since: Instant) -> Round {
-        Round { since, delivered: 0, lost: 0, is_over: false }
+        Round {
+            since,
+            delivered: 0,
+            lost: 0,
+            is_over: false,
+        }
     }
 }
 
@@ -196,18 +211,32 @@ impl BdpController {
 
     /// Updates the minimum RTT with a sample, starting or finishing a probe if the estimate has expired.
     fn update_min_rtt(&mut self, now: Instant, time: Duration) {
-        let min_rtt = self.min_rtt.get_or_insert(MinRtt { time, confirmed_at: now, lowest: None });
+        let min_rtt = self.min_rtt.get_or_insert(MinRtt {
+            time,
+            confirmed_at: now,
+            lowest: None,
+        });
         if time <= min_rtt.time + min_rtt.time / 8 {
-            *min_rtt = MinRtt { time: time.min(min_rtt.time), confirmed_at: now, lowest: None };
+            *min_rtt = MinRtt {
+                time: time.min(min_rtt.time),
+                confirmed_at: now,
+                lowest: None,
+            };
             return;
         }
         min_rtt.lowest = match min_rtt.lowest {
             Some((until, measured)) if now >= until => {
-                *min_rtt = MinRtt { time: measured.min(time), confirmed_at: now, lowest: None };
+                *min_rtt = MinRtt {
+                    time: measured.min(time),
+                    confirmed_at: now,
+                    lowest: None,
+                };
                 return;
             }
             Some((until, measured)) => Some((until, measured.min(time))),
-            None if now.saturating_duration_since(min_rtt.confirmed_at) >= MIN_RTT_TTL => Some((now + 2 * time, time)),
+            None if now.saturating_duration_since(min_rtt.confirmed_at) >= MIN_RTT_TTL => {
+                Some((now + 2 * time, time))
+            }
             None => None,
         };
     }
@@ -215,14 +244,19 @@ impl BdpController {
     /// Ends the round, if it is complete, after a batch of acknowledgements, and updates the rate, headroom and startup
     /// state.
     fn end_acks(&mut self, now: Instant, is_app_limited: bool) {
-        let took = now.saturating_duration_since(self.round.since).as_secs_f64();
+        let took = now
+            .saturating_duration_since(self.round.since)
+            .as_secs_f64();
         if !self.round.is_over || took <= 0.0 {
             return;
         }
-        let Round { delivered, lost, .. } = std::mem::replace(&mut self.round, Round::new(now));
+        let Round {
+            delivered, lost, ..
+        } = std::mem::replace(&mut self.round, Round::new(now));
         let rate = delivered as f64 / took;
         if now.saturating_duration_since(self.saturated_at) >= RATE_TTL {
-            (self.rates, self.startup, self.saturated_at) = ([0.0; RATE_WINDOW_ROUNDS], Some((0.0, 0)), now);
+            (self.rates, self.startup, self.saturated_at) =
+                ([0.0; RATE_WINDOW_ROUNDS], Some((0.0, 0)), now);
         }
         // An application-limited round underestimates the bandwidth, so use its rate only if it exceeds the current
         // estimate.
@@ -236,7 +270,11 @@ impl BdpController {
         self.rates[self.next] = rate;
         self.next = (self.next + 1) % RATE_WINDOW_ROUNDS;
         let is_lossy = lost as f64 > LOSS_MAX * (delivered + lost) as f64;
-        self.headroom_scale = if is_lossy { self.headroom_scale / 2.0 } else { (self.headroom_scale + 0.125).min(1.0) };
+        self.headroom_scale = if is_lossy {
+            self.headroom_scale / 2.0
+        } else {
+            (self.headroom_scale + 0.125).min(1.0)
+        };
         self.startup = match self.startup {
             Some(_) if is_lossy => None,
             Some((best, _)) if rate >= best * 1.25 => Some((rate, 0)),
@@ -251,7 +289,8 @@ impl BdpController {
             return INITIAL_WINDOW_PACKETS * self.mtu;
         };
         let bdp = self.rate() * min_rtt.time.as_secs_f64();
-        let headroom = self.headroom_scale * (HEADROOM * bdp + self.rate() * HEADROOM_TIME.as_secs_f64());
+        let headroom =
+            self.headroom_scale * (HEADROOM * bdp + self.rate() * HEADROOM_TIME.as_secs_f64());
         let allowed = if min_rtt.lowest.is_some() {
             bdp / 2.0
         } else if self.startup.is_some() {
@@ -279,7 +318,13 @@ impl Controller for BdpController {
         self.end_acks(now, app_limited);
     }
 
-    fn on_congestion_event(&mut self, now: Instant, _: Instant, is_persistent_congestion: bool, lost_bytes: u64) {
+    fn on_congestion_event(
+        &mut self,
+        now: Instant,
+        _: Instant,
+        is_persistent_congestion: bool,
+        lost_bytes: u64,
+    ) {
         if is_persistent_congestion {
             // Persistent congestion suggests that the path has changed, so start again.
             let (phase, large_packets) = (self.phase.clone(), self.large_packets);
@@ -298,7 +343,11 @@ impl Controller for BdpController {
 
     fn window(&self) -> u64 {
         // quinn sends a packet only if the bytes in flight stay strictly below the window.
-        if self.phase.is_closing.load(Ordering::Relaxed) { u64::MAX } else { self.window() + 1 }
+        if self.phase.is_closing.load(Ordering::Relaxed) {
+            u64::MAX
+        } else {
+            self.window() + 1
+        }
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {

@@ -71,19 +71,28 @@ impl Drop for ExpectedSender {
 
 impl ProbingSocket {
     pub(super) fn new(inner: Arc<dyn AsyncUdpSocket>, totals: Arc<Counters>) -> ProbingSocket {
-        ProbingSocket { inner, state: Mutex::default(), totals }
+        ProbingSocket {
+            inner,
+            state: Mutex::default(),
+            totals,
+        }
     }
 
     pub(super) fn expect(self: &Arc<Self>, address: SocketAddr) -> ExpectedSender {
         let address = canonical(address);
         *self.state().senders.entry(address).or_default() += 1;
-        ExpectedSender { socket: self.clone(), address }
+        ExpectedSender {
+            socket: self.clone(),
+            address,
+        }
     }
 
     /// Sends one probe and returns its round-trip time. Never completes if the probe or its response is lost.
     pub(crate) async fn probe(&self, remote: SocketAddr, size: ProbeSize) -> io::Result<Duration> {
         let destination = match (self.inner.local_addr()?, remote) {
-            (SocketAddr::V6(_), SocketAddr::V4(remote)) => (remote.ip().to_ipv6_mapped(), remote.port()).into(),
+            (SocketAddr::V6(_), SocketAddr::V4(remote)) => {
+                (remote.ip().to_ipv6_mapped(), remote.port()).into()
+            }
             _ => remote,
         };
         let (nonce, (sender, response)): (Nonce, _) = (rand::random(), oneshot::channel());
@@ -102,14 +111,26 @@ impl ProbingSocket {
 
     /// Sends a datagram, or drops it if the send buffer is full.
     fn send(&self, contents: &[u8], destination: SocketAddr, src_ip: Option<IpAddr>) {
-        drop(self.inner.try_send(&Transmit { destination, ecn: None, contents, segment_size: None, src_ip }));
+        drop(self.inner.try_send(&Transmit {
+            destination,
+            ecn: None,
+            contents,
+            segment_size: None,
+            src_ip,
+        }));
     }
 
     fn inspect(&self, datagram: &[u8], meta: &RecvMeta, state: &mut State) {
         let nonce_after = |prefix: &[u8; 8]| datagram.strip_prefix(prefix)?.first_chunk().copied();
         if let Some(nonce) = nonce_after(&REQUEST) {
-            self.send(&encode(RESPONSE, nonce, datagram.len()), meta.addr, meta.dst_ip);
-        } else if let Some(sender) = nonce_after(&RESPONSE).and_then(|nonce| state.probes.remove(&nonce)) {
+            self.send(
+                &encode(RESPONSE, nonce, datagram.len()),
+                meta.addr,
+                meta.dst_ip,
+            );
+        } else if let Some(sender) =
+            nonce_after(&RESPONSE).and_then(|nonce| state.probes.remove(&nonce))
+        {
             let _ = sender.send(());
         } else if !is_handshake(datagram) && !state.senders.contains_key(&canonical(meta.addr)) {
             increment(&self.totals.packets_rejected);

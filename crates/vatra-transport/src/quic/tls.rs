@@ -13,8 +13,8 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, ServerConfig,
-    SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
+    PeerIncompatible, ServerConfig, SignatureScheme,
 };
 use vatra_model::NodeKey;
 
@@ -34,7 +34,11 @@ pub(crate) struct KeyExpectation {
 
 impl KeyExpectation {
     pub(crate) fn new(own: NodeKey, node: Option<NodeKey>) -> Arc<KeyExpectation> {
-        Arc::new(KeyExpectation { own, node, proven_key: OnceLock::new() })
+        Arc::new(KeyExpectation {
+            own,
+            node,
+            proven_key: OnceLock::new(),
+        })
     }
 
     /// Returns the key that the peer proved, whether or not it was the expected one.
@@ -50,34 +54,57 @@ pub(crate) fn server_config(identity: &Identity) -> Arc<QuicServerConfig> {
     let mut config = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
         .expect("the ring provider supports TLS 1.3")
-        .with_client_cert_verifier(Arc::new(AnyKeyVerifier(provider.signature_verification_algorithms)))
-        .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(identity.key())));
+        .with_client_cert_verifier(Arc::new(AnyKeyVerifier(
+            provider.signature_verification_algorithms,
+        )))
+        .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(
+            identity.key(),
+        )));
     config.alpn_protocols = vec![ALPN.to_vec()];
     // Disable session resumption, so that every connection proves its key.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Arc::new(config.try_into().expect("the ring provider has QUIC's initial cipher suite"))
+    Arc::new(
+        config
+            .try_into()
+            .expect("the ring provider has QUIC's initial cipher suite"),
+    )
 }
 
 /// Builds the TLS configuration for one dial. If the peer's key is not the expected one, the handshake fails before the
 /// peer accepts the connection.
-pub(crate) fn client_config(identity: &Identity, expected: Arc<KeyExpectation>) -> Arc<QuicClientConfig> {
+pub(crate) fn client_config(
+    identity: &Identity,
+    expected: Arc<KeyExpectation>,
+) -> Arc<QuicClientConfig> {
     let provider = Arc::new(ring::default_provider());
     let algorithms = provider.signature_verification_algorithms;
     let mut config = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
         .expect("the ring provider supports TLS 1.3")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(ExpectedKeyVerifier { expected, algorithms }))
-        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(identity.key())));
+        .with_custom_certificate_verifier(Arc::new(ExpectedKeyVerifier {
+            expected,
+            algorithms,
+        }))
+        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(
+            identity.key(),
+        )));
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
-    Arc::new(config.try_into().expect("the ring provider has QUIC's initial cipher suite"))
+    Arc::new(
+        config
+            .try_into()
+            .expect("the ring provider has QUIC's initial cipher suite"),
+    )
 }
 
 /// Returns the node key that the peer proved in the handshake.
 pub(crate) fn peer_key(connection: &quinn::Connection) -> Option<NodeKey> {
-    let presented = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    let presented = connection
+        .peer_identity()?
+        .downcast::<Vec<CertificateDer<'static>>>()
+        .ok()?;
     decode_raw_key(presented.first()?)
 }
 
@@ -87,11 +114,18 @@ fn verify(
     signature: &DigitallySignedStruct,
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
-    verify_tls13_signature_with_raw_key(message, &SubjectPublicKeyInfoDer::from(&key[..]), signature, algorithms)
+    verify_tls13_signature_with_raw_key(
+        message,
+        &SubjectPublicKeyInfoDer::from(&key[..]),
+        signature,
+        algorithms,
+    )
 }
 
 fn no_tls12() -> Result<HandshakeSignatureValid, Error> {
-    Err(Error::PeerIncompatible(PeerIncompatible::Tls13RequiredForQuic))
+    Err(Error::PeerIncompatible(
+        PeerIncompatible::Tls13RequiredForQuic,
+    ))
 }
 
 /// Client verifier that accepts any valid node key.
@@ -177,7 +211,11 @@ impl ServerCertVerifier for ExpectedKeyVerifier {
     ) -> Result<HandshakeSignatureValid, Error> {
         let proven = verify(message, key, signature, &self.algorithms)?;
         let node = decode_raw_key(key).ok_or(CertificateError::BadEncoding)?;
-        let KeyExpectation { own, node: expected, proven_key } = &*self.expected;
+        let KeyExpectation {
+            own,
+            node: expected,
+            proven_key,
+        } = &*self.expected;
         // Record the key only after the signature has been verified, so that a reported key is always authentic.
         proven_key.get_or_init(|| node);
         if node == *own || expected.is_some_and(|expected| expected != node) {

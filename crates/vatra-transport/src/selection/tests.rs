@@ -15,7 +15,9 @@ fn new_selector(own: u8) -> ConnectionSelector {
 }
 
 fn lost() -> DownReason {
-    DownReason::Lost { detail: "gone".into() }
+    DownReason::Lost {
+        detail: "gone".into(),
+    }
 }
 
 fn close_duplicate(link: u64) -> Action {
@@ -26,11 +28,20 @@ fn close_duplicate(link: u64) -> Action {
 fn smaller_key_selects_first_connection_and_closes_others() {
     let now = Instant::now();
     let mut smaller = new_selector(1);
-    assert_eq!(smaller.established(now, LinkId(1), key(2), false, false), [Action::Open(LinkId(1))]);
-    assert_eq!(smaller.established(now, LinkId(2), key(2), true, false), [close_duplicate(2)]);
+    assert_eq!(
+        smaller.established(now, LinkId(1), key(2), false, false),
+        [Action::Open(LinkId(1))]
+    );
+    assert_eq!(
+        smaller.established(now, LinkId(2), key(2), true, false),
+        [close_duplicate(2)]
+    );
     assert_eq!(smaller.ready(now, LinkId(1)), [Action::Up(LinkId(1))]);
     assert_eq!(smaller.ready(now, LinkId(1)), []);
-    assert_eq!(smaller.established(now + SECOND, LinkId(3), key(2), false, false), [close_duplicate(3)]);
+    assert_eq!(
+        smaller.established(now + SECOND, LinkId(3), key(2), false, false),
+        [close_duplicate(3)]
+    );
     assert_eq!(smaller.stream_arrived(LinkId(2), false), (false, vec![]));
     assert_eq!(smaller.stream_arrived(LinkId(1), false), (true, vec![]));
 }
@@ -41,9 +52,18 @@ fn migration_replaces_link_once() {
     smaller.established(start, LinkId(1), key(2), true, false);
     smaller.ready(start, LinkId(1));
     let (now, reason) = (start + 5 * SECOND, DownReason::Migrated);
-    let closed = [Action::Down(LinkId(1), reason.clone()), Action::Close(LinkId(1), CloseReason::Down(reason))];
-    assert_eq!(smaller.migrated(now, LinkId(2), key(2)), [&closed[..], &[Action::Open(LinkId(2))]].concat());
-    assert_eq!(smaller.migrated(now, LinkId(3), key(2)), [close_duplicate(3)]);
+    let closed = [
+        Action::Down(LinkId(1), reason.clone()),
+        Action::Close(LinkId(1), CloseReason::Down(reason)),
+    ];
+    assert_eq!(
+        smaller.migrated(now, LinkId(2), key(2)),
+        [&closed[..], &[Action::Open(LinkId(2))]].concat()
+    );
+    assert_eq!(
+        smaller.migrated(now, LinkId(3), key(2)),
+        [close_duplicate(3)]
+    );
 }
 
 #[test]
@@ -52,7 +72,10 @@ fn larger_key_selects_connection_with_incoming_streams() {
     let mut larger = new_selector(3);
     assert_eq!(larger.established(now, LinkId(1), key(2), true, false), []);
     assert_eq!(larger.established(now, LinkId(2), key(2), false, false), []);
-    assert_eq!(larger.stream_arrived(LinkId(2), false), (true, vec![Action::Open(LinkId(2))]));
+    assert_eq!(
+        larger.stream_arrived(LinkId(2), false),
+        (true, vec![Action::Open(LinkId(2))])
+    );
     assert_eq!(larger.ready(now, LinkId(2)), [Action::Up(LinkId(2))]);
     assert_eq!(larger.closed(LinkId(1), "closed by peer"), []);
 
@@ -79,14 +102,20 @@ fn incoming_connection_after_dial_race_replaces_link() {
     smaller.established(now, LinkId(1), key(2), true, false);
     smaller.ready(now, LinkId(1));
     let later = now + DIAL_RACE_MAX;
-    assert_eq!(smaller.established(later, LinkId(2), key(2), true, false), [close_duplicate(2)]);
+    assert_eq!(
+        smaller.established(later, LinkId(2), key(2), true, false),
+        [close_duplicate(2)]
+    );
     let replaced = DownReason::Replaced;
     let expected = [
         Action::Down(LinkId(1), replaced.clone()),
         Action::Close(LinkId(1), CloseReason::Down(replaced)),
         Action::Open(LinkId(3)),
     ];
-    assert_eq!(smaller.established(later, LinkId(3), key(2), false, false), expected);
+    assert_eq!(
+        smaller.established(later, LinkId(3), key(2), false, false),
+        expected
+    );
 }
 
 #[test]
@@ -97,8 +126,14 @@ fn connection_is_closed_after_setup_timeout() {
         selector.established(now, LinkId(1), key(2), true, false);
         assert_eq!(selector.deadline(), Some(now + 5 * SECOND));
         assert_eq!(selector.expire(now + 4 * SECOND), []);
-        assert_eq!(selector.expire(now + 5 * SECOND), [Action::Close(LinkId(1), CloseReason::SetupTimeout)]);
-        assert_eq!((selector.deadline(), selector.expire(now + 6 * SECOND)), (None, vec![]));
+        assert_eq!(
+            selector.expire(now + 5 * SECOND),
+            [Action::Close(LinkId(1), CloseReason::SetupTimeout)]
+        );
+        assert_eq!(
+            (selector.deadline(), selector.expire(now + 6 * SECOND)),
+            (None, vec![])
+        );
         assert_eq!(selector.closed(LinkId(1), "local"), []);
         assert_eq!(selector.connected(), BTreeMap::new());
     }
@@ -111,14 +146,20 @@ fn link_limit_applies_to_both_roles() {
     let mut smaller = new_selector(1);
     smaller.established(now, LinkId(1), key(2), true, false);
     smaller.established(now, LinkId(2), key(3), true, false);
-    assert_eq!(smaller.established(now, LinkId(3), key(4), true, false), [too_many(3)]);
+    assert_eq!(
+        smaller.established(now, LinkId(3), key(4), true, false),
+        [too_many(3)]
+    );
     let mut larger = new_selector(9);
     for link in 1..=3 {
         larger.established(now, LinkId(link), key(link as u8), true, false);
     }
     larger.stream_arrived(LinkId(1), false);
     larger.stream_arrived(LinkId(2), false);
-    assert_eq!(larger.stream_arrived(LinkId(3), false), (false, vec![too_many(3)]));
+    assert_eq!(
+        larger.stream_arrived(LinkId(3), false),
+        (false, vec![too_many(3)])
+    );
 }
 
 #[test]
@@ -131,10 +172,17 @@ fn link_down_is_reported_once() {
     let actions = selector.end_node(key(2), &DownReason::Cut);
     assert_eq!(
         actions,
-        [Action::Down(LinkId(1), DownReason::Cut), Action::Close(LinkId(1), CloseReason::Down(DownReason::Cut))]
+        [
+            Action::Down(LinkId(1), DownReason::Cut),
+            Action::Close(LinkId(1), CloseReason::Down(DownReason::Cut))
+        ]
     );
     assert_eq!(selector.closed(LinkId(1), "local"), []);
-    assert_eq!(selector.end_node(key(3), &DownReason::Cut).len(), 1, "a link in setup must not be reported as down");
+    assert_eq!(
+        selector.end_node(key(3), &DownReason::Cut).len(),
+        1,
+        "a link in setup must not be reported as down"
+    );
     assert_eq!(selector.end(LinkId(7), lost()), []);
 }
 
@@ -153,7 +201,10 @@ fn link_slots_are_reserved_for_configured_peers() {
             }
             actions == [Action::Open(link)]
         };
-        let linked: Vec<u8> = [60, 61, 62, 50, 63, 51, 64].into_iter().filter(|node| is_linked(*node)).collect();
+        let linked: Vec<u8> = [60, 61, 62, 50, 63, 51, 64]
+            .into_iter()
+            .filter(|node| is_linked(*node))
+            .collect();
         assert_eq!(linked, [60, 50, 51], "own key {own}");
     }
 }

@@ -65,7 +65,9 @@ impl Pacer {
     /// Records the peer's totals of received bytes. Bytes that were never sent are ignored.
     pub(super) fn acknowledge(&mut self, now: Instant, totals: LaneTotals, min_rtt: Duration) {
         let mut bytes = 0;
-        for ((in_flight, before), total) in self.in_flight.iter_mut().zip(self.acknowledged).zip(totals) {
+        for ((in_flight, before), total) in
+            self.in_flight.iter_mut().zip(self.acknowledged).zip(totals)
+        {
             let new = (total.wrapping_sub(before) as usize).min(*in_flight);
             *in_flight -= new;
             bytes += new;
@@ -79,7 +81,11 @@ impl Pacer {
     }
 
     fn expire(&mut self, now: Instant, min_rtt: Duration) {
-        while self.samples.front().is_some_and(|(at, _)| *at + min_rtt + QUEUE_DELAY < now) {
+        while self
+            .samples
+            .front()
+            .is_some_and(|(at, _)| *at + min_rtt + QUEUE_DELAY < now)
+        {
             self.samples.pop_front();
         }
     }
@@ -104,14 +110,18 @@ mod tests {
             }
             while let bytes @ 1.. = pacer.allowance(now, Lane::Bulk, rtt) {
                 pacer.sent(Lane::Bulk, bytes);
-                idle_at = idle_at.max(now) + Duration::from_secs_f64(bytes as f64 / bytes_per_second);
+                idle_at =
+                    idle_at.max(now) + Duration::from_secs_f64(bytes as f64 / bytes_per_second);
                 totals[Lane::Bulk.index()] = totals[Lane::Bulk.index()].wrapping_add(bytes as u32);
                 acks.push_back((idle_at + rtt, totals));
                 if now >= start + 30_000 * MS {
                     (sent, delay_max) = (sent + bytes, delay_max.max(idle_at - now));
                 }
             }
-            assert!(pacer.allowance(now, Lane::Flash, rtt) > 0, "bulk data must not block a more urgent lane");
+            assert!(
+                pacer.allowance(now, Lane::Flash, rtt) > 0,
+                "bulk data must not block a more urgent lane"
+            );
         }
         (sent as f64 / 30.0 / bytes_per_second, delay_max)
     }
@@ -120,8 +130,12 @@ mod tests {
     fn window_fills_link_and_keeps_queue_short() {
         for (bytes_per_second, rtt_ms) in [(8e3, 600), (32e3, 600), (1e6, 50), (12e6, 100)] {
             let (utilisation, delay) = saturate(bytes_per_second, rtt_ms * MS);
-            let delay_max = 2 * QUEUE_DELAY + Duration::from_secs_f64(WINDOW_BYTES_MIN as f64 / bytes_per_second);
-            assert!(utilisation > 0.95 && delay < delay_max, "{bytes_per_second} B/s: {utilisation}, {delay:?}");
+            let delay_max = 2 * QUEUE_DELAY
+                + Duration::from_secs_f64(WINDOW_BYTES_MIN as f64 / bytes_per_second);
+            assert!(
+                utilisation > 0.95 && delay < delay_max,
+                "{bytes_per_second} B/s: {utilisation}, {delay:?}"
+            );
         }
     }
 
@@ -129,7 +143,10 @@ mod tests {
     fn unacknowledged_urgent_lane_leaves_reserve_for_others() {
         let (now, mut pacer) = (Instant::now(), Pacer::default());
         pacer.sent(Lane::Control, WINDOW_BYTES_MIN);
-        assert_eq!([Lane::Control, Lane::Bulk].map(|lane| pacer.allowance(now, lane, MS)), [0, LANE_RESERVE_BYTES]);
+        assert_eq!(
+            [Lane::Control, Lane::Bulk].map(|lane| pacer.allowance(now, lane, MS)),
+            [0, LANE_RESERVE_BYTES]
+        );
         pacer.sent(Lane::Bulk, LANE_RESERVE_BYTES);
         assert_eq!(pacer.allowance(now, Lane::Bulk, MS), 0);
     }

@@ -48,11 +48,20 @@ impl Proxy {
     /// Fails if `url` is not an `http` or `https` URL with a valid host.
     pub fn new(url: &str, exemptions: &str) -> Result<Proxy, ParseProxyError> {
         // Such a character is an unencoded part of the password, whose start would otherwise be displayed as the host.
-        if url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/').contains(['/', '?', '#']) {
+        if url
+            .split_once("://")
+            .map_or(url, |(_, rest)| rest)
+            .trim_end_matches('/')
+            .contains(['/', '?', '#'])
+        {
             return Err(ParseProxyError);
         }
         let any = Uri::from_static("https://node.invalid");
-        let parsed = Matcher::builder().all(url).build().intercept(&any).ok_or(ParseProxyError)?;
+        let parsed = Matcher::builder()
+            .all(url)
+            .build()
+            .intercept(&any)
+            .ok_or(ParseProxyError)?;
         let (has_tls, default_port) = match parsed.uri().scheme_str() {
             Some("http") => (false, 80),
             Some("https") => (true, 443),
@@ -64,9 +73,17 @@ impl Proxy {
             false => authority.as_str().parse(),
         };
         let address = address.map_err(|_| ParseProxyError)?;
-        let server = ProxyServer { address, has_tls, authorisation: parsed.basic_auth().cloned() };
+        let server = ProxyServer {
+            address,
+            has_tls,
+            authorisation: parsed.basic_auth().cloned(),
+        };
         let matcher = Arc::new(Matcher::builder().all(url).no(exemptions).build());
-        Ok(Proxy { server, matcher, exemptions: exemptions.to_owned() })
+        Ok(Proxy {
+            server,
+            matcher,
+            exemptions: exemptions.to_owned(),
+        })
     }
 
     pub(crate) fn host(&self) -> &Host {
@@ -97,9 +114,14 @@ impl fmt::Debug for Proxy {
 
 impl ProxyServer {
     /// Asks the proxy at the other end of `stream` to connect to `target`. The proxy resolves host names.
-    pub(crate) async fn tunnel(&self, stream: &mut impl Io, target: &DialAddress) -> io::Result<()> {
+    pub(crate) async fn tunnel(
+        &self,
+        stream: &mut impl Io,
+        target: &DialAddress,
+    ) -> io::Result<()> {
         let authority = target.authority();
-        let mut request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n").into_bytes();
+        let mut request =
+            format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n").into_bytes();
         if let Some(value) = &self.authorisation {
             request.extend([b"Proxy-Authorization: ", value.as_bytes(), b"\r\n"].concat());
         }
@@ -115,8 +137,12 @@ impl ProxyServer {
             }
             let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
             let mut response = httparse::Response::new(&mut fields);
-            let parsed = response.parse(&header).map_err(|_| io::Error::other("the proxy's response is not HTTP"))?;
-            let Some(status) = response.code.filter(|_| parsed.is_complete()) else { continue };
+            let parsed = response
+                .parse(&header)
+                .map_err(|_| io::Error::other("the proxy's response is not HTTP"))?;
+            let Some(status) = response.code.filter(|_| parsed.is_complete()) else {
+                continue;
+            };
             let explanation = match status {
                 200..300 => return Ok(()),
                 // tinyproxy responds to a wrong password with 401.
@@ -124,7 +150,9 @@ impl ProxyServer {
                 403 => "it does not allow this host or port",
                 _ => "it could not connect to the peer",
             };
-            return Err(io::Error::other(format!("the proxy responded with status {status}: {explanation}")));
+            return Err(io::Error::other(format!(
+                "the proxy responded with status {status}: {explanation}"
+            )));
         }
     }
 }
@@ -140,8 +168,16 @@ mod tests {
     #[test]
     fn exempt_hosts_bypass_proxy() {
         let proxy = Proxy::new("proxy.example:3128", ".lan, 10.0.0.0/8").expect("valid proxy");
-        let targets = ["node.example:4100", "[2001:db8::7]:4100", "kyiv-2.lan:4100", "10.1.2.3:4100"];
-        assert_eq!(targets.map(|text| proxy.server_for(&address(text)).is_some()), [true, true, false, false]);
+        let targets = [
+            "node.example:4100",
+            "[2001:db8::7]:4100",
+            "kyiv-2.lan:4100",
+            "10.1.2.3:4100",
+        ];
+        assert_eq!(
+            targets.map(|text| proxy.server_for(&address(text)).is_some()),
+            [true, true, false, false]
+        );
     }
 
     #[test]
@@ -162,10 +198,21 @@ mod tests {
     #[tokio::test]
     async fn unterminated_response_is_bounded() {
         let (mut ours, mut theirs) = tokio::io::duplex(4 * RESPONSE_BYTES_MAX);
-        let response = [&b"HTTP/1.1 200 OK\r\nVia: "[..], &[b'a'; 2 * RESPONSE_BYTES_MAX]].concat();
-        theirs.write_all(&response).await.expect("the pipe should have capacity");
+        let response = [
+            &b"HTTP/1.1 200 OK\r\nVia: "[..],
+            &[b'a'; 2 * RESPONSE_BYTES_MAX],
+        ]
+        .concat();
+        theirs
+            .write_all(&response)
+            .await
+            .expect("the pipe should have capacity");
         let proxy = Proxy::new("proxy.example:3128", "").expect("valid proxy");
-        let error = proxy.server.tunnel(&mut ours, &address("node.example:4100")).await.expect_err("header too long");
+        let error = proxy
+            .server
+            .tunnel(&mut ours, &address("node.example:4100"))
+            .await
+            .expect_err("header too long");
         assert_eq!(error.to_string(), "the proxy sent no complete response");
     }
 }

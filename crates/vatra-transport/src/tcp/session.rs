@@ -87,12 +87,17 @@ impl State {
     ///
     /// Received bytes prove nothing about that: a middlebox can pass them too slowly for any message to complete.
     fn stalled_since(&self, now: Instant) -> Option<Instant> {
-        let since = self.ping_sent?.max(self.acknowledged_at.unwrap_or(self.ping_sent?));
+        let since = self
+            .ping_sent?
+            .max(self.acknowledged_at.unwrap_or(self.ping_sent?));
         (now >= since + PROGRESS_TIMEOUT).then_some(since)
     }
 
     fn is_ack_due(&self) -> bool {
-        self.read.iter().zip(self.reported).any(|(read, reported)| read.wrapping_sub(reported) >= ACK_BYTES)
+        self.read
+            .iter()
+            .zip(self.reported)
+            .any(|(read, reported)| read.wrapping_sub(reported) >= ACK_BYTES)
     }
 
     /// Returns the messages that are due, and marks them as sent.
@@ -100,7 +105,11 @@ impl State {
         let mut messages = Vec::new();
         if self.is_ack_due() {
             self.reported = self.read;
-            messages.push(std::iter::once(ACK).chain(self.read.iter().flat_map(|total| total.to_le_bytes())).collect());
+            messages.push(
+                std::iter::once(ACK)
+                    .chain(self.read.iter().flat_map(|total| total.to_le_bytes()))
+                    .collect(),
+            );
         }
         if std::mem::take(&mut self.is_pong_due) {
             messages.push(Bytes::from_static(&[PONG]));
@@ -109,7 +118,11 @@ impl State {
             self.ping_sent = Some(Instant::now());
             messages.push(Bytes::from_static(&[PING]));
         }
-        messages.extend(self.close_code.take().map(|code| Bytes::from(vec![CLOSE, code as u8])));
+        messages.extend(
+            self.close_code
+                .take()
+                .map(|code| Bytes::from(vec![CLOSE, code as u8])),
+        );
         messages
     }
 
@@ -120,11 +133,16 @@ impl State {
         }
         let now = *self.acknowledged_at.insert(Instant::now());
         self.pacer.acknowledge(now, totals, self.rtt().1);
-        self.blocked.iter_mut().filter_map(Option::take).for_each(Waker::wake);
+        self.blocked
+            .iter_mut()
+            .filter_map(Option::take)
+            .for_each(Waker::wake);
     }
 
     fn on_pong(&mut self) {
-        let Some(sample) = self.ping_sent.take().map(|sent| sent.elapsed()) else { return };
+        let Some(sample) = self.ping_sent.take().map(|sent| sent.elapsed()) else {
+            return;
+        };
         let (smoothed, min) = self.rtt.unwrap_or((sample, sample));
         self.rtt = Some(((smoothed * 3 + sample) / 4, min.min(sample)));
     }
@@ -134,7 +152,12 @@ impl Session {
     /// Creates the state of a connection whose handshake starts now.
     pub(super) fn new() -> Arc<Session> {
         let (cause, started) = (watch::Sender::new(None), Instant::now());
-        Arc::new(Session { state: Mutex::default(), has_output: Notify::new(), cause, started })
+        Arc::new(Session {
+            state: Mutex::default(),
+            has_output: Notify::new(),
+            cause,
+            started,
+        })
     }
 
     pub(super) fn count_received(&self, bytes: usize) {
@@ -150,7 +173,9 @@ impl Session {
         let mut stream = poll_fn(|cx| muxer.poll_outbound_unpin(cx)).await?.compat();
         let message = [&[INTRODUCTION], introduction.encode().as_bytes()].concat();
         // Yamux queues this write, so it completes before the multiplexer is polled.
-        write_frames(&mut stream, &mut Vec::new(), &[message.into()]).await.map_err(io::Error::other)?;
+        write_frames(&mut stream, &mut Vec::new(), &[message.into()])
+            .await
+            .map_err(io::Error::other)?;
         Ok(self.spawn(muxer, stream, None))
     }
 
@@ -162,7 +187,9 @@ impl Session {
         let stream = poll_fn(|cx| muxer.poll_inbound_unpin(cx)).await?.compat();
         let (sender, introduction) = oneshot::channel();
         let connection = self.spawn(muxer, stream, Some(sender));
-        let introduction = introduction.await.map_err(|_| io::Error::other("the peer sent no introduction"))?;
+        let introduction = introduction
+            .await
+            .map_err(|_| io::Error::other("the peer sent no introduction"))?;
         Ok((connection, introduction))
     }
 
@@ -173,8 +200,15 @@ impl Session {
         introduction: Option<oneshot::Sender<Option<Introduction>>>,
     ) -> Arc<dyn Connection> {
         self.state().handshake = self.started.elapsed();
-        let ((open_requests, requests), (inbound, accepted)) = (mpsc::channel(Lane::COUNT), mpsc::channel(STREAMS_MAX));
-        let mut multiplexer = Multiplexer { muxer, requests, opening: None, inbound, accepted: 0 };
+        let ((open_requests, requests), (inbound, accepted)) =
+            (mpsc::channel(Lane::COUNT), mpsc::channel(STREAMS_MAX));
+        let mut multiplexer = Multiplexer {
+            muxer,
+            requests,
+            opening: None,
+            inbound,
+            accepted: 0,
+        };
         let session = self.clone();
         tokio::spawn(async move {
             let (reader, writer) = tokio::io::split(stream);
@@ -191,7 +225,11 @@ impl Session {
             };
             session.end(cause);
         });
-        Arc::new(TcpConnection { session: self, open_requests, accepted: tokio::sync::Mutex::new(accepted) })
+        Arc::new(TcpConnection {
+            session: self,
+            open_requests,
+            accepted: tokio::sync::Mutex::new(accepted),
+        })
     }
 
     /// Handles the peer's messages until it closes the connection. Unknown messages are ignored.
@@ -212,7 +250,9 @@ impl Session {
                     let decoded = str::from_utf8(text).ok().and_then(Introduction::decode);
                     let _ = introduction.take().map(|sender| sender.send(decoded));
                 }
-                [ACK, totals @ ..] if totals.len() >= size_of::<LaneTotals>() => self.state().on_ack(totals),
+                [ACK, totals @ ..] if totals.len() >= size_of::<LaneTotals>() => {
+                    self.state().on_ack(totals)
+                }
                 [PING, ..] => self.update(|state| state.is_pong_due = true),
                 [PONG, ..] => self.state().on_pong(),
                 [CLOSE, code, ..] => return CloseCause::ByPeer(CloseCode::decode((*code).into())),
@@ -238,7 +278,8 @@ impl Session {
 
     /// Records why the connection has ended, unless an earlier cause is known.
     fn end(&self, cause: CloseCause) {
-        self.cause.send_modify(|known| *known = known.take().or(Some(cause)));
+        self.cause
+            .send_modify(|known| *known = known.take().or(Some(cause)));
     }
 
     async fn until_ended(&self) {
@@ -309,7 +350,13 @@ struct TcpConnection {
 impl TcpConnection {
     fn wrap(&self, stream: Option<SubstreamBox>, is_outbound: bool) -> io::Result<Box<dyn Stream>> {
         let inner = Some(stream.ok_or(io::ErrorKind::NotConnected)?.compat());
-        Ok(Box::new(PacedStream { inner, session: self.session.clone(), is_outbound, lane: None, read: 0 }))
+        Ok(Box::new(PacedStream {
+            inner,
+            session: self.session.clone(),
+            is_outbound,
+            lane: None,
+            read: 0,
+        }))
     }
 }
 
@@ -329,7 +376,12 @@ impl Connection for TcpConnection {
     fn stats(&self) -> PathStats {
         let state = self.session.state();
         let (rtt, min_rtt) = state.rtt();
-        PathStats { received: state.received, rtt, min_rtt, retransmitting_since: state.stalled_since(Instant::now()) }
+        PathStats {
+            received: state.received,
+            rtt,
+            min_rtt,
+            retransmitting_since: state.stalled_since(Instant::now()),
+        }
     }
 
     fn probe(&self) {
@@ -373,11 +425,17 @@ struct PacedStream {
 
 impl PacedStream {
     fn inner(&mut self) -> Pin<&mut Compat<SubstreamBox>> {
-        Pin::new(self.inner.as_mut().expect("the stream is taken only on drop"))
+        Pin::new(
+            self.inner
+                .as_mut()
+                .expect("the stream is taken only on drop"),
+        )
     }
 
     fn report_read(&self) {
-        let Some(lane) = self.lane.filter(|_| !self.is_outbound) else { return };
+        let Some(lane) = self.lane.filter(|_| !self.is_outbound) else {
+            return;
+        };
         let mut state = self.session.state();
         state.read[lane.index()] = self.read;
         if state.is_ack_due() {
@@ -394,18 +452,30 @@ impl Stream for PacedStream {
 }
 
 impl AsyncRead for PacedStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(self.inner().poll_read(cx, buffer))?;
-        self.read = self.read.wrapping_add((buffer.filled().len() - before) as u32);
+        self.read = self
+            .read
+            .wrapping_add((buffer.filled().len() - before) as u32);
         self.report_read();
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for PacedStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let Some(lane) = self.lane.filter(|_| self.is_outbound) else { return self.inner().poll_write(cx, bytes) };
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let Some(lane) = self.lane.filter(|_| self.is_outbound) else {
+            return self.inner().poll_write(cx, bytes);
+        };
         // The write does not block, and an acknowledgement must not be processed before its bytes are counted.
         let session = self.session.clone();
         let mut state = session.state();
@@ -415,7 +485,10 @@ impl AsyncWrite for PacedStream {
             state.blocked[lane.index()] = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let written = ready!(self.inner().poll_write(cx, &bytes[..bytes.len().min(allowance)]))?;
+        let written = ready!(
+            self.inner()
+                .poll_write(cx, &bytes[..bytes.len().min(allowance)])
+        )?;
         state.pacer.sent(lane, written);
         Poll::Ready(Ok(written))
     }
@@ -441,11 +514,17 @@ mod tests {
 
     #[test]
     fn unanswered_ping_stalls_connection_unless_data_is_acknowledged() {
-        let mut state = State { is_ping_due: true, ..State::default() };
+        let mut state = State {
+            is_ping_due: true,
+            ..State::default()
+        };
         state.take_output();
         let sent = state.ping_sent.expect("a ping was due");
         let late = sent + PROGRESS_TIMEOUT;
-        assert_eq!([sent, late].map(|now| state.stalled_since(now)), [None, Some(sent)]);
+        assert_eq!(
+            [sent, late].map(|now| state.stalled_since(now)),
+            [None, Some(sent)]
+        );
         state.acknowledged_at = Some(late);
         assert_eq!(state.stalled_since(late), None);
         state.on_pong();

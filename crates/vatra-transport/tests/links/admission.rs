@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use vatra_transport::{Admission, Lane, LinkEvent, PeerAddress, PeerSet, RejectReason, SendError, StartError, start};
+use vatra_transport::{
+    Admission, Lane, LinkEvent, PeerAddress, PeerSet, RejectReason, SendError, StartError, start,
+};
 
 use crate::harness::{Node, config, eventually, ordered, pair, text_from};
 
@@ -29,7 +31,11 @@ async fn simultaneous_dials_result_in_one_link() {
         for node in [&mut a, &mut b] {
             assert_eq!(node.events.links.try_recv(), None, "round {round}");
             let totals = node.mesh.totals();
-            assert_eq!((totals.links_up, totals.links_down, node.mesh.links().len()), (1, 0, 1), "round {round}");
+            assert_eq!(
+                (totals.links_up, totals.links_down, node.mesh.links().len()),
+                (1, 0, 1),
+                "round {round}"
+            );
         }
     }
 }
@@ -41,20 +47,41 @@ async fn unknown_key_is_rejected_reported_and_delivers_no_frames() {
     unknown.allow(&[server_key]);
     unknown.dial(server_key, server.mesh.local_address());
     match server.link_event().await {
-        LinkEvent::Rejected { node, reason: RejectReason::NotAllowed, count: 1, remote } => {
+        LinkEvent::Rejected {
+            node,
+            reason: RejectReason::NotAllowed,
+            count: 1,
+            remote,
+        } => {
             assert_eq!((node, remote), (unknown_key, unknown.mesh.local_address()));
         }
         other => panic!("{other:?}"),
     }
-    eventually("the peer retries repeatedly", || server.mesh.totals().rejected >= 3).await;
-    assert_eq!(server.events.links.try_recv(), None, "repeated rejections must produce one event");
+    eventually("the peer retries repeatedly", || {
+        server.mesh.totals().rejected >= 3
+    })
+    .await;
+    assert_eq!(
+        server.events.links.try_recv(),
+        None,
+        "repeated rejections must produce one event"
+    );
     for node in [&server, &unknown] {
         assert_eq!(node.mesh.totals().links_up, 0);
         assert!(node.mesh.links().is_empty());
     }
-    let received: u64 = server.mesh.totals().lanes.iter().map(|lane| lane.received_frames).sum();
+    let received: u64 = server
+        .mesh
+        .totals()
+        .lanes
+        .iter()
+        .map(|lane| lane.received_frames)
+        .sum();
     assert_eq!(received, 0);
-    assert_eq!(unknown.send(server_key, Lane::Flash, "let me in"), Err(SendError::NoLink));
+    assert_eq!(
+        unknown.send(server_key, Lane::Flash, "let me in"),
+        Err(SendError::NoLink)
+    );
 
     // Once allowed, the peer links without a restart of either node.
     server.allow(&[unknown_key]);
@@ -70,7 +97,10 @@ async fn wrong_key_at_dialled_address_is_reported() {
     a.dial(expected, b.mesh.local_address());
     match a.link_event().await {
         LinkEvent::Rejected { node, reason, .. } => {
-            assert_eq!((node, reason), (b.key(), RejectReason::WrongKey { expected }));
+            assert_eq!(
+                (node, reason),
+                (b.key(), RejectReason::WrongKey { expected })
+            );
         }
         other => panic!("{other:?}"),
     }
@@ -85,13 +115,24 @@ async fn dial_failure_is_reported_until_peer_connects() {
     let black_hole = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let address = black_hole.local_addr().expect("bound");
     a.dial(b_key, address);
-    let expected = format!("{address} over quic: no response (timeout); {address} over tcp: connection refused");
-    eventually("the dial times out", || a.mesh.failed_dial(b_key).as_deref() == Some(&expected)).await;
+    let expected = format!(
+        "{address} over quic: no response (timeout); {address} over tcp: connection refused"
+    );
+    eventually("the dial times out", || {
+        a.mesh.failed_dial(b_key).as_deref() == Some(&expected)
+    })
+    .await;
     let other = Node::new(47).await;
     other.allow(&[a_key]);
     a.dial(b_key, other.mesh.local_address());
-    let expected = format!("{} over quic: the node there has a different key", other.mesh.local_address());
-    eventually("a different node responds", || a.mesh.failed_dial(b_key).as_deref() == Some(&expected)).await;
+    let expected = format!(
+        "{} over quic: the node there has a different key",
+        other.mesh.local_address()
+    );
+    eventually("a different node responds", || {
+        a.mesh.failed_dial(b_key).as_deref() == Some(&expected)
+    })
+    .await;
     b.allow(&[a_key]);
     a.dial(b_key, b.mesh.local_address());
     b.up(a_key).await;
@@ -108,7 +149,11 @@ async fn revoked_key_loses_link_immediately() {
     a.allow(&[]);
     let (ours, theirs) = tokio::join!(a.down(b_key), b.down(a_key));
     assert_eq!(ours, "the peer's key is no longer allowed");
-    assert!(revoked.elapsed() < Duration::from_secs(1), "{:?}: {theirs}", revoked.elapsed());
+    assert!(
+        revoked.elapsed() < Duration::from_secs(1),
+        "{:?}: {theirs}",
+        revoked.elapsed()
+    );
     assert_eq!(a.send(b_key, Lane::Flash, "x"), Err(SendError::NoLink));
     b.dial(a_key, a.mesh.local_address());
     eventually("reconnects are rejected", || a.mesh.totals().rejected >= 2).await;
@@ -118,9 +163,11 @@ async fn revoked_key_loses_link_immediately() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drill_cuts_both_directions_until_healed() {
     let (smaller, larger) = ordered(47, 48);
-    for (cutter, other, affected) in
-        [(smaller, larger, None), (larger, smaller, None), (smaller, larger, Some(PeerSet::All))]
-    {
+    for (cutter, other, affected) in [
+        (smaller, larger, None),
+        (larger, smaller, None),
+        (smaller, larger, Some(PeerSet::All)),
+    ] {
         let (mut a, mut b) = pair(cutter, other).await;
         let (a_key, b_key) = (a.key(), b.key());
         b.dial(a_key, a.mesh.local_address());
@@ -136,7 +183,11 @@ async fn drill_cuts_both_directions_until_healed() {
 
         // Node b keeps dialling and is rejected. Node a does not dial.
         match a.link_event().await {
-            LinkEvent::Rejected { node, reason: RejectReason::Cut, .. } => assert_eq!(node, b_key),
+            LinkEvent::Rejected {
+                node,
+                reason: RejectReason::Cut,
+                ..
+            } => assert_eq!(node, b_key),
             other => panic!("{other:?}"),
         }
         let dials = a.mesh.totals().dials;
@@ -148,7 +199,9 @@ async fn drill_cuts_both_directions_until_healed() {
         a.mesh.heal(affected);
         tokio::join!(a.up(b_key), b.up(a_key));
         let healed = begun.elapsed();
-        println!("cut detected by both nodes after {noticed:?}, link restored {healed:?} after healing");
+        println!(
+            "cut detected by both nodes after {noticed:?}, link restored {healed:?} after healing"
+        );
         assert!(healed < Duration::from_secs(2), "{healed:?}");
         assert!(!a.mesh.is_cut(b_key));
     }
@@ -159,11 +212,17 @@ async fn bind_error_reports_address() {
     let a = Node::new(49).await;
     let address = a.mesh.local_address();
     match start(config(50, address)).await {
-        Err(StartError::Bind { address: reported, source }) => {
+        Err(StartError::Bind {
+            address: reported,
+            source,
+        }) => {
             assert_eq!(reported, address);
             assert!(source.to_string().contains("in use"), "{source}");
             let cause = source.get_ref().and_then(std::error::Error::source);
-            assert!(cause.is_none(), "the cause must appear only once: {cause:?}");
+            assert!(
+                cause.is_none(),
+                "the cause must appear only once: {cause:?}"
+            );
         }
         Ok(_) => panic!("binding the same address twice succeeded"),
     }
@@ -173,10 +232,17 @@ async fn bind_error_reports_address() {
 async fn unknown_key_links_provisionally_until_allowed_or_denied() {
     let (mut a, mut b) = (Node::new(51).await, Node::new(52).await);
     let (a_key, b_key) = (a.key(), b.key());
-    let open = Admission { admits_others: true, ..Admission::default() };
+    let open = Admission {
+        admits_others: true,
+        ..Admission::default()
+    };
     a.mesh.set_admission(open.clone());
     b.mesh.set_admission(open.clone());
-    let peer = |node: &Node| PeerAddress { node: None, address: node.mesh.local_address().into(), dial: true };
+    let peer = |node: &Node| PeerAddress {
+        node: None,
+        address: node.mesh.local_address().into(),
+        dial: true,
+    };
     // A federation's address list includes the node's own address.
     a.mesh.set_peers(vec![peer(&a), peer(&b)]);
     tokio::join!(a.up(b_key), b.up(a_key));
@@ -185,11 +251,17 @@ async fn unknown_key_links_provisionally_until_allowed_or_denied() {
         seen_at(&a) == Some(a.mesh.local_address()) && seen_at(&b) == Some(b.mesh.local_address())
     })
     .await;
-    b.mesh.set_admission(Admission { denied: BTreeSet::from([a_key]), ..open.clone() });
+    b.mesh.set_admission(Admission {
+        denied: BTreeSet::from([a_key]),
+        ..open.clone()
+    });
     assert_eq!(b.down(a_key).await, "the peer's key is no longer allowed");
     a.down(b_key).await;
     eventually("reconnects are rejected", || b.mesh.totals().rejected >= 2).await;
-    b.mesh.set_admission(Admission { allowed: BTreeSet::from([a_key]), ..Admission::default() });
+    b.mesh.set_admission(Admission {
+        allowed: BTreeSet::from([a_key]),
+        ..Admission::default()
+    });
     for node in [&mut a, &mut b] {
         // Skip the events about earlier rejections.
         while !matches!(node.link_event().await, LinkEvent::Up { .. }) {}

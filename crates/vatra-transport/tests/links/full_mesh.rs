@@ -19,7 +19,11 @@ async fn twelve_nodes_form_full_mesh_and_exchange_frames() {
     let keys: BTreeSet<NodeKey> = nodes.iter().map(Node::key).collect();
     let peers: Vec<PeerAddress> = nodes
         .iter()
-        .map(|node| PeerAddress { node: Some(node.key()), address: node.mesh.local_address().into(), dial: true })
+        .map(|node| PeerAddress {
+            node: Some(node.key()),
+            address: node.mesh.local_address().into(),
+            dial: true,
+        })
         .collect();
     let begun = Instant::now();
     for node in &nodes {
@@ -27,13 +31,19 @@ async fn twelve_nodes_form_full_mesh_and_exchange_frames() {
         node.mesh.set_peers(peers.clone());
     }
     let others = usize::from(NODES) - 1;
-    eventually("every pair of nodes is linked", || nodes.iter().all(|node| node.mesh.links().len() == others)).await;
+    eventually("every pair of nodes is linked", || {
+        nodes.iter().all(|node| node.mesh.links().len() == others)
+    })
+    .await;
     println!("{NODES} nodes fully linked after {:?}", begun.elapsed());
 
     // On an overloaded host a link may drop and reconnect, so resend until every node has received from every other.
     let mut senders = vec![BTreeSet::new(); nodes.len()];
     while senders.iter().any(|from| from.len() < others) {
-        assert!(begun.elapsed() < TEST_TIMEOUT * 2, "some nodes did not receive frames from all peers: {senders:?}");
+        assert!(
+            begun.elapsed() < TEST_TIMEOUT * 2,
+            "some nodes did not receive frames from all peers: {senders:?}"
+        );
         for node in &nodes {
             for peer in keys.iter().filter(|key| **key != node.key()) {
                 let _ = node.send(*peer, Lane::Flash, "here");
@@ -48,6 +58,12 @@ async fn twelve_nodes_form_full_mesh_and_exchange_frames() {
         }
     }
     for (node, from) in nodes.iter().zip(senders) {
-        assert_eq!(from, keys.iter().copied().filter(|key| *key != node.key()).collect());
+        assert_eq!(
+            from,
+            keys.iter()
+                .copied()
+                .filter(|key| *key != node.key())
+                .collect()
+        );
     }
 }

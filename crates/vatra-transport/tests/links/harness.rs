@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use vatra_model::NodeKey;
 use vatra_transport::{
-    DialAddress, FallbackConfig, Frame, Frames, Identity, Lane, LinkEvent, Mesh, MeshConfig, MeshEvents, MeshLimits,
-    PeerAddress, SendError, start,
+    DialAddress, FallbackConfig, Frame, Frames, Identity, Lane, LinkEvent, Mesh, MeshConfig,
+    MeshEvents, MeshLimits, PeerAddress, SendError, start,
 };
 
 /// Timeout for any expected event. Generous, because tests run in parallel and compete for CPU.
@@ -33,7 +33,11 @@ pub(crate) fn identity(seed: u8) -> Identity {
 
 /// Sorts two seeds by their keys, smaller key first.
 pub(crate) fn ordered(one: u8, other: u8) -> (u8, u8) {
-    if identity(one).node() < identity(other).node() { (one, other) } else { (other, one) }
+    if identity(one).node() < identity(other).node() {
+        (one, other)
+    } else {
+        (other, one)
+    }
 }
 
 pub(crate) fn config(seed: u8, listen: SocketAddr) -> MeshConfig {
@@ -78,7 +82,11 @@ impl Node {
     }
 
     pub(crate) fn dial(&self, node: NodeKey, address: impl Into<DialAddress>) {
-        self.mesh.set_peers(vec![PeerAddress { node: Some(node), address: address.into(), dial: true }]);
+        self.mesh.set_peers(vec![PeerAddress {
+            node: Some(node),
+            address: address.into(),
+            dial: true,
+        }]);
     }
 
     pub(crate) async fn link_event(&mut self) -> LinkEvent {
@@ -108,7 +116,8 @@ impl Node {
     }
 
     pub(crate) fn send(&self, peer: NodeKey, lane: Lane, text: &str) -> Result<(), SendError> {
-        self.mesh.send(peer, lane, Bytes::copy_from_slice(text.as_bytes()))
+        self.mesh
+            .send(peer, lane, Bytes::copy_from_slice(text.as_bytes()))
     }
 }
 
@@ -118,7 +127,10 @@ pub(crate) async fn text_from(frames: &mut Frames) -> (Lane, String) {
         .await
         .expect("timed out waiting for a frame")
         .expect("transport should be running");
-    (frame.lane, String::from_utf8(frame.into_bytes().to_vec()).expect("payload should be UTF-8"))
+    (
+        frame.lane,
+        String::from_utf8(frame.into_bytes().to_vec()).expect("payload should be UTF-8"),
+    )
 }
 
 /// Polls `condition` until it is true. Panics with `description` after `TEST_TIMEOUT`.
@@ -128,7 +140,9 @@ pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() ->
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(TEST_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out waiting until {description}"));
+    timeout(TEST_TIMEOUT, wait)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting until {description}"));
 }
 
 /// Returns two linked nodes. The first dials the second.
@@ -166,7 +180,11 @@ impl Loss {
 
 impl Relay {
     pub(crate) async fn to(target: SocketAddr) -> Relay {
-        let front = Arc::new(UdpSocket::bind(ephemeral_address()).await.expect("a free port"));
+        let front = Arc::new(
+            UdpSocket::bind(ephemeral_address())
+                .await
+                .expect("a free port"),
+        );
         let address = front.local_addr().expect("socket should be bound");
         let lose: Arc<[Loss; 2]> = Arc::default();
         let mut tasks = JoinSet::new();
@@ -176,12 +194,24 @@ impl Relay {
             let mut return_tasks = JoinSet::new();
             let mut buffer = vec![0; 65_536];
             loop {
-                let (length, client) = front.recv_from(&mut buffer).await.expect("loopback receive should succeed");
+                let (length, client) = front
+                    .recv_from(&mut buffer)
+                    .await
+                    .expect("loopback receive should succeed");
                 let back = match backs.entry(client) {
                     Entry::Occupied(back) => back.into_mut(),
                     Entry::Vacant(slot) => {
-                        let back = Arc::new(UdpSocket::bind(ephemeral_address()).await.expect("a free port"));
-                        return_tasks.spawn(forward_responses(back.clone(), front.clone(), client, lost.clone()));
+                        let back = Arc::new(
+                            UdpSocket::bind(ephemeral_address())
+                                .await
+                                .expect("a free port"),
+                        );
+                        return_tasks.spawn(forward_responses(
+                            back.clone(),
+                            front.clone(),
+                            client,
+                            lost.clone(),
+                        ));
                         slot.insert(back)
                     }
                 };
@@ -190,7 +220,11 @@ impl Relay {
                 }
             }
         });
-        Relay { address, lose, _tasks: tasks }
+        Relay {
+            address,
+            lose,
+            _tasks: tasks,
+        }
     }
 
     /// Sets whether all packets to the target, and all packets from it, are dropped.
@@ -205,7 +239,12 @@ impl Relay {
     }
 }
 
-async fn forward_responses(back: Arc<UdpSocket>, front: Arc<UdpSocket>, client: SocketAddr, lose: Arc<[Loss; 2]>) {
+async fn forward_responses(
+    back: Arc<UdpSocket>,
+    front: Arc<UdpSocket>,
+    client: SocketAddr,
+    lose: Arc<[Loss; 2]>,
+) {
     let mut buffer = vec![0; 65_536];
     loop {
         // A receive error only means that the target's port was briefly closed.

@@ -28,22 +28,36 @@ struct Hostile {
 impl Hostile {
     async fn dial(seed: u8, target: &Node) -> Hostile {
         let secret = [&hex("302e020100300506032b657004220420")[..], &[seed; 32]].concat();
-        let presented = [&hex("302a300506032b6570032100")[..], identity(seed).node().as_bytes()].concat();
-        let signer = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(secret)).expect("valid key");
-        let key = Arc::new(CertifiedKey::new(vec![CertificateDer::from(presented)], signer));
-        let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .expect("TLS 1.3")
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key)));
+        let presented = [
+            &hex("302a300506032b6570032100")[..],
+            identity(seed).node().as_bytes(),
+        ]
+        .concat();
+        let signer =
+            ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(secret)).expect("valid key");
+        let key = Arc::new(CertifiedKey::new(
+            vec![CertificateDer::from(presented)],
+            signer,
+        ));
+        let mut tls =
+            rustls::ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+                .with_protocol_versions(&[&rustls::version::TLS13])
+                .expect("TLS 1.3")
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(AcceptAnyServer))
+                .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key)));
         tls.alpn_protocols = vec![b"vatra".to_vec()];
-        let config =
-            ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).expect("provider should support QUIC")));
+        let config = ClientConfig::new(Arc::new(
+            QuicClientConfig::try_from(tls).expect("provider should support QUIC"),
+        ));
         let endpoint = Endpoint::client(ephemeral_address()).expect("a free port");
-        let connecting = endpoint.connect_with(config, target.mesh.local_address(), "node").expect("valid address");
+        let connecting = endpoint
+            .connect_with(config, target.mesh.local_address(), "node")
+            .expect("valid address");
         Hostile {
-            connection: connecting.await.expect("handshake should succeed with a valid key"),
+            connection: connecting
+                .await
+                .expect("handshake should succeed with a valid key"),
             _endpoint: endpoint,
         }
     }
@@ -55,7 +69,9 @@ impl Hostile {
     }
 
     async fn until_closed(&mut self) {
-        timeout(TEST_TIMEOUT, self.connection.closed()).await.expect("connection should be closed in time");
+        timeout(TEST_TIMEOUT, self.connection.closed())
+            .await
+            .expect("connection should be closed in time");
     }
 }
 
@@ -124,7 +140,11 @@ async fn check(seed: u8, misbehave: impl AsyncFn(&mut Hostile) -> Vec<Stream>) {
         hostile.until_closed().await;
         drop(streams);
 
-        assert_eq!(node.mesh.totals().links_up, 1, "only the honest link may come up");
+        assert_eq!(
+            node.mesh.totals().links_up,
+            1,
+            "only the honest link may come up"
+        );
         assert_eq!(node.events.links.try_recv(), None);
         let (node_key, honest_key) = (node.key(), honest.key());
         node.send(honest_key, Lane::Flash, "still").expect("linked");
@@ -136,12 +156,18 @@ async fn check(seed: u8, misbehave: impl AsyncFn(&mut Hostile) -> Vec<Stream>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn version_mismatch_closes_connection() {
-    check(140, async |hostile| hostile.open(&hello(2, 0)).await.into_iter().collect()).await;
+    check(140, async |hostile| {
+        hostile.open(&hello(2, 0)).await.into_iter().collect()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unknown_lane_closes_connection() {
-    check(143, async |hostile| hostile.open(&hello(1, 99)).await.into_iter().collect()).await;
+    check(143, async |hostile| {
+        hostile.open(&hello(1, 99)).await.into_iter().collect()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -169,7 +195,14 @@ async fn excess_streams_close_connection() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_hello_closes_connection() {
-    check(152, async |hostile| hostile.open(&u32::MAX.to_le_bytes()).await.into_iter().collect()).await;
+    check(152, async |hostile| {
+        hostile
+            .open(&u32::MAX.to_le_bytes())
+            .await
+            .into_iter()
+            .collect()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

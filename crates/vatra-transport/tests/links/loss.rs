@@ -58,7 +58,11 @@ async fn killed_peer_is_detected_and_relinks_after_restart() {
         drop(b);
         let reason = a.down(b_key).await;
         println!("detected after {:?}: {reason}", begun.elapsed());
-        assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() < Duration::from_secs(3),
+            "{:?}",
+            begun.elapsed()
+        );
 
         let mut b = Node::restart(victim, b_address).await;
         let begun = Instant::now();
@@ -66,7 +70,11 @@ async fn killed_peer_is_detected_and_relinks_after_restart() {
         let a_key = a.key();
         tokio::join!(a.up(b_key), b.up(a_key));
         println!("linked again {:?} after the restart", begun.elapsed());
-        assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() < Duration::from_secs(3),
+            "{:?}",
+            begun.elapsed()
+        );
     }
 }
 
@@ -78,7 +86,10 @@ async fn restarted_peer_replaces_its_stale_link() {
         let (mut b, mut a, relay) = pair_over_relay(victim, stayer).await;
         let (a_key, b_key) = (a.key(), b.key());
         eventually("the dial race is over", || {
-            a.mesh.links()[0].since.elapsed().is_ok_and(|up| up > Duration::from_millis(4_200))
+            a.mesh.links()[0]
+                .since
+                .elapsed()
+                .is_ok_and(|up| up > Duration::from_millis(4_200))
         })
         .await;
         relay.lose(true, true);
@@ -93,7 +104,11 @@ async fn restarted_peer_replaces_its_stale_link() {
         a.up(b_key).await;
         println!("replaced after {:?}: {reason}", begun.elapsed());
         assert_eq!(reason, "the peer reconnected on a new connection");
-        assert!(begun.elapsed() < Duration::from_secs(2), "{:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() < Duration::from_secs(2),
+            "{:?}",
+            begun.elapsed()
+        );
     }
 }
 
@@ -104,7 +119,8 @@ async fn link_survives_ten_percent_packet_loss() {
     let begun = Instant::now();
     let mut sent = 0;
     while begun.elapsed() < Duration::from_secs(5) {
-        a.send(b.key(), Lane::Flash, &sent.to_string()).expect("linked");
+        a.send(b.key(), Lane::Flash, &sent.to_string())
+            .expect("linked");
         assert_eq!(text_from(&mut b.events.urgent).await.1, sent.to_string());
         sent += 1;
     }
@@ -131,6 +147,15 @@ async fn cut_is_signalled_immediately_on_congested_link() {
     let cut = Instant::now();
     a.mesh.cut(vatra_transport::PeerSet::All);
     let (_, reason) = tokio::join!(a.down(b_key), b.down(a_key));
-    assert_eq!(reason, "connection closed: the link was cut by a drill on the peer", "{:?}", cut.elapsed());
-    assert!(cut.elapsed() < Duration::from_secs(1), "{:?}", cut.elapsed());
+    assert_eq!(
+        reason,
+        "connection closed: the link was cut by a drill on the peer",
+        "{:?}",
+        cut.elapsed()
+    );
+    assert!(
+        cut.elapsed() < Duration::from_secs(1),
+        "{:?}",
+        cut.elapsed()
+    );
 }

@@ -7,7 +7,9 @@ use vatra_transport::{DialAddress, PeerAddress};
 use crate::harness::{Node, config, eventually};
 
 fn name(host: &str, port: u16) -> DialAddress {
-    format!("{host}:{port}").parse().expect("valid host name and port")
+    format!("{host}:{port}")
+        .parse()
+        .expect("valid host name and port")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -33,12 +35,22 @@ async fn unresolvable_name_is_reported_without_blocking_other_peers() {
     let (a_key, b_key, lost) = (a.key(), b.key(), crate::harness::identity(64).node());
     a.allow(&[b_key, lost]);
     b.allow(&[a_key]);
-    let peer = |node, address| PeerAddress { node: Some(node), address, dial: true };
+    let peer = |node, address| PeerAddress {
+        node: Some(node),
+        address,
+        dial: true,
+    };
     // RFC 2606 reserves `.invalid`, so this name never resolves.
-    a.mesh.set_peers(vec![peer(lost, name("node.invalid", 4100)), peer(b_key, b.mesh.local_address().into())]);
+    a.mesh.set_peers(vec![
+        peer(lost, name("node.invalid", 4100)),
+        peer(b_key, b.mesh.local_address().into()),
+    ]);
     tokio::join!(a.up(b_key), b.up(a_key));
-    let is_reported =
-        || a.mesh.failed_dial(lost).is_some_and(|reason| reason.starts_with("failed to resolve node.invalid"));
+    let is_reported = || {
+        a.mesh
+            .failed_dial(lost)
+            .is_some_and(|reason| reason.starts_with("failed to resolve node.invalid"))
+    };
     eventually("the lookup failure is reported", is_reported).await;
 }
 

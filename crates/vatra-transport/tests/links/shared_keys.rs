@@ -26,10 +26,15 @@ async fn shared_key_takeovers_are_damped_and_reported_to_all_nodes() {
             node.mesh.shared_keys().iter().any(|key| {
                 let mut holders = key.holders;
                 holders.sort();
-                key.node == shared_key && key.reported_by.is_some() == is_own && holders == addresses
+                key.node == shared_key
+                    && key.reported_by.is_some() == is_own
+                    && holders == addresses
             })
         };
-        eventually("the peer has detected both processes", || knows(&peer, false)).await;
+        eventually("the peer has detected both processes", || {
+            knows(&peer, false)
+        })
+        .await;
         for copy in &copies {
             eventually("both processes have been notified", || knows(copy, true)).await;
         }
@@ -37,10 +42,14 @@ async fn shared_key_takeovers_are_damped_and_reported_to_all_nodes() {
         let links = peer.mesh.totals().links_up;
         // After successive takeovers, the link is protected for 1, 2 and then at least 3 seconds.
         println!("{links} links in {seconds:.1} s");
-        assert!((links as f64) < 4.0 + seconds / 3.0, "{links} links in {seconds:.1} s");
+        assert!(
+            (links as f64) < 4.0 + seconds / 3.0,
+            "{links} links in {seconds:.1} s"
+        );
         let mut reports = 0;
         while let Some(event) = peer.events.links.try_recv() {
-            reports += u32::from(matches!(event, LinkEvent::KeyShared { node, .. } if node == shared_key));
+            reports +=
+                u32::from(matches!(event, LinkEvent::KeyShared { node, .. } if node == shared_key));
         }
         assert_eq!(reports, 1, "the shared key must be reported only once");
     }

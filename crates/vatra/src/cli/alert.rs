@@ -82,7 +82,11 @@ pub(crate) struct CloseArgs {
 }
 
 /// Runs a `vatra alert` subcommand.
-pub(crate) fn run(command: AlertCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: AlertCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     match command {
         AlertCommand::Publish(args) => publish::publish(&args, target, out),
         AlertCommand::Import(args) => import::run(&args, target, out),
@@ -108,15 +112,33 @@ pub(crate) fn run(command: AlertCommand, target: &Target, out: &mut Printer) -> 
 
 fn cancel(args: CloseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let (id, body) = (api.alert_id(args.id)?, ClosingBody { reason: args.reason });
-    let receipt = api.call(CancelAlert { id, if_match: IfMatch::default(), body })?;
+    let (id, body) = (
+        api.alert_id(args.id)?,
+        ClosingBody {
+            reason: args.reason,
+        },
+    );
+    let receipt = api.call(CancelAlert {
+        id,
+        if_match: IfMatch::default(),
+        body,
+    })?;
     print_receipt(&receipt, &format!("cancelled {id}"), out)
 }
 
 fn resolve(args: CloseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let (id, body) = (api.alert_id(args.id)?, ClosingBody { reason: args.reason });
-    let receipt = api.call(ResolveAlert { id, if_match: IfMatch::default(), body })?;
+    let (id, body) = (
+        api.alert_id(args.id)?,
+        ClosingBody {
+            reason: args.reason,
+        },
+    );
+    let receipt = api.call(ResolveAlert {
+        id,
+        if_match: IfMatch::default(),
+        body,
+    })?;
     print_receipt(&receipt, &format!("resolved {id}"), out)
 }
 
@@ -144,6 +166,9 @@ fn print_warnings(receipt: &Receipt) {
 /// Prints the result of a successful write: the receipt with `--json`, otherwise `summary` and the stream position.
 fn print_receipt(receipt: &Receipt, summary: &str, out: &mut Printer) -> anyhow::Result<Exit> {
     print_warnings(receipt);
-    out.json_or_line(receipt, &format!("{summary} at position {}", receipt.position))?;
+    out.json_or_line(
+        receipt,
+        &format!("{summary} at position {}", receipt.position),
+    )?;
     Ok(Exit::Success)
 }

@@ -30,9 +30,24 @@ impl Api {
     /// # Errors
     ///
     /// Fails if the URL or the token is malformed, or if a TLS file cannot be loaded.
-    pub(crate) fn new(url: &str, token: Option<&str>, read_timeout: Duration, tls: &TlsArgs) -> anyhow::Result<Api> {
-        let client = Client::with_config(&[url], Config { tls: tls.config(url)?, read_timeout })
-            .map_err(|_| usage(format!("invalid --api {url:?}: expected http://HOST:PORT or https://HOST:PORT")))?;
+    pub(crate) fn new(
+        url: &str,
+        token: Option<&str>,
+        read_timeout: Duration,
+        tls: &TlsArgs,
+    ) -> anyhow::Result<Api> {
+        let client = Client::with_config(
+            &[url],
+            Config {
+                tls: tls.config(url)?,
+                read_timeout,
+            },
+        )
+        .map_err(|_| {
+            usage(format!(
+                "invalid --api {url:?}: expected http://HOST:PORT or https://HOST:PORT"
+            ))
+        })?;
         Ok(Api(match token {
             Some(token) => client.with_token(token)?,
             None => client,
@@ -45,13 +60,19 @@ impl Api {
     }
 
     /// Sends a request and waits for its response.
-    pub(crate) fn call<E: Endpoint<Response: DeserializeOwned>>(&self, request: E) -> Result<E::Response, Error> {
+    pub(crate) fn call<E: Endpoint<Response: DeserializeOwned>>(
+        &self,
+        request: E,
+    ) -> Result<E::Response, Error> {
         wait(self.send(request))
     }
 
     /// Returns the error for a response that does not conform to the API.
     pub(crate) fn unexpected(&self, reason: impl Into<String>) -> Error {
-        Error::Unexpected { url: self.url().to_owned(), reason: reason.into() }
+        Error::Unexpected {
+            url: self.url().to_owned(),
+            reason: reason.into(),
+        }
     }
 }
 
@@ -79,7 +100,11 @@ pub(crate) fn join_pages<T>(
         index_behind |= page.index_behind;
         // Stop if the cursor does not advance, which would otherwise loop forever.
         if page.next.is_none() || page.next == cursor || items.len() >= items_max {
-            return Ok(PageResponse { items, index_behind, ..page });
+            return Ok(PageResponse {
+                items,
+                index_behind,
+                ..page
+            });
         }
         cursor = page.next;
     }
@@ -104,7 +129,12 @@ mod tests {
         let join = |items_max| {
             let next = Some(CursorText("ab.1".to_owned()));
             join_pages(None, items_max, |_, wanted| {
-                Ok(PageResponse { items: vec![wanted], next: next.clone(), total: 9, index_behind: false })
+                Ok(PageResponse {
+                    items: vec![wanted],
+                    next: next.clone(),
+                    total: 9,
+                    index_behind: false,
+                })
             })
         };
         assert_eq!(join(1).unwrap().items, [1]);

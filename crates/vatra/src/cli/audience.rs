@@ -25,11 +25,19 @@ pub(crate) struct To {
 
 impl To {
     pub(crate) fn add_to(&self, fields: &mut Map<String, Value>) {
-        fields.extend(self.audience.as_ref().map(|names| ("audience".to_owned(), json!(names))));
+        fields.extend(
+            self.audience
+                .as_ref()
+                .map(|names| ("audience".to_owned(), json!(names))),
+        );
     }
 }
 
-pub(crate) fn run(AudienceCommand::List: &AudienceCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    AudienceCommand::List: &AudienceCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let audiences = target.connect()?.call(ListAudiences {})?.items;
     if out.is_json() {
         out.json(&audiences)?;
@@ -37,9 +45,17 @@ pub(crate) fn run(AudienceCommand::List: &AudienceCommand, target: &Target, out:
         out.line("this token cannot read any sealed records on this node")?;
     } else {
         let row = |item: &AudienceStatus| {
-            vec![item.audience.to_string(), item.alerts.to_string(), item.contacts.to_string(), item.digest.to_string()]
+            vec![
+                item.audience.to_string(),
+                item.alerts.to_string(),
+                item.contacts.to_string(),
+                item.digest.to_string(),
+            ]
         };
-        out.table(&["audience", "alerts", "contacts", "digest"], audiences.iter().map(row).collect())?;
+        out.table(
+            &["audience", "alerts", "contacts", "digest"],
+            audiences.iter().map(row).collect(),
+        )?;
     }
     Ok(Exit::Success)
 }
@@ -49,10 +65,24 @@ pub(super) fn print_preview(preview: &Preview, out: &mut Printer) -> anyhow::Res
     if out.is_json() {
         return Ok(out.json(preview)?);
     }
-    let readers: Vec<String> = preview.readers.iter().map(|reader| reader.code.to_string()).collect();
+    let readers: Vec<String> = preview
+        .readers
+        .iter()
+        .map(|reader| reader.code.to_string())
+        .collect();
     let (count, members) = (readers.len(), preview.members);
-    let others = if members == count { "" } else { "; the others relay it encrypted" };
-    out.line(&print::sanitize(&format!("readable by {count} of {members} members: {}{others}", readers.join(", "))))?;
-    preview.warnings.iter().for_each(|warning| print::warning(warning));
+    let others = if members == count {
+        ""
+    } else {
+        "; the others relay it encrypted"
+    };
+    out.line(&print::sanitize(&format!(
+        "readable by {count} of {members} members: {}{others}",
+        readers.join(", ")
+    )))?;
+    preview
+        .warnings
+        .iter()
+        .for_each(|warning| print::warning(warning));
     Ok(())
 }

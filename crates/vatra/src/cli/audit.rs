@@ -20,7 +20,9 @@ use super::print::{self, Printer};
 use super::target::Target;
 
 #[derive(Debug, Subcommand)]
-#[command(after_help = "Use --dir to select a node directory (running or stopped) or a member's key directory.")]
+#[command(
+    after_help = "Use --dir to select a node directory (running or stopped) or a member's key directory."
+)]
 pub(crate) enum AuditCommand {
     /// List the most recent audit events.
     List(list::ListArgs),
@@ -47,15 +49,24 @@ fn for_each_line(
                 audit::read(&file, &mut each).with_context(|| file.display().to_string())
             });
         }
-        (None, Some(dir)) => {
-            audit::files(dir).with_context(|| format!("failed to list the audit log files in {}", dir.display()))?
+        (None, Some(dir)) => audit::files(dir)
+            .with_context(|| format!("failed to list the audit log files in {}", dir.display()))?,
+        (None, None) => {
+            return Err(usage(
+                "no audit log selected; specify its directory with --dir DIR",
+            ));
         }
-        (None, None) => return Err(usage("no audit log selected; specify its directory with --dir DIR")),
     };
-    files.iter().try_for_each(|file| audit::read(file, &mut each).with_context(|| file.display().to_string()))
+    files.iter().try_for_each(|file| {
+        audit::read(file, &mut each).with_context(|| file.display().to_string())
+    })
 }
 
-pub(crate) fn run(command: AuditCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: AuditCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     match command {
         AuditCommand::Export => for_each_line(target, None, |line| out.raw(line))?,
         AuditCommand::Verify { file, head } => return verify(target, file, head, out),
@@ -64,21 +75,37 @@ pub(crate) fn run(command: AuditCommand, target: &Target, out: &mut Printer) -> 
     Ok(Exit::Success)
 }
 
-fn verify(target: &Target, file: Option<PathBuf>, head: Option<String>, out: &mut Printer) -> anyhow::Result<Exit> {
+fn verify(
+    target: &Target,
+    file: Option<PathBuf>,
+    head: Option<String>,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let mut verifier = Verifier::new(head);
     for_each_line(target, file, |bytes| {
         verifier.push(bytes);
         Ok(())
     })?;
-    let Verdict { first, last, faults } = verifier.finish(input::now());
-    let (first, (last, head)) = (first.map(|line| line.n), last.map(|line| (line.n, line.hash)).unzip());
+    let Verdict {
+        first,
+        last,
+        faults,
+    } = verifier.finish(input::now());
+    let (first, (last, head)) = (
+        first.map(|line| line.n),
+        last.map(|line| (line.n, line.hash)).unzip(),
+    );
     if out.is_json() {
         out.json(&json!({"holds": faults.is_empty(), "first": first, "last": last, "head": head, "faults": faults}))?;
     } else if let (Some(first), Some(last), Some(head), []) = (first, last, head, &faults[..]) {
         out.line(&format!("lines {first} to {last} verified\nhead {head}"))?;
     }
     faults.iter().for_each(|fault| print::error(fault));
-    Ok(if faults.is_empty() { Exit::Success } else { Exit::Failure })
+    Ok(if faults.is_empty() {
+        Exit::Success
+    } else {
+        Exit::Failure
+    })
 }
 
 /// Records an administrative command (on keys, charters, tokens, peers or stores) in the audit log of every node or
@@ -91,7 +118,10 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
     }
     let is_audited = match words[..] {
         [.., "run" | "show" | "check" | "list" | "reload"] => false,
-        ["charter" | "join" | "member" | "node" | "peer" | "token", ..] => true,
+        [
+            "charter" | "join" | "member" | "node" | "peer" | "token",
+            ..,
+        ] => true,
         ["fsck"] => matches.get_flag("repair"),
         _ => false,
     };
@@ -101,13 +131,20 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
         return;
     }
     let values = |id| matches.try_get_raw(id).ok().flatten().into_iter().flatten();
-    let token =
-        values("token").next().map(|token| token.to_string_lossy().into_owned()).filter(|token| !token.is_empty());
-    let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
+    let token = values("token")
+        .next()
+        .map(|token| token.to_string_lossy().into_owned())
+        .filter(|token| !token.is_empty());
+    let arguments = std::env::args_os()
+        .skip(1)
+        .map(|argument| argument.to_string_lossy().into_owned());
     // Omit the argument that contains the API token, so that the secret never reaches the log.
     let subjects = arguments
         .filter(|argument| {
-            !words.contains(&&**argument) && token.as_ref().is_none_or(|token| !argument.ends_with(token))
+            !words.contains(&&**argument)
+                && token
+                    .as_ref()
+                    .is_none_or(|token| !argument.ends_with(token))
         })
         .collect();
     let name = ["SUDO_USER", "USER"]
@@ -128,15 +165,24 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
         outcome,
         subjects,
     }];
-    let cloned = ["from", "to"].into_iter().filter(|_| words == ["node", "clone"]);
-    let dirs = ["dir", "member", "out"].into_iter().chain(cloned).flat_map(values).map(Path::new);
+    let cloned = ["from", "to"]
+        .into_iter()
+        .filter(|_| words == ["node", "clone"]);
+    let dirs = ["dir", "member", "out"]
+        .into_iter()
+        .chain(cloned)
+        .flat_map(values)
+        .map(Path::new);
     for dir in BTreeSet::from_iter(dirs.map(privileges::alias)) {
         let append = || match dir.join("node.toml").exists() || dir.join("root.key").exists() {
             true => audit::append(&dir, input::now(), &act, true),
             false => Ok(()),
         };
         if let Err(error) = privileges::as_node_user(&dir, append) {
-            print::warning(&format!("failed to record this command in the audit log in {}: {error:#}", dir.display()));
+            print::warning(&format!(
+                "failed to record this command in the audit log in {}: {error:#}",
+                dir.display()
+            ));
         }
     }
 }

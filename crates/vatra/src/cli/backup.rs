@@ -95,7 +95,11 @@ pub(crate) struct CloneArgs {
     api: String,
 }
 
-pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn backup(
+    args: &BackupArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let (file, created) = match (&args.from, &args.to) {
         (Some(from), _) => (from.clone(), None),
         (None, to) => {
@@ -103,17 +107,39 @@ pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> a
             (file, Some(manifest))
         }
     };
-    let source = BackupSource { file: &file, identity: args.identity.as_deref() };
-    let verify = || with_progress("rows", |progress| maintenance::verify_backup(&args.dir, source, progress));
+    let source = BackupSource {
+        file: &file,
+        identity: args.identity.as_deref(),
+    };
+    let verify = || {
+        with_progress("rows", |progress| {
+            maintenance::verify_backup(&args.dir, source, progress)
+        })
+    };
     let (verified, entries) = args.verify.then(verify).transpose()?.unzip();
     // The backup is good even if the node's disk is full or read-only.
-    if let Some(Err(error)) = created.as_ref().map(|manifest| maintenance::record_backup(&args.dir, manifest)) {
-        print::warning(&format!("failed to record the time of the backup: {error:#}"));
+    if let Some(Err(error)) = created
+        .as_ref()
+        .map(|manifest| maintenance::record_backup(&args.dir, manifest))
+    {
+        print::warning(&format!(
+            "failed to record the time of the backup: {error:#}"
+        ));
     }
-    let Manifest { node, name, member, federation, made_at, .. } =
-        created.or(verified).context("--from requires --verify")?;
+    let Manifest {
+        node,
+        name,
+        member,
+        federation,
+        made_at,
+        ..
+    } = created.or(verified).context("--from requires --verify")?;
     // Delete old backups only now that the new one is known to be good.
-    let deleted = args.to.as_ref().zip(args.keep).map(|(dir, keep)| as_owner(dir, || prune(dir, &name, &file, keep)));
+    let deleted = args
+        .to
+        .as_ref()
+        .zip(args.keep)
+        .map(|(dir, keep)| as_owner(dir, || prune(dir, &name, &file, keep)));
     let deleted = deleted.transpose()?.unwrap_or(0);
     if out.is_json() {
         out.json(&json!({
@@ -123,10 +149,15 @@ pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> a
         return Ok(Exit::Success);
     }
     if args.from.is_none() {
-        out.line(&format!("backed up {name} of {member} to {}", file.display()))?;
+        out.line(&format!(
+            "backed up {name} of {member} to {}",
+            file.display()
+        ))?;
     }
     if let Some(entries) = entries {
-        out.line(&format!("verified: the backup of {name} from {made_at} restores, with {entries} entries"))?;
+        out.line(&format!(
+            "verified: the backup of {name} from {made_at} restores, with {entries} entries"
+        ))?;
     }
     if deleted > 0 {
         out.line(&format!("deleted {deleted} older backups"))?;
@@ -136,10 +167,22 @@ pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> a
 
 fn create(args: &BackupArgs, to: &Path, target: &Target) -> anyhow::Result<(PathBuf, Manifest)> {
     let (config, now) = (NodeConfig::load(&args.dir)?, input::now());
-    let digits: String =
-        now.to_string().chars().filter(char::is_ascii_digit).chain(['0'; 3]).take(TIME_DIGITS).collect();
-    let file = if args.keep.is_some() { to.join(format!("{}-{digits}.age", config.name)) } else { to.to_owned() };
-    let is_running = matches!(StoreLock::acquire(&config.store.path), Err(OpenError::Locked { .. }));
+    let digits: String = now
+        .to_string()
+        .chars()
+        .filter(char::is_ascii_digit)
+        .chain(['0'; 3])
+        .take(TIME_DIGITS)
+        .collect();
+    let file = if args.keep.is_some() {
+        to.join(format!("{}-{digits}.age", config.name))
+    } else {
+        to.to_owned()
+    };
+    let is_running = matches!(
+        StoreLock::acquire(&config.store.path),
+        Err(OpenError::Locked { .. })
+    );
     let manifest = if is_running {
         // The node sends nothing until the snapshot is complete, so use a long timeout.
         let api = target.connect_with_timeout(Duration::from_secs(3_600))?;
@@ -157,7 +200,10 @@ fn create(args: &BackupArgs, to: &Path, target: &Target) -> anyhow::Result<(Path
         print::warning("the backup contains no sealing key, because the node directory has none");
     }
     for path in maintenance::external_files(&config)? {
-        print::warning(&format!("the backup omits {}, which is not a path inside the node directory", path.display()));
+        print::warning(&format!(
+            "the backup omits {}, which is not a path inside the node directory",
+            path.display()
+        ));
     }
     Ok((file, manifest))
 }
@@ -169,24 +215,47 @@ const TIME_DIGITS: usize = 17;
 /// `newest`, even if the clock has been set back.
 fn prune(dir: &Path, name: &str, newest: &Path, keep: NonZeroUsize) -> anyhow::Result<usize> {
     let is_backup = |path: &PathBuf| {
-        let time =
-            path.file_name().and_then(|it| it.to_str()?.strip_prefix(name)?.strip_prefix('-')?.strip_suffix(".age"));
-        time.is_some_and(|time| time.len() == TIME_DIGITS && time.bytes().all(|byte| byte.is_ascii_digit()))
+        let time = path.file_name().and_then(|it| {
+            it.to_str()?
+                .strip_prefix(name)?
+                .strip_prefix('-')?
+                .strip_suffix(".age")
+        });
+        time.is_some_and(|time| {
+            time.len() == TIME_DIGITS && time.bytes().all(|byte| byte.is_ascii_digit())
+        })
     };
-    let mut older = Vec::from_iter(fs::read_dir(dir)?.flatten().map(|item| item.path()).filter(is_backup));
+    let mut older = Vec::from_iter(
+        fs::read_dir(dir)?
+            .flatten()
+            .map(|item| item.path())
+            .filter(is_backup),
+    );
     older.retain(|path| path != newest);
     older.sort();
     older.truncate(older.len().saturating_sub(keep.get() - 1));
-    older.iter().try_for_each(|path| fs::remove_file(path).with_context(|| path.display().to_string()))?;
+    older
+        .iter()
+        .try_for_each(|path| fs::remove_file(path).with_context(|| path.display().to_string()))?;
     Ok(older.len())
 }
 
 pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let (from, now) = (&args.from, input::now());
-    let restored = if as_owner(from, || fs::metadata(from)).with_context(|| from.display().to_string())?.is_dir() {
+    let restored = if as_owner(from, || fs::metadata(from))
+        .with_context(|| from.display().to_string())?
+        .is_dir()
+    {
         maintenance::restore_copy(&NodeConfig::load(&args.dir)?, from, now)?
     } else {
-        maintenance::restore_archive(&args.dir, BackupSource { file: from, identity: args.identity.as_deref() }, now)?
+        maintenance::restore_archive(
+            &args.dir,
+            BackupSource {
+                file: from,
+                identity: args.identity.as_deref(),
+            },
+            now,
+        )?
     };
     if !restored.omitted_tokens.is_empty() {
         let names = print::sanitize(&restored.omitted_tokens.join(", "));
@@ -195,10 +264,14 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
         ));
     }
     if restored.installed.iter().any(|name| name == TOKENS_FILE) {
-        print::warning("tokens that were revoked after the backup may be valid again; review `vatra token list`");
+        print::warning(
+            "tokens that were revoked after the backup may be valid again; review `vatra token list`",
+        );
     }
     if restored.is_new {
-        print::note("the audit log ends at the time of the backup; later lines exist only where they were forwarded");
+        print::note(
+            "the audit log ends at the time of the backup; later lines exist only where they were forwarded",
+        );
     }
     if out.is_json() {
         out.json(&json!({
@@ -207,15 +280,35 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
         }))?;
         return Ok(Exit::Success);
     }
-    if let Some(Manifest { node, name, member, made_at, .. }) = &restored.manifest {
-        out.line(&format!("backup: {} of {member}, key {}.., made at {made_at}", print::sanitize(name), node.short()))?;
+    if let Some(Manifest {
+        node,
+        name,
+        member,
+        made_at,
+        ..
+    }) = &restored.manifest
+    {
+        out.line(&format!(
+            "backup: {} of {member}, key {}.., made at {made_at}",
+            print::sanitize(name),
+            node.short()
+        ))?;
     }
-    out.line(&format!("restored: the store has {} entries", restored.entries))?;
+    out.line(&format!(
+        "restored: the store has {} entries",
+        restored.entries
+    ))?;
     if !restored.installed.is_empty() {
-        out.line(&format!("installed: {}", print::sanitize(&restored.installed.join(", "))))?;
+        out.line(&format!(
+            "installed: {}",
+            print::sanitize(&restored.installed.join(", "))
+        ))?;
     }
     if let Some(kept) = &restored.kept {
-        out.line(&format!("previous: the old store was moved to {}", kept.display()))?;
+        out.line(&format!(
+            "previous: the old store was moved to {}",
+            kept.display()
+        ))?;
     }
     let dir = args.dir.display();
     print::hint(&format!(
@@ -246,10 +339,18 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         engine: source.store.engine,
         relay_only: source.is_relay_only,
     };
-    anyhow::ensure!(args.node != source.name, "--node {}: the source node has this name; choose another", args.node);
+    anyhow::ensure!(
+        args.node != source.name,
+        "--node {}: the source node has this name; choose another",
+        args.node
+    );
     // A wildcard address does not conflict if the new node runs on another host.
     let is_taken = args.mesh == source.mesh.listen && !args.mesh.ip().is_unspecified();
-    anyhow::ensure!(!is_taken, "--mesh {}: the source node listens on this address; choose another", args.mesh);
+    anyhow::ensure!(
+        !is_taken,
+        "--mesh {}: the source node listens on this address; choose another",
+        args.mesh
+    );
     as_owner(&args.to, || plan.check(&args.to))?;
     let (charter, entries) = maintenance::clone_store(&source, &args.to.join("store"))?;
     plan.charter = Some(charter.encode());
@@ -265,9 +366,15 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         out.json(&json!({"dir": args.to, "node": args.node, "member": code, "key": key, "entries": entries}))?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("created node {} of {code}, key {key}, with {entries} entries from {}", args.node, source.name))?;
+    out.line(&format!(
+        "created node {} of {code}, key {key}, with {entries} entries from {}",
+        args.node, source.name
+    ))?;
     if peered {
-        out.line(&format!("added {} and {} as each other's peers", source.name, args.node))?;
+        out.line(&format!(
+            "added {} and {} as each other's peers",
+            source.name, args.node
+        ))?;
     }
     let to = args.to.display();
     print::hint(&format!(
@@ -281,7 +388,11 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
 /// Copies the source node's peers to the new node.
 ///
 /// If neither node listens on a wildcard address, also adds each node as a peer of the other and returns `true`.
-fn configure_peers(args: &CloneArgs, source: &NodeConfig, certificate: &SignedCertificate) -> anyhow::Result<bool> {
+fn configure_peers(
+    args: &CloneArgs,
+    source: &NodeConfig,
+    certificate: &SignedCertificate,
+) -> anyhow::Result<bool> {
     let mut peers: Vec<PeerAddition> = source
         .peers
         .iter()
@@ -295,8 +406,16 @@ fn configure_peers(args: &CloneArgs, source: &NodeConfig, certificate: &SignedCe
     let both = reachable(source.mesh.listen) && reachable(args.mesh);
     if both {
         let address = Some(source.mesh.listen.into());
-        peers.push(PeerAddition { certificate: source.certificate.clone(), address, dial: true });
-        let new = PeerAddition { certificate: certificate.clone(), address: Some(args.mesh.into()), dial: true };
+        peers.push(PeerAddition {
+            certificate: source.certificate.clone(),
+            address,
+            dial: true,
+        });
+        let new = PeerAddition {
+            certificate: certificate.clone(),
+            address: Some(args.mesh.into()),
+            dial: true,
+        };
         add_peers(&args.from, &[new])?;
     }
     as_owner(&args.to, || add_peers(&args.to, &peers))?;

@@ -88,7 +88,11 @@ pub(crate) struct ImportArgs {
 }
 
 /// Runs a `vatra bundle` subcommand.
-pub(crate) fn run(command: BundleCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: BundleCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     match command {
         BundleCommand::Export(args) => export::run(&args, target, out),
         BundleCommand::Inspect(args) => inspect::run(&args, out),
@@ -99,10 +103,17 @@ pub(crate) fn run(command: BundleCommand, target: &Target, out: &mut Printer) ->
 
 fn frontier(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if stdout().is_terminal() && !out.is_json() {
-        return Err(usage("the frontier file is binary; redirect it to a file: `vatra bundle frontier > FILE`"));
+        return Err(usage(
+            "the frontier file is binary; redirect it to a file: `vatra bundle frontier > FILE`",
+        ));
     }
     let api = target.connect()?;
-    let bytes = wait(async { api.download(ReadFrontier {}).await?.bytes(RECEIPT_BYTES_MAX).await })?;
+    let bytes = wait(async {
+        api.download(ReadFrontier {})
+            .await?
+            .bytes(RECEIPT_BYTES_MAX)
+            .await
+    })?;
     if out.is_json() {
         return inspect::show_receipt(&bytes, None, out);
     }

@@ -15,7 +15,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{CharterMember, Cut, MemberCut, MemberRole, Retention, Revocation, SignedEpoch};
+use vatra_model::charter::{
+    CharterMember, Cut, MemberCut, MemberRole, Retention, Revocation, SignedEpoch,
+};
 use vatra_model::{Audience, MemberCode};
 
 use self::heads::{extended_cut, record_heads};
@@ -26,10 +28,12 @@ use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
 use crate::founding::charter_changes::{
-    describe_cuts, describe_grace, describe_quota, describe_retention, describe_revocation, revoked_nodes,
+    describe_cuts, describe_grace, describe_quota, describe_retention, describe_revocation,
+    revoked_nodes,
 };
 use crate::founding::{
-    CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft, is_request, write_public,
+    CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft,
+    is_request, write_public,
 };
 
 pub(super) use self::revoke::{RevocationPlan, RevokedNode, plan_revocation};
@@ -157,7 +161,11 @@ pub(crate) struct ShowArgs {
 }
 
 /// Runs a `vatra charter` subcommand.
-pub(crate) fn run(command: CharterCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: CharterCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     match command {
         CharterCommand::Found(args) => found::run(&args, out),
         CharterCommand::New(args) => new(&args, target, out),
@@ -170,19 +178,30 @@ pub(crate) fn run(command: CharterCommand, target: &Target, out: &mut Printer) -
             draft.replace(&path)?;
             print_draft(&draft, target, out)
         }
-        CharterCommand::Group { draft: path, name, members } => {
+        CharterCommand::Group {
+            draft: path,
+            name,
+            members,
+        } => {
             let mut draft = CharterDraft::read(&path)?;
-            let members = (!members.is_empty()).then(|| Audience::try_from(members)).transpose()?;
+            let members = (!members.is_empty())
+                .then(|| Audience::try_from(members))
+                .transpose()?;
             draft.set_group(name.trim_start_matches('@'), members)?;
             draft.replace(&path)?;
             print_draft(&draft, target, out)
         }
-        CharterCommand::Retention { draft: path, time, mut waive } => {
+        CharterCommand::Retention {
+            draft: path,
+            time,
+            mut waive,
+        } => {
             let mut draft = CharterDraft::read(&path)?;
             waive.sort_unstable();
-            draft.set_retention(
-                time.map(|time| Retention { seconds: time.as_secs().try_into().unwrap_or(u32::MAX), waived: waive }),
-            )?;
+            draft.set_retention(time.map(|time| Retention {
+                seconds: time.as_secs().try_into().unwrap_or(u32::MAX),
+                waived: waive,
+            }))?;
             draft.replace(&path)?;
             print_draft(&draft, target, out)
         }
@@ -226,7 +245,11 @@ fn new(args: &NewArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
 
 fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
-    let role = if args.observer { MemberRole::Observer } else { MemberRole::Member };
+    let role = if args.observer {
+        MemberRole::Observer
+    } else {
+        MemberRole::Member
+    };
     for path in &args.members {
         draft.add(&PublicMember::read(path)?, role)?;
     }
@@ -248,15 +271,22 @@ fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         return verify_draft(args, target, out);
     }
     if !args.copies.is_empty() || args.out.is_some() {
-        return Err(usage("signed copies and --out apply only to a draft, but this file is a finished charter"));
+        return Err(usage(
+            "signed copies and --out apply only to a draft, but this file is a finished charter",
+        ));
     }
     let charter = read_charter(&args.file)?;
     let current = charter.current();
     if out.is_json() {
-        out.json(&json!({"epoch": current.epoch, "federation": current.federation, "holds": true}))?;
+        out.json(
+            &json!({"epoch": current.epoch, "federation": current.federation, "holds": true}),
+        )?;
     } else {
         let name = escape(&current.federation);
-        out.line(&format!("charter of {name} is valid: {} epochs, each with enough signatures", current.epoch))?;
+        out.line(&format!(
+            "charter of {name} is valid: {} epochs, each with enough signatures",
+            current.epoch
+        ))?;
     }
     Ok(Exit::Success)
 }
@@ -271,7 +301,10 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
         Ok(charter) => charter,
         Err(_) if votes.have < votes.need => {
             let signers = codes(&draft.signers()?);
-            anyhow::bail!("epoch {} needs more signatures: {votes}; signed by {signers}", draft.epoch_number());
+            anyhow::bail!(
+                "epoch {} needs more signatures: {votes}; signed by {signers}",
+                draft.epoch_number()
+            );
         }
         Err(error) => return Err(error),
     };
@@ -282,7 +315,10 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
     if let Some(dir) = &target.dir {
         if install_charter(dir, &charter)? {
             exit = reload::apply(target)?;
-            print::note(&format!("installed in {}; the node replicates it to the federation", dir.display()));
+            print::note(&format!(
+                "installed in {}; the node replicates it to the federation",
+                dir.display()
+            ));
         } else {
             print::note(&format!("already installed in {}", dir.display()));
         }
@@ -304,21 +340,34 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
 fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let charter = match &args.file {
         Some(file) if is_request(file)? => return show_request(&PublicMember::read(file)?, out),
-        Some(file) if is_draft(file)? => return print_draft(&CharterDraft::read(file)?, target, out),
+        Some(file) if is_draft(file)? => {
+            return print_draft(&CharterDraft::read(file)?, target, out);
+        }
         Some(file) => read_charter(file)?,
         None => {
-            let dir = target
-                .dir
-                .as_ref()
-                .ok_or_else(|| usage("no charter selected; specify a file, or a node with --dir DIR"))?;
+            let dir = target.dir.as_ref().ok_or_else(|| {
+                usage("no charter selected; specify a file, or a node with --dir DIR")
+            })?;
             current_charter(dir)?
         }
     };
     let (current, revocations) = (charter.current(), charter.revocations());
-    let known = if revocations.is_empty() { Vec::new() } else { Witness::query(target).certificates };
-    let verified = known.iter().filter(|signed| charter.admit_log(signed).is_ok());
-    let certificates: Vec<NodeCertificate> = verified.map(|signed| signed.certificate().clone()).collect();
-    let cuts: Vec<MemberCut> = charter.epochs().iter().flat_map(|signed| signed.epoch().cuts.clone()).collect();
+    let known = if revocations.is_empty() {
+        Vec::new()
+    } else {
+        Witness::query(target).certificates
+    };
+    let verified = known
+        .iter()
+        .filter(|signed| charter.admit_log(signed).is_ok());
+    let certificates: Vec<NodeCertificate> = verified
+        .map(|signed| signed.certificate().clone())
+        .collect();
+    let cuts: Vec<MemberCut> = charter
+        .epochs()
+        .iter()
+        .flat_map(|signed| signed.epoch().cuts.clone())
+        .collect();
     if out.is_json() {
         out.json(&json!({
             "federation": current.federation, "epoch": current.epoch, "draft": false,
@@ -331,7 +380,11 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
         return Ok(Exit::Success);
     }
     let name = escape(&current.federation);
-    out.line(&format!("charter of {name}, epoch {}, hash {}", current.epoch, hex::encode(charter.hash())))?;
+    out.line(&format!(
+        "charter of {name}, epoch {}, hash {}",
+        current.epoch,
+        hex::encode(charter.hash())
+    ))?;
     for (name, members) in &current.groups {
         out.line(&format!("group @{name}: {members}"))?;
     }
@@ -349,7 +402,10 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
         out.line(&describe_revocation(revocation, &certificates))?;
         // Like a certificate, this name is a statement about the member's own node, signed with its root key.
         if let Some(member) = revocation.only_of.filter(|_| own.contains(revocation)) {
-            out.line(&format!("  {member} itself signed this revocation, and calls the node {:?}", revocation.name))?;
+            out.line(&format!(
+                "  {member} itself signed this revocation, and calls the node {:?}",
+                revocation.name
+            ))?;
         }
     }
     Ok(Exit::Success)
@@ -365,9 +421,16 @@ fn show_request(member: &PublicMember, out: &mut Printer) -> anyhow::Result<Exit
         }))?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("join request from {}: {}", member.code, escape(&member.name)))?;
+    out.line(&format!(
+        "join request from {}: {}",
+        member.code,
+        escape(&member.name)
+    ))?;
     out.line(&format!("fingerprint  {fingerprint}"))?;
-    out.line(&format!("addresses    {}", escape(&member.addresses.join(", "))))?;
+    out.line(&format!(
+        "addresses    {}",
+        escape(&member.addresses.join(", "))
+    ))?;
     print::hint("admit this member only after confirming the fingerprint by telephone");
     Ok(Exit::Success)
 }
@@ -390,43 +453,74 @@ fn print_draft(draft: &CharterDraft, target: &Target, out: &mut Printer) -> anyh
     } else {
         out.line(&describe_draft(draft, &review)?)?;
     }
-    review.warnings.iter().for_each(|warning| print::warning(warning));
+    review
+        .warnings
+        .iter()
+        .for_each(|warning| print::warning(warning));
     Ok(Exit::Success)
 }
 
 /// Returns the epoch in the form that is signed, or `None` if the draft has no full member yet.
 fn signable(draft: &CharterDraft) -> anyhow::Result<Option<SignedEpoch>> {
-    draft.members().iter().any(|member| member.role == MemberRole::Member).then(|| draft.to_sign()).transpose()
+    draft
+        .members()
+        .iter()
+        .any(|member| member.role == MemberRole::Member)
+        .then(|| draft.to_sign())
+        .transpose()
 }
 
 /// Returns the text that a signer approves.
 fn describe_draft(draft: &CharterDraft, review: &Review) -> anyhow::Result<String> {
-    let title = format!("draft of epoch {} of {:?}", draft.epoch_number(), draft.federation());
+    let title = format!(
+        "draft of epoch {} of {:?}",
+        draft.epoch_number(),
+        draft.federation()
+    );
     let mut lines = match signable(draft)? {
         None => vec![format!("{title}: no full members yet")],
         Some(signed) => vec![
-            format!("{title}: {}; eligible signers: {}", draft.votes()?, codes(&draft.voter_codes())),
+            format!(
+                "{title}: {}; eligible signers: {}",
+                draft.votes()?,
+                codes(&draft.voter_codes())
+            ),
             format!("signed by {}", codes(&draft.signers()?)),
             format!("hash {}", hex::encode(signed.hash())),
         ],
     };
     lines.push(match draft.previous() {
         Some(previous) => {
-            format!("changes from epoch {} with hash {}:", previous.current().epoch, hex::encode(previous.hash()))
+            format!(
+                "changes from epoch {} with hash {}:",
+                previous.current().epoch,
+                hex::encode(previous.hash())
+            )
         }
         None => "founds a new federation:".to_owned(),
     });
     lines.extend(review.changes.iter().map(|change| format!("  - {change}")));
     lines.extend(review.changes.is_empty().then(|| "  no changes".to_owned()));
     lines.extend(review.statements.iter().cloned());
-    lines.extend(review.voided.map(|voided| format!("on the selected node, this draft voids {voided}")));
-    lines.extend(["proposed members:".to_owned(), members_table(draft.members())]);
+    lines.extend(
+        review
+            .voided
+            .map(|voided| format!("on the selected node, this draft voids {voided}")),
+    );
+    lines.extend([
+        "proposed members:".to_owned(),
+        members_table(draft.members()),
+    ]);
     Ok(lines.join("\n"))
 }
 
 fn codes(members: &[MemberCode]) -> String {
     let codes: Vec<String> = members.iter().map(ToString::to_string).collect();
-    if codes.is_empty() { "no members".to_owned() } else { codes.join(", ") }
+    if codes.is_empty() {
+        "no members".to_owned()
+    } else {
+        codes.join(", ")
+    }
 }
 
 /// Escapes line breaks and all other characters that are invisible or change the direction of the text.
@@ -440,7 +534,8 @@ fn escape(text: &str) -> String {
 
 fn revoked_json(revocations: &[Revocation], certificates: &[NodeCertificate]) -> Vec<Value> {
     let revoked = |revocation: &Revocation| {
-        let node = Some(revoked_nodes(revocation, certificates).join(" and ")).filter(|names| !names.is_empty());
+        let node = Some(revoked_nodes(revocation, certificates).join(" and "))
+            .filter(|names| !names.is_empty());
         json!({
             "key": revocation.key, "node": node, "only_of": revocation.only_of,
             "last_valid": last_valid_json(&revocation.cut), "statements": revocation.cut.statements,
@@ -450,16 +545,25 @@ fn revoked_json(revocations: &[Revocation], certificates: &[NodeCertificate]) ->
 }
 
 fn cuts_json(cuts: &[MemberCut]) -> Vec<Value> {
-    let cut = |MemberCut { member, trusted, cut }: &MemberCut| {
+    let cut = |MemberCut {
+                   member,
+                   trusted,
+                   cut,
+               }: &MemberCut| {
         let nodes = trusted.iter().map(|signed| signed.certificate());
-        let trusted: Vec<Value> = nodes.map(|node| json!({"node": node.node, "key": node.key})).collect();
+        let trusted: Vec<Value> = nodes
+            .map(|node| json!({"node": node.node, "key": node.key}))
+            .collect();
         json!({"member": member, "trusted": trusted, "last_valid": last_valid_json(cut), "statements": cut.statements})
     };
     cuts.iter().map(cut).collect()
 }
 
 fn last_valid_json(cut: &Cut) -> Vec<Value> {
-    cut.logs.iter().map(|(log, (seq, hash))| json!({"log": log, "seq": seq, "hash": hash})).collect()
+    cut.logs
+        .iter()
+        .map(|(log, (seq, hash))| json!({"log": log, "seq": seq, "hash": hash}))
+        .collect()
 }
 
 pub(super) fn print_members(members: &[CharterMember], out: &mut Printer) -> anyhow::Result<()> {
@@ -469,7 +573,12 @@ pub(super) fn print_members(members: &[CharterMember], out: &mut Printer) -> any
 fn members_table(members: &[CharterMember]) -> String {
     let rows = members.iter().map(|member| {
         let role = member.role.as_str().to_owned();
-        vec![member.code.to_string(), role, escape(&member.name), fingerprint_of(member)]
+        vec![
+            member.code.to_string(),
+            role,
+            escape(&member.name),
+            fingerprint_of(member),
+        ]
     });
     print::table(&["code", "role", "name", "fingerprint"], rows.collect())
 }

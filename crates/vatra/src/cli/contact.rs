@@ -10,10 +10,12 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_api_types::limits::BODY_BYTES_MAX;
 use vatra_api_types::routes::{
-    CreateContact, ExtractContacts, ListContacts, ReadContact, ReadRoster, RemoveContact, UpdateContact,
+    CreateContact, ExtractContacts, ListContacts, ReadContact, ReadRoster, RemoveContact,
+    UpdateContact,
 };
 use vatra_api_types::{
-    Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Receipt, Stored, VcardBody,
+    Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Receipt, Stored,
+    VcardBody,
 };
 use vatra_model::draft::{ContactDraft, ContactPatch};
 use vatra_model::schema::contact_elements::ContactKey;
@@ -118,7 +120,11 @@ pub(crate) struct UpdateArgs {
 }
 
 /// Runs a `vatra contact` subcommand.
-pub(crate) fn run(command: ContactCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: ContactCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     match command {
         ContactCommand::Add(args) => add(&args, target, out),
         ContactCommand::Import(args) => import(&args, target, out),
@@ -136,36 +142,70 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
         contact.insert("external_id".to_owned(), json!(id));
     }
     if contact.is_empty() {
-        return Err(usage("no contact fields given; specify at least --name, or use --file"));
+        return Err(usage(
+            "no contact fields given; specify at least --name, or use --file",
+        ));
     }
     args.to.add_to(&mut contact);
     let api = target.connect()?;
     // The idempotency key prevents a duplicate contact if an intermediary retries the request.
     let key = Some(IdempotencyKey(uuid::Uuid::new_v4().to_string()));
-    let receipt = api.call(CreateContact { key, body: input::parse_draft(contact, ContactDraft::from_json)? })?;
-    let verb = if receipt.created { "added" } else { "already exists:" };
+    let receipt = api.call(CreateContact {
+        key,
+        body: input::parse_draft(contact, ContactDraft::from_json)?,
+    })?;
+    let verb = if receipt.created {
+        "added"
+    } else {
+        "already exists:"
+    };
     print_receipt(&receipt, &format!("{verb} {}", receipt.id), out)
 }
 
 fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let text = String::from_utf8(input::read_bounded(&args.file, BODY_BYTES_MAX as u64)?);
-    let text = text
-        .map_err(|_| usage(format!("{} is not in UTF-8; convert it, for example with iconv", args.file.display())))?;
+    let text = text.map_err(|_| {
+        usage(format!(
+            "{} is not in UTF-8; convert it, for example with iconv",
+            args.file.display()
+        ))
+    })?;
     let api = target.connect()?;
-    let found = api.call(ExtractContacts { body: VcardBody { text } })?;
-    found.warnings.iter().for_each(|warning| print::warning(&print::sanitize(warning)));
+    let found = api.call(ExtractContacts {
+        body: VcardBody { text },
+    })?;
+    found
+        .warnings
+        .iter()
+        .for_each(|warning| print::warning(&print::sanitize(warning)));
     // Validate every card before adding any.
     let prepare = |draft: ContactDraft| {
         let (name, tlp) = (print::sanitize(&draft.name), draft.tlp.max(Some(args.tlp)));
-        let mut fields = json!(ContactDraft { tlp, ..draft }).as_object().cloned().unwrap_or_default();
+        let mut fields = json!(ContactDraft { tlp, ..draft })
+            .as_object()
+            .cloned()
+            .unwrap_or_default();
         args.to.add_to(&mut fields);
-        input::parse_draft(fields, ContactDraft::from_json).with_context(|| format!("cannot import {name}"))
+        input::parse_draft(fields, ContactDraft::from_json)
+            .with_context(|| format!("cannot import {name}"))
     };
     let mut results = Vec::new();
-    for body in found.contacts.into_iter().map(prepare).collect::<anyhow::Result<Vec<_>>>()? {
-        let (name, phones) = (body.name.clone(), Vec::from_iter(body.phones.iter().map(|phone| phone.number.clone())));
-        let receipt = (!args.dry_run).then(|| api.call(CreateContact { key: None, body })).transpose()?;
-        let result = receipt.as_ref().map_or("not added", |receipt| if receipt.created { "added" } else { "exists" });
+    for body in found
+        .contacts
+        .into_iter()
+        .map(prepare)
+        .collect::<anyhow::Result<Vec<_>>>()?
+    {
+        let (name, phones) = (
+            body.name.clone(),
+            Vec::from_iter(body.phones.iter().map(|phone| phone.number.clone())),
+        );
+        let receipt = (!args.dry_run)
+            .then(|| api.call(CreateContact { key: None, body }))
+            .transpose()?;
+        let result = receipt.as_ref().map_or("not added", |receipt| {
+            if receipt.created { "added" } else { "exists" }
+        });
         results
             .push(json!({"result": result, "name": name, "phones": phones, "id": receipt.map(|receipt| receipt.id)}));
     }
@@ -173,32 +213,71 @@ fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         out.json(&json!({"items": results, "warnings": found.warnings}))?;
     } else {
         let columns = ["result", "name", "phones"];
-        out.table(&columns, results.iter().map(|it| columns.map(|name| print::flat(&it[name])).to_vec()).collect())?;
+        out.table(
+            &columns,
+            results
+                .iter()
+                .map(|it| columns.map(|name| print::flat(&it[name])).to_vec())
+                .collect(),
+        )?;
     }
-    Ok(if found.warnings.is_empty() { Exit::Success } else { Exit::Partial })
+    Ok(if found.warnings.is_empty() {
+        Exit::Success
+    } else {
+        Exit::Partial
+    })
 }
 
 fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let page = join_pages(None, LIST_ITEMS_MAX, |cursor, _| {
-        let filters = Filters(Vec::from_iter(args.text.clone().map(|text| ("text".to_owned(), text))));
-        let query =
-            ListParameters { limit: Some(PageLimit(PAGE_ITEMS_MAX)), cursor, filters, ..ListParameters::default() };
+        let filters = Filters(Vec::from_iter(
+            args.text.clone().map(|text| ("text".to_owned(), text)),
+        ));
+        let query = ListParameters {
+            limit: Some(PageLimit(PAGE_ITEMS_MAX)),
+            cursor,
+            filters,
+            ..ListParameters::default()
+        };
         match args.member {
-            Some(member) => api.call(ReadRoster { member, query }).map(|roster| roster.page),
+            Some(member) => api
+                .call(ReadRoster { member, query })
+                .map(|roster| roster.page),
             None => api.call(ListContacts { query }),
         }
     })?;
     if out.is_json() {
-        out.json(&PageResponse { total: page.items.len() as u64, ..page })?;
+        out.json(&PageResponse {
+            total: page.items.len() as u64,
+            ..page
+        })?;
         return Ok(Exit::Success);
     }
-    out.table(&["id", "owner", "status", "name", "role", "phones", "emails"], page.items.iter().map(row).collect())?;
+    out.table(
+        &["id", "owner", "status", "name", "role", "phones", "emails"],
+        page.items.iter().map(row).collect(),
+    )?;
     // A search omits contacts whose shifts may close a gap.
-    for member in BTreeSet::from_iter(page.items.iter().filter(|_| args.text.is_none()).map(|contact| contact.owner)) {
-        let roster = page.items.iter().map(|contact| &contact.view).filter(|contact| contact.owner == member);
-        let Some(gap) = ContactView::first_gap(roster, input::now()) else { continue };
-        out.line(&format!("{member}: no shift covers {} to {} UTC", short_minutes(gap.start), short_minutes(gap.end)))?;
+    for member in BTreeSet::from_iter(
+        page.items
+            .iter()
+            .filter(|_| args.text.is_none())
+            .map(|contact| contact.owner),
+    ) {
+        let roster = page
+            .items
+            .iter()
+            .map(|contact| &contact.view)
+            .filter(|contact| contact.owner == member);
+        let Some(gap) = ContactView::first_gap(roster, input::now()) else {
+            continue;
+        };
+        out.line(&format!(
+            "{member}: no shift covers {} to {} UTC",
+            short_minutes(gap.start),
+            short_minutes(gap.end)
+        ))?;
     }
     print::note(&format!("{} contacts", page.items.len()));
     Ok(Exit::Success)
@@ -210,11 +289,20 @@ fn has_expired(key: &ContactKey) -> bool {
 }
 
 fn row(contact: &Stored<ContactView>) -> Vec<String> {
-    let status = if contact.expired { "expired" } else { contact.status.as_str() };
+    let status = if contact.expired {
+        "expired"
+    } else {
+        contact.status.as_str()
+    };
     vec![
         contact.id.to_string(),
         contact.owner.to_string(),
-        status.to_owned() + if contact.keys.iter().any(has_expired) { ", key expired" } else { "" },
+        status.to_owned()
+            + if contact.keys.iter().any(has_expired) {
+                ", key expired"
+            } else {
+                ""
+            },
         print::truncate(&tlp::contact_name(contact), 30),
         contact.role.map_or("-", |role| role.as_str()).to_owned(),
         Vec::from_iter(contact.phones.iter().map(|phone| phone.number.as_str())).join(", "),
@@ -224,7 +312,9 @@ fn row(contact: &Stored<ContactView>) -> Vec<String> {
 
 fn show(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let mut contact = api.call(ReadContact { id: api.contact_id(id)? })?;
+    let mut contact = api.call(ReadContact {
+        id: api.contact_id(id)?,
+    })?;
     if out.is_json() {
         out.json(&contact)?;
         return Ok(Exit::Success);
@@ -232,7 +322,8 @@ fn show(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<
     out.line(&print::bold(&print::sanitize(&tlp::contact_name(&contact))))?;
     // Omit the name from the fields, and format the keys separately to mark those that have expired.
     contact.view.name.clear();
-    let format_key = |key: ContactKey| print::flat(&key) + if has_expired(&key) { " (expired)" } else { "" };
+    let format_key =
+        |key: ContactKey| print::flat(&key) + if has_expired(&key) { " (expired)" } else { "" };
     let keys = Vec::from_iter(contact.view.keys.drain(..).map(format_key));
     let mut fields = print::fields(&contact, "; ");
     fields.extend((!keys.is_empty()).then(|| ("keys".to_owned(), keys.join("; "))));
@@ -249,13 +340,28 @@ fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     let api = target.connect()?;
     let id = api.contact_id(args.id)?;
     let body = input::parse_patch(patch, ContactPatch::from_json)?;
-    print_receipt(&api.call(UpdateContact { id, if_match: IfMatch::default(), body })?, &format!("updated {id}"), out)
+    print_receipt(
+        &api.call(UpdateContact {
+            id,
+            if_match: IfMatch::default(),
+            body,
+        })?,
+        &format!("updated {id}"),
+        out,
+    )
 }
 
 fn remove(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.contact_id(id)?;
-    print_receipt(&api.call(RemoveContact { id, if_match: IfMatch::default() })?, &format!("removed {id}"), out)
+    print_receipt(
+        &api.call(RemoveContact {
+            id,
+            if_match: IfMatch::default(),
+        })?,
+        &format!("removed {id}"),
+        out,
+    )
 }
 
 fn print_receipt(receipt: &Receipt, summary: &str, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -280,8 +386,17 @@ mod tests {
             });
             serde_json::from_value::<Stored<ContactView>>(contact).unwrap()
         };
-        assert_eq!(row(&contact("2020-01-01T00:00:00Z"))[2], "active, key expired");
+        assert_eq!(
+            row(&contact("2020-01-01T00:00:00Z"))[2],
+            "active, key expired"
+        );
         assert_eq!(row(&contact("2999-01-01T00:00:00Z"))[2], "active");
-        assert_eq!(row(&Stored { expired: true, ..contact("2999-01-01T00:00:00Z") })[2], "expired");
+        assert_eq!(
+            row(&Stored {
+                expired: true,
+                ..contact("2999-01-01T00:00:00Z")
+            })[2],
+            "expired"
+        );
     }
 }

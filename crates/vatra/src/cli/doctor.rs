@@ -29,9 +29,16 @@ pub(crate) struct DoctorArgs {
 /// Queries a running node, or inspects the directory of a stopped node, and prints the findings.
 pub(crate) fn run(args: &DoctorArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let (diagnosis, source) = examine(args, target)?;
-    let is_expected_stop =
-        args.stopped && diagnosis.findings.iter().all(|finding| finding.severity == IssueSeverity::Note);
-    let exit = if diagnosis.healthy || is_expected_stop { Exit::Success } else { Exit::Failure };
+    let is_expected_stop = args.stopped
+        && diagnosis
+            .findings
+            .iter()
+            .all(|finding| finding.severity == IssueSeverity::Note);
+    let exit = if diagnosis.healthy || is_expected_stop {
+        Exit::Success
+    } else {
+        Exit::Failure
+    };
     if out.is_json() {
         out.json(&diagnosis)?;
         return Ok(exit);
@@ -86,9 +93,14 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Diagnosis, Dia
             }
         }
     };
-    let dir =
-        target.dir.as_ref().ok_or_else(|| usage("--stopped requires a node directory; specify it with --dir DIR"))?;
-    Ok((health::diagnose_offline(dir, api_error.as_deref())?, DiagnosisSource::Directory))
+    let dir = target
+        .dir
+        .as_ref()
+        .ok_or_else(|| usage("--stopped requires a node directory; specify it with --dir DIR"))?;
+    Ok((
+        health::diagnose_offline(dir, api_error.as_deref())?,
+        DiagnosisSource::Directory,
+    ))
 }
 
 /// Returns whether a server responds at the node's API address.
@@ -98,28 +110,53 @@ fn is_responding(target: &Target) -> bool {
 }
 
 fn heading(diagnosis: &Diagnosis, source: DiagnosisSource) -> String {
-    let count = |severity| diagnosis.findings.iter().filter(|finding| finding.severity == severity).count();
+    let count = |severity| {
+        diagnosis
+            .findings
+            .iter()
+            .filter(|finding| finding.severity == severity)
+            .count()
+    };
     let node_name = print::sanitize(&format!("{} of {}", diagnosis.name, diagnosis.member));
-    let has = |code: &str| diagnosis.findings.iter().any(|finding| finding.code == code);
+    let has = |code: &str| {
+        diagnosis
+            .findings
+            .iter()
+            .any(|finding| finding.code == code)
+    };
     let state = match source {
         DiagnosisSource::Node => "running",
         DiagnosisSource::Directory if has(health::RUNNING) => "running",
         DiagnosisSource::Directory if has(health::SILENT) => "not responding",
         DiagnosisSource::Directory => "not running",
     };
-    match (count(IssueSeverity::Critical), count(IssueSeverity::Warning)) {
-        (0, 0) if diagnosis.state == RunState::Starting => format!("STARTING  {node_name}, {state}: no links yet"),
+    match (
+        count(IssueSeverity::Critical),
+        count(IssueSeverity::Warning),
+    ) {
+        (0, 0) if diagnosis.state == RunState::Starting => {
+            format!("STARTING  {node_name}, {state}: no links yet")
+        }
         (0, 0) if diagnosis.state == RunState::Stopped => {
             format!("STOPPED  {node_name}, {state}: no problems found in the node directory")
         }
         (0, 0) => format!("HEALTHY  {node_name}, {state}: no problems found"),
-        (critical, warnings) => format!("UNHEALTHY  {node_name}, {state}: {critical} critical, {warnings} warnings"),
+        (critical, warnings) => {
+            format!("UNHEALTHY  {node_name}, {state}: {critical} critical, {warnings} warnings")
+        }
     }
 }
 
 fn finding_lines(finding: &Finding) -> Vec<String> {
-    let label = print::issue_severity(finding.severity, &format!("{:<8}", finding.severity.as_str().to_uppercase()));
-    let message = format!("{}: {}", finding.code, with_since(&finding.message, finding.since));
+    let label = print::issue_severity(
+        finding.severity,
+        &format!("{:<8}", finding.severity.as_str().to_uppercase()),
+    );
+    let message = format!(
+        "{}: {}",
+        finding.code,
+        with_since(&finding.message, finding.since)
+    );
     let mut lines = wrap(&print::sanitize(&message), WIDTH);
     if let Some(first) = lines.first_mut() {
         *first = format!("{label} {first}");
@@ -128,7 +165,11 @@ fn finding_lines(finding: &Finding) -> Vec<String> {
         line.insert_str(0, INDENT);
     }
     let remedy = format!("-> {}", print::sanitize(&finding.remedy));
-    lines.extend(wrap(&remedy, WIDTH).into_iter().map(|line| format!("{INDENT}{line}")));
+    lines.extend(
+        wrap(&remedy, WIDTH)
+            .into_iter()
+            .map(|line| format!("{INDENT}{line}")),
+    );
     lines
 }
 
@@ -144,7 +185,15 @@ mod tests {
 
     fn finding(severity: IssueSeverity, code: &'static str) -> Finding {
         let (message, remedy) = (String::new(), "check NTP".to_owned());
-        Finding { severity, code: code.into(), subject: None, message, remedy, since: None, records: Vec::new() }
+        Finding {
+            severity,
+            code: code.into(),
+            subject: None,
+            message,
+            remedy,
+            since: None,
+            records: Vec::new(),
+        }
     }
 
     #[test]
@@ -152,18 +201,35 @@ mod tests {
         use {DiagnosisSource::*, IssueSeverity::*, RunState::*};
         let heading_of = |state, findings, source| {
             let (key, member) = ("ab".repeat(32).parse().unwrap(), "UA".parse().unwrap());
-            heading(&Diagnosis::new(key, "kyiv-1".to_owned(), member, WallMs(0), state, findings), source)
+            heading(
+                &Diagnosis::new(key, "kyiv-1".to_owned(), member, WallMs(0), state, findings),
+                source,
+            )
         };
         assert_eq!(
             heading_of(Running, vec![finding(Note, "a")], Node),
             "HEALTHY  kyiv-1 of UA, running: no problems found"
         );
         assert_eq!(
-            heading_of(Stopped, vec![finding(Note, "a"), finding(Critical, "b"), finding(Warning, "c")], Directory),
+            heading_of(
+                Stopped,
+                vec![
+                    finding(Note, "a"),
+                    finding(Critical, "b"),
+                    finding(Warning, "c")
+                ],
+                Directory
+            ),
             "UNHEALTHY  kyiv-1 of UA, not running: 1 critical, 1 warnings"
         );
-        assert_eq!(heading_of(Starting, vec![], Node), "STARTING  kyiv-1 of UA, running: no links yet");
-        assert!(heading_of(Stopped, vec![], Directory).starts_with("STOPPED  kyiv-1 of UA, not running:"));
+        assert_eq!(
+            heading_of(Starting, vec![], Node),
+            "STARTING  kyiv-1 of UA, running: no links yet"
+        );
+        assert!(
+            heading_of(Stopped, vec![], Directory)
+                .starts_with("STOPPED  kyiv-1 of UA, not running:")
+        );
         assert_eq!(
             heading_of(Running, vec![finding(Warning, "node-running")], Directory),
             "UNHEALTHY  kyiv-1 of UA, running: 0 critical, 1 warnings"
@@ -180,8 +246,14 @@ mod tests {
         let lines = finding_lines(&finding);
         assert!(lines.len() > 3, "{lines:?}");
         assert!(!lines.concat().contains("\u{1b}[2J"), "{lines:?}");
-        assert!(lines.iter().skip(1).all(|line| line.chars().count() <= 100), "{lines:?}");
-        assert!(lines.concat().contains("(since 2026-11-27 08:00:12)"), "{lines:?}");
+        assert!(
+            lines.iter().skip(1).all(|line| line.chars().count() <= 100),
+            "{lines:?}"
+        );
+        assert!(
+            lines.concat().contains("(since 2026-11-27 08:00:12)"),
+            "{lines:?}"
+        );
         assert!(lines.last().unwrap().ends_with("-> check NTP"), "{lines:?}");
     }
 }

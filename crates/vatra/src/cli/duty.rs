@@ -5,7 +5,9 @@ use std::fmt::Write as _;
 use clap::{Args, Subcommand};
 use vatra_api_types::limits::DUTY_ALERTS_MAX;
 use vatra_api_types::routes::{ClearAttention, ReadAttention, ReadDuty};
-use vatra_api_types::{Attention, AttentionItem, ClearBody, DutyAlert, DutyReport, OnCall, WaitingDrafts};
+use vatra_api_types::{
+    Attention, AttentionItem, ClearBody, DutyAlert, DutyReport, OnCall, WaitingDrafts,
+};
 use vatra_formats::export::tlp_label;
 use vatra_model::{Class, RecordPrefix, WallMs};
 
@@ -66,23 +68,39 @@ struct Section<'a> {
 }
 
 fn section<'a>(heading: &'static str, all: &'a [DutyAlert]) -> Section<'a> {
-    let (imported, alerts): (Vec<_>, Vec<_>) = all.iter().partition(|alert| alert.class == Class::Bulk);
+    let (imported, alerts): (Vec<_>, Vec<_>) =
+        all.iter().partition(|alert| alert.class == Class::Bulk);
     // A list at the API's limit may be truncated.
-    let more = if all.len() < DUTY_ALERTS_MAX { "" } else { " or more" };
+    let more = if all.len() < DUTY_ALERTS_MAX {
+        ""
+    } else {
+        " or more"
+    };
     let count = match (alerts.len(), imported.len()) {
         (0, 0) => None,
         (alerts, 0) => Some(format!("{alerts}{more}")),
         (alerts, imported) => Some(format!("{alerts}, and {imported}{more} from feeds")),
     };
-    Section { heading, alerts, count, shows_missing: false }
+    Section {
+        heading,
+        alerts,
+        count,
+        shows_missing: false,
+    }
 }
 
 fn sections(duty: &DutyReport) -> [Section<'_>; 4] {
-    let not_reached = section("Not delivered to all members (notify by telephone)", &duty.not_reached);
+    let not_reached = section(
+        "Not delivered to all members (notify by telephone)",
+        &duty.not_reached,
+    );
     [
         section("Awaiting our response", &duty.unanswered),
         section("Changed since acknowledgement", &duty.changed_since_answer),
-        Section { shows_missing: true, ..not_reached },
+        Section {
+            shows_missing: true,
+            ..not_reached
+        },
         section("New", &duty.new),
     ]
 }
@@ -103,42 +121,83 @@ pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow
 }
 
 /// Clears the items and prints them, because one may have appeared since the operator read the list.
-fn clear(id: RecordPrefix, keys: &[String], target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+fn clear(
+    id: RecordPrefix,
+    keys: &[String],
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let (id, mut attention) = (api.alert_id(id)?, api.call(ReadAttention {})?);
     attention.inbox.clear();
-    attention.items.retain(|item| item.alert == id && (keys.is_empty() || keys.contains(&item.key)));
-    anyhow::ensure!(!attention.items.is_empty(), "alert {id} has no such open item; run `vatra duty` to list them");
-    let keys = attention.items.iter().map(|item| item.key.clone()).collect();
-    api.call(ClearAttention { id, body: ClearBody { keys } })?;
+    attention
+        .items
+        .retain(|item| item.alert == id && (keys.is_empty() || keys.contains(&item.key)));
+    anyhow::ensure!(
+        !attention.items.is_empty(),
+        "alert {id} has no such open item; run `vatra duty` to list them"
+    );
+    let keys = attention
+        .items
+        .iter()
+        .map(|item| item.key.clone())
+        .collect();
+    api.call(ClearAttention {
+        id,
+        body: ClearBody { keys },
+    })?;
     if out.is_json() {
         out.json(&attention)?;
     } else {
         out.line(&print::bold("Cleared"))?;
-        attention.items.iter().try_for_each(|item| show_item(item, out))?;
+        attention
+            .items
+            .iter()
+            .try_for_each(|item| show_item(item, out))?;
     }
     Ok(Exit::Success)
 }
 
 fn inbox_line(WaitingDrafts { by, drafts, since }: &WaitingDrafts) -> String {
-    let (noun, since) = (if *drafts == 1 { "draft" } else { "drafts" }, format_time(*since));
-    format!("Inbox: {drafts} {noun} from {} to review since {since}", print::sanitize(by))
+    let (noun, since) = (
+        if *drafts == 1 { "draft" } else { "drafts" },
+        format_time(*since),
+    );
+    format!(
+        "Inbox: {drafts} {noun} from {} to review since {since}",
+        print::sanitize(by)
+    )
 }
 
-fn attention_heading(Attention { items, truncated, inbox }: &Attention) -> String {
+fn attention_heading(
+    Attention {
+        items,
+        truncated,
+        inbox,
+    }: &Attention,
+) -> String {
     match items.len() + inbox.len() {
         0 if !truncated => "Needs attention: none".to_owned(),
-        count => format!("Needs attention: {count}{}", if *truncated { " or more" } else { "" }),
+        count => format!(
+            "Needs attention: {count}{}",
+            if *truncated { " or more" } else { "" }
+        ),
     }
 }
 
 /// Returns the detail of an item on one line.
 fn detail_line(item: &AttentionItem) -> String {
-    truncate(&print::sanitize(&Vec::from_iter(item.detail().split_whitespace()).join(" ")), DETAIL_CHARS)
+    truncate(
+        &print::sanitize(&Vec::from_iter(item.detail().split_whitespace()).join(" ")),
+        DETAIL_CHARS,
+    )
 }
 
 fn show_item(item: &AttentionItem, out: &mut Printer) -> std::io::Result<()> {
-    let title = truncate(&print::sanitize(&labelled(item.tlp, &item.title)), TITLE_CHARS);
+    let title = truncate(
+        &print::sanitize(&labelled(item.tlp, &item.title)),
+        TITLE_CHARS,
+    );
     out.line(&format!(
         "{}  {}  {}: {title}",
         short_minutes(item.at),
@@ -146,28 +205,54 @@ fn show_item(item: &AttentionItem, out: &mut Printer) -> std::io::Result<()> {
         print::severity(item.severity, &item.headline())
     ))?;
     let detail = detail_line(item);
-    if detail.is_empty() { Ok(()) } else { out.line(&format!("{:24}{detail}", "")) }
+    if detail.is_empty() {
+        Ok(())
+    } else {
+        out.line(&format!("{:24}{detail}", ""))
+    }
 }
 
 fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
     out.line(&tlp::heading(duty.tlp))?;
     out.line(&format!("since {}", format_time(duty.since)))?;
-    out.line(&format!("\n{}", print::bold(&attention_heading(&duty.attention))))?;
-    duty.attention.items.iter().take(HANDOVER_LINES_MAX).try_for_each(|item| show_item(item, out))?;
-    if let more @ 1.. = duty.attention.items.len().saturating_sub(HANDOVER_LINES_MAX) {
+    out.line(&format!(
+        "\n{}",
+        print::bold(&attention_heading(&duty.attention))
+    ))?;
+    duty.attention
+        .items
+        .iter()
+        .take(HANDOVER_LINES_MAX)
+        .try_for_each(|item| show_item(item, out))?;
+    if let more @ 1.. = duty
+        .attention
+        .items
+        .len()
+        .saturating_sub(HANDOVER_LINES_MAX)
+    {
         out.line(&format!("and {more} more; use --json to list all"))?;
     }
     for waiting in &duty.attention.inbox {
         out.line(&format!("{}; run `vatra inbox list`", inbox_line(waiting)))?;
     }
-    for Section { heading, alerts, count, shows_missing } in sections(duty) {
+    for Section {
+        heading,
+        alerts,
+        count,
+        shows_missing,
+    } in sections(duty)
+    {
         let Some(count) = count else { continue };
         out.line("")?;
         out.line(&print::bold(&format!("{heading}: {count}")))?;
         if alerts.is_empty() {
             continue;
         }
-        let title_chars = if shows_missing { TITLE_CHARS_NARROW } else { TITLE_CHARS };
+        let title_chars = if shows_missing {
+            TITLE_CHARS_NARROW
+        } else {
+            TITLE_CHARS
+        };
         let row = |alert: &&DutyAlert| {
             let mut row = vec![
                 state(alert).to_owned(),
@@ -177,7 +262,12 @@ fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
                 truncate(&labelled(alert.tlp, &alert.title), title_chars),
             ];
             row.extend(shows_missing.then(|| print::flat(&alert.missing)));
-            row.push(alert.claim.as_ref().map_or_else(String::new, |claim| truncate(&claim.by, CLAIMANT_CHARS)));
+            row.push(
+                alert
+                    .claim
+                    .as_ref()
+                    .map_or_else(String::new, |claim| truncate(&claim.by, CLAIMANT_CHARS)),
+            );
             row
         };
         let mut headings = vec!["severity", "owner", "received", "code", "title"];
@@ -185,7 +275,10 @@ fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
         headings.push("assigned to");
         out.table(&headings, alerts.iter().take(LINES_MAX).map(row).collect())?;
         if alerts.len() > LINES_MAX {
-            out.line(&format!("and {} more; use --json to list all", alerts.len() - LINES_MAX))?;
+            out.line(&format!(
+                "and {} more; use --json to list all",
+                alerts.len() - LINES_MAX
+            ))?;
         }
     }
     if sections(duty).iter().all(|section| section.count.is_none()) {
@@ -203,34 +296,51 @@ fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
             if call.unreachable { "unreachable" } else { "" }.to_owned(),
         ]
     };
-    out.table(&["member", "phone", "local time", "contact", "as of", ""], duty.on_call.iter().map(row).collect())?;
+    out.table(
+        &["member", "phone", "local time", "contact", "as of", ""],
+        duty.on_call.iter().map(row).collect(),
+    )?;
     Ok(())
 }
 
 /// Returns the severity of an active alert, and the status of any other.
 fn state(alert: &DutyAlert) -> &str {
-    if alert.status.is_terminal() { alert.status.as_str() } else { alert.severity.as_str() }
+    if alert.status.is_terminal() {
+        alert.status.as_str()
+    } else {
+        alert.severity.as_str()
+    }
 }
 
 fn phone_number(call: &OnCall) -> &str {
-    call.phones.first().map_or("no number", |phone| &phone.number)
+    call.phones
+        .first()
+        .map_or("no number", |phone| &phone.number)
 }
 
 fn contact_name(call: &OnCall) -> String {
     let name = call.name.as_deref().unwrap_or("-");
-    call.person.as_ref().map_or_else(|| name.to_owned(), |person| format!("{person} ({name})"))
+    call.person
+        .as_ref()
+        .map_or_else(|| name.to_owned(), |person| format!("{person} ({name})"))
 }
 
 fn labelled_contact(call: &OnCall, name: &str) -> String {
-    call.tlp.map_or_else(|| name.to_owned(), |tlp| labelled(tlp, name))
+    call.tlp
+        .map_or_else(|| name.to_owned(), |tlp| labelled(tlp, name))
 }
 
 /// Renders the shift handover as Markdown that is also readable as plain text.
 fn handover(duty: &DutyReport) -> String {
-    let (label, at, since) = (tlp_label(duty.tlp), format_time(duty.at), format_time(duty.since));
+    let (label, at, since) = (
+        tlp_label(duty.tlp),
+        format_time(duty.at),
+        format_time(duty.since),
+    );
     let mut page = format!("# {label} Shift handover, {at} UTC\n\nSince {since} UTC.\n");
-    let omitted =
-        |total: usize| (total > HANDOVER_LINES_MAX).then(|| format!("- and {} more\n", total - HANDOVER_LINES_MAX));
+    let omitted = |total: usize| {
+        (total > HANDOVER_LINES_MAX).then(|| format!("- and {} more\n", total - HANDOVER_LINES_MAX))
+    };
     let _ = write!(page, "\n## {}\n\n", attention_heading(&duty.attention));
     for item in duty.attention.items.iter().take(HANDOVER_LINES_MAX) {
         let _ = writeln!(
@@ -241,20 +351,54 @@ fn handover(duty: &DutyReport) -> String {
             labelled(item.tlp, &escape_markdown(&item.title))
         );
         page.extend(
-            Some(detail_line(item)).filter(|it| !it.is_empty()).map(|it| format!("  > {}\n", escape_markdown(&it))),
+            Some(detail_line(item))
+                .filter(|it| !it.is_empty())
+                .map(|it| format!("  > {}\n", escape_markdown(&it))),
         );
     }
     page.extend(omitted(duty.attention.items.len()));
-    page.extend(duty.attention.inbox.iter().map(|waiting| format!("- {}\n", escape_markdown(&inbox_line(waiting)))));
-    for Section { heading, alerts, count, .. } in sections(duty) {
-        let _ = write!(page, "\n## {heading}: {}\n\n", count.as_deref().unwrap_or("none"));
-        for alert @ DutyAlert { code, owner, tlp, title, missing, claim, .. } in alerts.iter().take(HANDOVER_LINES_MAX)
+    page.extend(
+        duty.attention
+            .inbox
+            .iter()
+            .map(|waiting| format!("- {}\n", escape_markdown(&inbox_line(waiting)))),
+    );
+    for Section {
+        heading,
+        alerts,
+        count,
+        ..
+    } in sections(duty)
+    {
+        let _ = write!(
+            page,
+            "\n## {heading}: {}\n\n",
+            count.as_deref().unwrap_or("none")
+        );
+        for alert @ DutyAlert {
+            code,
+            owner,
+            tlp,
+            title,
+            missing,
+            claim,
+            ..
+        } in alerts.iter().take(HANDOVER_LINES_MAX)
         {
-            let _ = write!(page, "- {code} {} of {owner}: {}", state(alert), labelled(*tlp, &escape_markdown(title)));
+            let _ = write!(
+                page,
+                "- {code} {} of {owner}: {}",
+                state(alert),
+                labelled(*tlp, &escape_markdown(title))
+            );
             if !missing.is_empty() {
                 let _ = write!(page, "; not delivered to {}", print::flat(missing));
             }
-            page.extend(claim.as_ref().map(|claim| format!("; assigned to {}", escape_markdown(&claim.by))));
+            page.extend(
+                claim
+                    .as_ref()
+                    .map(|claim| format!("; assigned to {}", escape_markdown(&claim.by))),
+            );
             page.push('\n');
         }
         page.extend(omitted(alerts.len()));
@@ -262,9 +406,21 @@ fn handover(duty: &DutyReport) -> String {
     page.push_str("\n## On call now\n\n");
     for call in &duty.on_call {
         let name = labelled_contact(call, &escape_markdown(&contact_name(call)));
-        let local_time = call.local_time.as_ref().map_or_else(String::new, |time| format!(", local time {time}"));
-        let reach = if call.unreachable { "; UNREACHABLE" } else { "" };
-        let _ = writeln!(page, "- {}: {} {name}{local_time}{reach}", call.member, phone_number(call));
+        let local_time = call
+            .local_time
+            .as_ref()
+            .map_or_else(String::new, |time| format!(", local time {time}"));
+        let reach = if call.unreachable {
+            "; UNREACHABLE"
+        } else {
+            ""
+        };
+        let _ = writeln!(
+            page,
+            "- {}: {} {name}{local_time}{reach}",
+            call.member,
+            phone_number(call)
+        );
     }
     let _ = write!(page, "\n## Notes\n\n\n\n{label}\n");
     page
@@ -290,7 +446,10 @@ mod tests {
 
     #[test]
     fn since_accepts_duration_or_timestamp() {
-        assert_eq!(input::past("2026-12-17T22:00"), input::past("2026-12-17T22:00:00Z"));
+        assert_eq!(
+            input::past("2026-12-17T22:00"),
+            input::past("2026-12-17T22:00:00Z")
+        );
         let hour = input::past("1h").expect("valid duration").0;
         assert!(input::now().0 - hour >= 3_600_000);
         assert!(input::past("yesterday").is_err());
@@ -311,8 +470,17 @@ mod tests {
                 "local_time": "07:00", "unreachable": true}],
         });
         let page = handover(&serde_json::from_value(duty).unwrap());
-        assert!(page.contains("- 108M-SBXH severe of UA: Substation"), "{page}");
-        assert!(page.contains("not delivered to PL; assigned to Olena") && !page.contains('\u{7}'), "{page}");
-        assert!(page.contains("- PL: +48 22 000 000 Duty desk, local time 07:00; UNREACHABLE"), "{page}");
+        assert!(
+            page.contains("- 108M-SBXH severe of UA: Substation"),
+            "{page}"
+        );
+        assert!(
+            page.contains("not delivered to PL; assigned to Olena") && !page.contains('\u{7}'),
+            "{page}"
+        );
+        assert!(
+            page.contains("- PL: +48 22 000 000 Duty desk, local time 07:00; UNREACHABLE"),
+            "{page}"
+        );
     }
 }

@@ -8,7 +8,9 @@ use clap::{Args, Subcommand};
 use vatra_api_types::routes::{
     ConfirmDeletions, DeleteNow, Erase, ListDeletions, ReadCharter, ReadErasure, ReadStatus,
 };
-use vatra_api_types::{DeleteNowBody, Deletion, EraseBody, Erasure, MissingEntries, SuspendedDeletion};
+use vatra_api_types::{
+    DeleteNowBody, Deletion, EraseBody, Erasure, MissingEntries, SuspendedDeletion,
+};
 use vatra_model::erasure::authorise_deletion;
 use vatra_model::{MemberCode, RecordId};
 
@@ -59,43 +61,83 @@ enum EraseCommand {
 
 pub(crate) fn run(args: EraseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = &target.connect()?;
-    let body = EraseBody { reason: args.reason.unwrap_or_default() };
+    let body = EraseBody {
+        reason: args.reason.unwrap_or_default(),
+    };
     let erasure = match (args.command, args.id, &args.member) {
         (Some(EraseCommand::Status { id }), None, _) => api.call(ReadErasure { id })?,
         (Some(EraseCommand::Confirm { dry_run }), None, _) => return confirm(api, dry_run, out),
         (None, Some(id), None) => api.call(Erase { id, body })?,
         (None, Some(id), Some(dir)) => erase_now(api, id, body, &MemberKeys::load(dir)?)?,
-        _ => return Err(usage("expected `erase ID --reason TEXT`, `erase status ID` or `erase confirm`")),
+        _ => {
+            return Err(usage(
+                "expected `erase ID --reason TEXT`, `erase status ID` or `erase confirm`",
+            ));
+        }
     };
     if out.is_json() {
         out.json(&erasure)?;
         return Ok(Exit::Success);
     }
-    let Erasure { id, confirmed, members, deletion, .. } = erasure;
-    out.line(&format!("{id} is erased; {confirmed} of {} members have confirmed", members.len()))?;
+    let Erasure {
+        id,
+        confirmed,
+        members,
+        deletion,
+        ..
+    } = erasure;
+    out.line(&format!(
+        "{id} is erased; {confirmed} of {} members have confirmed",
+        members.len()
+    ))?;
     for member in members {
-        out.line(&print::health(member.confirmed, &print::sanitize(&format!("  {}", member.text))))?;
+        out.line(&print::health(
+            member.confirmed,
+            &print::sanitize(&format!("  {}", member.text)),
+        ))?;
     }
     out.line(&describe_deletion(&deletion))?;
     if args.id.is_some() {
-        print::hint(&format!("track confirmations with `vatra erase status {id}`"));
+        print::hint(&format!(
+            "track confirmations with `vatra erase status {id}`"
+        ));
     }
     Ok(Exit::Success)
 }
 
 /// Erases a record unless it is already erased, and ends the grace period with a signature by the root key.
-fn erase_now(api: &Api, id: RecordId, body: EraseBody, keys: &MemberKeys) -> anyhow::Result<Erasure> {
+fn erase_now(
+    api: &Api,
+    id: RecordId,
+    body: EraseBody,
+    keys: &MemberKeys,
+) -> anyhow::Result<Erasure> {
     // Check the key first, so that a wrong one erases nothing.
-    let (charter, own, code) = (api.call(ReadCharter {})?, api.call(ReadStatus {})?.status.member, keys.public.code);
-    anyhow::ensure!(own == code, "--member contains the keys of {code}, but the node belongs to {own}");
+    let (charter, own, code) = (
+        api.call(ReadCharter {})?,
+        api.call(ReadStatus {})?.status.member,
+        keys.public.code,
+    );
     anyhow::ensure!(
-        charter.members.iter().any(|member| member.code == code && member.root_key == keys.public.root.to_string()),
+        own == code,
+        "--member contains the keys of {code}, but the node belongs to {own}"
+    );
+    anyhow::ensure!(
+        charter
+            .members
+            .iter()
+            .any(|member| member.code == code && member.root_key == keys.public.root.to_string()),
         "--member does not contain the root key that the current charter lists for {code}"
     );
-    let founding = hex::FromHex::from_hex(&charter.founding_hash).context("invalid founding hash")?;
+    let founding =
+        hex::FromHex::from_hex(&charter.founding_hash).context("invalid founding hash")?;
 
     let erasure = match api.call(Erase { id, body }) {
-        Err(error) => api.call(ReadErasure { id }).ok().filter(|erasure| erasure.by == Some(code)).ok_or(error)?,
+        Err(error) => api
+            .call(ReadErasure { id })
+            .ok()
+            .filter(|erasure| erasure.by == Some(code))
+            .ok_or(error)?,
         Ok(erasure) => erasure,
     };
     if erasure.deletion.statements.is_empty() {
@@ -107,32 +149,57 @@ fn erase_now(api: &Api, id: RecordId, body: EraseBody, keys: &MemberKeys) -> any
         return Ok(erasure);
     }
     let statements = erasure.deletion.statements;
-    let signature = hex::encode(authorise_deletion(founding, code, &statements, &keys.root.secret()));
-    api.call(DeleteNow { id, body: DeleteNowBody { statements, signature } })
-        .context("the record is erased, but its grace period still applies; run the command again")
+    let signature = hex::encode(authorise_deletion(
+        founding,
+        code,
+        &statements,
+        &keys.root.secret(),
+    ));
+    api.call(DeleteNow {
+        id,
+        body: DeleteNowBody {
+            statements,
+            signature,
+        },
+    })
+    .context("the record is erased, but its grace period still applies; run the command again")
 }
 
 fn describe_deletion(deletion: &Deletion) -> String {
-    let members = Vec::from_iter(deletion.stored_changes_of.iter().map(MemberCode::as_str)).join(", ");
+    let members =
+        Vec::from_iter(deletion.stored_changes_of.iter().map(MemberCode::as_str)).join(", ");
     match deletion.grace_remaining_seconds {
         _ if deletion.deleted => "this node has deleted the record".to_owned(),
         Some(seconds) => {
             let time = humantime::format_duration(Duration::from_secs(seconds));
             format!("the record is hidden; this node deletes it after {time}")
         }
-        None => format!("the record is hidden; this node has not yet deleted the changes of {members}"),
+        None => {
+            format!("the record is hidden; this node has not yet deleted the changes of {members}")
+        }
     }
 }
 
 fn confirm(api: &Api, is_dry_run: bool, out: &mut Printer) -> anyhow::Result<Exit> {
-    let deletions = if is_dry_run { api.call(ListDeletions {})? } else { api.call(ConfirmDeletions {})? };
+    let deletions = if is_dry_run {
+        api.call(ListDeletions {})?
+    } else {
+        api.call(ConfirmDeletions {})?
+    };
     if out.is_json() {
         out.json(&deletions)?;
         return Ok(Exit::Success);
     }
-    let suspended = deletions.suspended.iter().map(|SuspendedDeletion { member, signer, records, .. }| {
-        format!("{records} active records of {member} that a checkpoint of {signer} has hidden")
-    });
+    let suspended = deletions.suspended.iter().map(
+        |SuspendedDeletion {
+             member,
+             signer,
+             records,
+             ..
+         }| {
+            format!("{records} active records of {member} that a checkpoint of {signer} has hidden")
+        },
+    );
     let missing = deletions
         .missing
         .iter()
@@ -142,7 +209,14 @@ fn confirm(api: &Api, is_dry_run: bool, out: &mut Printer) -> anyhow::Result<Exi
         out.line("no deletion needs a confirmation by this node")?;
     }
     for line in lines {
-        out.line(&print::sanitize(&format!("{}: {line}", if is_dry_run { "unconfirmed" } else { "confirmed" })))?;
+        out.line(&print::sanitize(&format!(
+            "{}: {line}",
+            if is_dry_run {
+                "unconfirmed"
+            } else {
+                "confirmed"
+            }
+        )))?;
     }
     Ok(Exit::Success)
 }

@@ -10,7 +10,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_api_types::routes::{ControlExercise, ListAlerts, ListExercises, StartExercise};
-use vatra_api_types::{ControlCommand, CursorText, ExerciseStatus, Filters, ListParameters, PageResponse, StartBody};
+use vatra_api_types::{
+    ControlCommand, CursorText, ExerciseStatus, Filters, ListParameters, PageResponse, StartBody,
+};
 use vatra_client::Error;
 use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
@@ -96,14 +98,31 @@ struct ExerciseState {
 impl ExerciseState {
     fn read(api: &Api, name: &str) -> anyhow::Result<ExerciseState> {
         let exercise = find(api, name)?;
-        let query = ListParameters { filters: Filters::default().with("exercise", name), ..ListParameters::default() };
-        let items = all_pages(|cursor| api.call(ListAlerts { query: ListParameters { cursor, ..query.clone() } }))?;
+        let query = ListParameters {
+            filters: Filters::default().with("exercise", name),
+            ..ListParameters::default()
+        };
+        let items = all_pages(|cursor| {
+            api.call(ListAlerts {
+                query: ListParameters {
+                    cursor,
+                    ..query.clone()
+                },
+            })
+        })?;
         let mut alerts = Vec::from_iter(items.into_iter().map(|item| item.alert.view));
         alerts.retain(|alert| exercise.members.contains(alert.owner));
-        let tlp = alerts.iter().map(|alert| alert.tlp).fold(Tlp::Green, Tlp::max);
+        let tlp = alerts
+            .iter()
+            .map(|alert| alert.tlp)
+            .fold(Tlp::Green, Tlp::max);
         alerts.retain(|alert| alert.id != exercise.announcement);
         alerts.sort_by_key(|alert| alert.issued_at);
-        Ok(ExerciseState { exercise, alerts, tlp })
+        Ok(ExerciseState {
+            exercise,
+            alerts,
+            tlp,
+        })
     }
 
     fn time(&self, at: WallMs) -> ExerciseTime {
@@ -116,10 +135,9 @@ impl ExerciseState {
     }
 
     fn is_skipped(&self, step: &Step) -> bool {
-        self.exercise
-            .orders
-            .iter()
-            .any(|(_, command)| matches!(command, ControlCommand::Skip { step: id } if *id == step.id))
+        self.exercise.orders.iter().any(
+            |(_, command)| matches!(command, ControlCommand::Skip { step: id } if *id == step.id),
+        )
     }
 
     fn is_pending(&self, step: &Step) -> bool {
@@ -132,11 +150,14 @@ impl ExerciseState {
         match self.alert(step) {
             Some(_) if step.cut().is_some() => "played".to_owned(),
             Some(alert) => {
-                let acknowledged = alert
-                    .responses
-                    .iter()
-                    .filter(|(member, response)| **member != alert.owner && response.acknowledged.is_some());
-                format!("{} of {} acknowledged", acknowledged.count(), self.exercise.members.members().len() - 1)
+                let acknowledged = alert.responses.iter().filter(|(member, response)| {
+                    **member != alert.owner && response.acknowledged.is_some()
+                });
+                format!(
+                    "{} of {} acknowledged",
+                    acknowledged.count(),
+                    self.exercise.members.members().len() - 1
+                )
             }
             None if self.is_skipped(step) => "skipped".to_owned(),
             None if step.at > now && self.exercise.running => format!("in {}", step.at.since(now)),
@@ -147,7 +168,9 @@ impl ExerciseState {
 }
 
 /// Returns the items of all pages of a list. `fetch` requests the page at a cursor.
-fn all_pages<T>(fetch: impl Fn(Option<CursorText>) -> Result<PageResponse<T>, Error>) -> Result<Vec<T>, Error> {
+fn all_pages<T>(
+    fetch: impl Fn(Option<CursorText>) -> Result<PageResponse<T>, Error>,
+) -> Result<Vec<T>, Error> {
     let mut all = fetch(None)?;
     while let Some(cursor) = all.next {
         let page = fetch(Some(cursor))?;
@@ -162,16 +185,21 @@ fn find(api: &Api, name: &str) -> anyhow::Result<ExerciseStatus> {
 }
 
 fn control(api: &Api, name: &str, command: ControlCommand) -> Result<ExerciseStatus, Error> {
-    api.call(ControlExercise { exercise: vatra_api_types::ExerciseName(name.to_owned()), body: command })
+    api.call(ControlExercise {
+        exercise: vatra_api_types::ExerciseName(name.to_owned()),
+        body: command,
+    })
 }
 
 /// Returns the speed at which the clock last ran, or `None` if it has never been started.
 fn last_speed(exercise: &ExerciseStatus) -> Option<u32> {
-    exercise
-        .orders
-        .iter()
-        .rev()
-        .find_map(|(_, command)| if let ControlCommand::Run { speed } = command { Some(*speed) } else { None })
+    exercise.orders.iter().rev().find_map(|(_, command)| {
+        if let ControlCommand::Run { speed } = command {
+            Some(*speed)
+        } else {
+            None
+        }
+    })
 }
 
 fn describe_clock(exercise: &ExerciseStatus) -> String {
@@ -183,34 +211,60 @@ fn describe_clock(exercise: &ExerciseStatus) -> String {
     }
 }
 
-pub(crate) fn run(command: ExerciseCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: ExerciseCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let api = &target.connect()?;
     let exercise = match command {
-        ExerciseCommand::Start { name, members, until } => {
-            api.call(StartExercise { body: StartBody { name, members, until } })?
-        }
+        ExerciseCommand::Start {
+            name,
+            members,
+            until,
+        } => api.call(StartExercise {
+            body: StartBody {
+                name,
+                members,
+                until,
+            },
+        })?,
         ExerciseCommand::Stop(which) => control(api, &which.name, ControlCommand::Stop {})?,
         ExerciseCommand::Pause(which) => control(api, &which.name, ControlCommand::Pause {})?,
         ExerciseCommand::Skip { which, step } => {
-            print::hint("confirm that the script has this step with `vatra exercise status NAME --script FILE`");
+            print::hint(
+                "confirm that the script has this step with `vatra exercise status NAME --script FILE`",
+            );
             control(api, &which.name, ControlCommand::Skip { step })?
         }
         ExerciseCommand::Resume { which, speed } => control(
             api,
             &which.name,
-            ControlCommand::Run { speed: speed.or(last_speed(&find(api, &which.name)?)).unwrap_or(1) },
+            ControlCommand::Run {
+                speed: speed.or(last_speed(&find(api, &which.name)?)).unwrap_or(1),
+            },
         )?,
         ExerciseCommand::Status { name: None, .. } => {
             let all = api.call(ListExercises {})?.items;
             return show(&all, &json!(all), out);
         }
-        ExerciseCommand::Status { name: Some(name), script: None } => find(api, &name)?,
-        ExerciseCommand::Status { name: Some(name), script: Some(path) } => {
+        ExerciseCommand::Status {
+            name: Some(name),
+            script: None,
+        } => find(api, &name)?,
+        ExerciseCommand::Status {
+            name: Some(name),
+            script: Some(path),
+        } => {
             let state = ExerciseState::read(api, &name)?;
             return show_steps(&state, &Script::read(&path, &state.exercise)?, out);
         }
         ExerciseCommand::Run(args) => return player::run(&args, api, out),
-        ExerciseCommand::Report { which, script, out: file } => {
+        ExerciseCommand::Report {
+            which,
+            script,
+            out: file,
+        } => {
             return report::run(api, &which.name, script.as_deref(), file.as_deref(), out);
         }
     };
@@ -230,20 +284,34 @@ fn show(exercises: &[ExerciseStatus], json: &Value, out: &mut Printer) -> anyhow
     match exercises {
         _ if out.is_json() => out.json(json)?,
         [] => out.line("this member is not a participant in any exercise")?,
-        _ => {
-            out.table(&["exercise", "controller", "members", "until", "state"], exercises.iter().map(row).collect())?
-        }
+        _ => out.table(
+            &["exercise", "controller", "members", "until", "state"],
+            exercises.iter().map(row).collect(),
+        )?,
     }
     Ok(Exit::Success)
 }
 
-fn show_steps(progress: &ExerciseState, script: &Script, out: &mut Printer) -> anyhow::Result<Exit> {
+fn show_steps(
+    progress: &ExerciseState,
+    script: &Script,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     const COLUMNS: [&str; 5] = ["step", "at", "member", "state", "message"];
     let rows = Vec::from_iter(script.steps.iter().map(|step| {
-        vec![step.id.clone(), step.at.to_string(), step.member.to_string(), progress.state(step), step.labelled_title()]
+        vec![
+            step.id.clone(),
+            step.at.to_string(),
+            step.member.to_string(),
+            progress.state(step),
+            step.labelled_title(),
+        ]
     }));
     let mut json = json!(progress.exercise);
-    json["steps"] = rows.iter().map(|row| Value::from_iter(COLUMNS.into_iter().zip(row.clone()))).collect();
+    json["steps"] = rows
+        .iter()
+        .map(|row| Value::from_iter(COLUMNS.into_iter().zip(row.clone())))
+        .collect();
     show(std::slice::from_ref(&progress.exercise), &json, out)?;
     if !out.is_json() {
         out.line("")?;

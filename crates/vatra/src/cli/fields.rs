@@ -5,7 +5,9 @@ use std::str::FromStr;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use serde_json::{Map, Value, json};
-use vatra_model::schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+use vatra_model::schema::enums::{
+    Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency,
+};
 use vatra_model::{Class, MemberCode, RecordId, WallMs};
 
 use super::exit::usage;
@@ -123,19 +125,39 @@ impl AlertFields {
     /// Returns the specified fields as a JSON object.
     pub(crate) fn to_json(&self) -> anyhow::Result<Map<String, Value>> {
         let mut fields = Map::new();
-        let texts =
-            [("title", &self.title), ("body", &self.body), ("instruction", &self.instruction), ("lang", &self.lang)];
+        let texts = [
+            ("title", &self.title),
+            ("body", &self.body),
+            ("instruction", &self.instruction),
+            ("lang", &self.lang),
+        ];
         for (name, text) in texts {
             insert(&mut fields, name, text.as_ref().map(|text| json!(text)));
         }
         insert(&mut fields, "kind", self.kind.map(|word| json!(word)));
-        insert(&mut fields, "severity", self.severity.map(|word| json!(word)));
+        insert(
+            &mut fields,
+            "severity",
+            self.severity.map(|word| json!(word)),
+        );
         insert(&mut fields, "tlp", self.tlp.map(|word| json!(word)));
         insert(&mut fields, "urgency", self.urgency.map(|word| json!(word)));
-        insert(&mut fields, "certainty", self.certainty.map(|word| json!(word)));
+        insert(
+            &mut fields,
+            "certainty",
+            self.certainty.map(|word| json!(word)),
+        );
         insert(&mut fields, "class", self.class.map(|class| json!(class)));
-        insert(&mut fields, "confidence", self.confidence.map(|percent| json!(percent)));
-        for (name, at) in [("effective", self.effective), ("onset", self.onset), ("expires", self.expires)] {
+        insert(
+            &mut fields,
+            "confidence",
+            self.confidence.map(|percent| json!(percent)),
+        );
+        for (name, at) in [
+            ("effective", self.effective),
+            ("onset", self.onset),
+            ("expires", self.expires),
+        ] {
             insert(&mut fields, name, at.map(|at| json!(at)));
         }
         let lists = [
@@ -167,14 +189,29 @@ impl AlertFields {
 impl CreationFields {
     /// Adds the specified fields to the alert's JSON object.
     pub(crate) fn add_to(&self, fields: &mut Map<String, Value>) {
-        insert(fields, "exercise", self.exercise.as_ref().map(|name| json!(name)));
-        insert(fields, "writers", (!self.writers.is_empty()).then(|| json!(self.writers)));
-        insert(fields, "external_id", self.external_id.as_ref().map(|id| json!(id)));
+        insert(
+            fields,
+            "exercise",
+            self.exercise.as_ref().map(|name| json!(name)),
+        );
+        insert(
+            fields,
+            "writers",
+            (!self.writers.is_empty()).then(|| json!(self.writers)),
+        );
+        insert(
+            fields,
+            "external_id",
+            self.external_id.as_ref().map(|id| json!(id)),
+        );
     }
 }
 
 /// Returns a parser for the values of an enum, which clap also lists in help and completions.
-pub(crate) fn enum_parser<T>(all: &'static [T], as_str: fn(T) -> &'static str) -> impl TypedValueParser<Value = T>
+pub(crate) fn enum_parser<T>(
+    all: &'static [T],
+    as_str: fn(T) -> &'static str,
+) -> impl TypedValueParser<Value = T>
 where
     T: Copy + FromStr + Send + Sync + 'static,
     T::Err: std::error::Error + Send + Sync + 'static,
@@ -198,7 +235,9 @@ fn translations(pairs: &[(String, Value)]) -> anyhow::Result<Value> {
             object => object.clone(),
         };
         if by_language.insert(language.clone(), translation).is_some() {
-            return Err(usage(format!("--translation {language} is specified more than once")));
+            return Err(usage(format!(
+                "--translation {language} is specified more than once"
+            )));
         }
     }
     Ok(Value::Object(by_language))
@@ -215,19 +254,35 @@ pub(crate) fn json_object(text: &str) -> Result<Value, String> {
 
 /// Parses a JSON object, or wraps a bare URL as `{"url": ...}`.
 pub(crate) fn url_or_object(text: &str) -> Result<Value, String> {
-    if text.starts_with('{') { json_object(text) } else { Ok(json!({"url": text})) }
+    if text.starts_with('{') {
+        json_object(text)
+    } else {
+        Ok(json!({"url": text}))
+    }
 }
 
 fn indicator(text: &str) -> Result<Value, String> {
-    if text.starts_with(['{', '[']) { json_object(text) } else { Ok(json!({"value": text})) }
+    if text.starts_with(['{', '[']) {
+        json_object(text)
+    } else {
+        Ok(json!({"value": text}))
+    }
 }
 
 fn area(text: &str) -> Result<Value, String> {
-    if text.starts_with('{') { json_object(text) } else { Ok(json!({"description": text})) }
+    if text.starts_with('{') {
+        json_object(text)
+    } else {
+        Ok(json!({"description": text}))
+    }
 }
 
 fn timeline(text: &str) -> Result<Value, String> {
-    if text.starts_with('{') { json_object(text) } else { Ok(json!({"at": input::now(), "text": text})) }
+    if text.starts_with('{') {
+        json_object(text)
+    } else {
+        Ok(json!({"at": input::now(), "text": text}))
+    }
 }
 
 #[cfg(test)]
@@ -243,7 +298,8 @@ mod tests {
     }
 
     fn parse(arguments: &[&str]) -> Result<Map<String, Value>, String> {
-        let line = TestCli::try_parse_from([&["x"], arguments].concat()).map_err(|error| error.to_string())?;
+        let line = TestCli::try_parse_from([&["x"], arguments].concat())
+            .map_err(|error| error.to_string())?;
         line.fields.to_json().map_err(|error| error.to_string())
     }
 
@@ -270,8 +326,15 @@ mod tests {
     #[test]
     fn invalid_values_are_rejected_with_allowed_values() {
         let message = parse(&["--severity=huge"]).unwrap_err();
-        assert!(message.contains("unknown, minor, moderate, severe, extreme"), "{message}");
-        assert!(parse(&["--class=urgent"]).unwrap_err().contains("flash, priority, routine or bulk"));
+        assert!(
+            message.contains("unknown, minor, moderate, severe, extreme"),
+            "{message}"
+        );
+        assert!(
+            parse(&["--class=urgent"])
+                .unwrap_err()
+                .contains("flash, priority, routine or bulk")
+        );
         assert!(parse(&["--confidence=101"]).is_err());
         assert!(parse(&["--indicator=[]"]).is_err());
         assert!(parse(&["--translation=lt=a", "--translation=lt=b"]).is_err());

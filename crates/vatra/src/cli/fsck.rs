@@ -31,26 +31,40 @@ pub(crate) fn run(args: &FsckArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     if !args.repair || checked.is_clean() || checked.is_repairable() {
         return print_report(&checked, None, out);
     }
-    let repaired = with_progress("entries", |progress| maintenance::repair(&config, vatra_node::wall(), progress))?;
+    let repaired = with_progress("entries", |progress| {
+        maintenance::repair(&config, vatra_node::wall(), progress)
+    })?;
     let checked = with_progress("rows", |progress| maintenance::fsck(&config, progress))?;
     print_report(&checked, Some(&repaired), out)
 }
 
-fn print_report(result: &FsckOutcome, repaired: Option<&RepairOutcome>, out: &mut Printer) -> anyhow::Result<Exit> {
+fn print_report(
+    result: &FsckOutcome,
+    repaired: Option<&RepairOutcome>,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let report = &result.report;
     let is_clean = result.is_clean();
-    let findings: Vec<String> =
-        report.findings.iter().map(ToString::to_string).chain(result.global_findings.iter().cloned()).collect();
+    let findings: Vec<String> = report
+        .findings
+        .iter()
+        .map(ToString::to_string)
+        .chain(result.global_findings.iter().cloned())
+        .collect();
     for finding in &findings {
         print::error(finding);
     }
-    let unlisted = report.findings_count.saturating_sub(report.findings.len() as u64);
+    let unlisted = report
+        .findings_count
+        .saturating_sub(report.findings.len() as u64);
     if unlisted > 0 {
         print::error(&format!("and {unlisted} more findings"));
     }
     if out.is_json() {
-        let rows: serde_json::Map<_, _> =
-            Space::ALL.iter().map(|space| (space.to_string(), json!(report.rows_of(*space)))).collect();
+        let rows: serde_json::Map<_, _> = Space::ALL
+            .iter()
+            .map(|space| (space.to_string(), json!(report.rows_of(*space))))
+            .collect();
         out.json(&json!({
             "clean": is_clean, "repairable": result.is_repairable(), "rows": rows, "entries": result.entries, "findings": findings,
             "findings_count": report.findings_count + result.global_findings.len() as u64,
@@ -59,7 +73,12 @@ fn print_report(result: &FsckOutcome, repaired: Option<&RepairOutcome>, out: &mu
             })),
         }))?;
     } else {
-        if let Some(RepairOutcome { kept, entries, lost }) = repaired {
+        if let Some(RepairOutcome {
+            kept,
+            entries,
+            lost,
+        }) = repaired
+        {
             out.line(&format!(
                 "rebuilt the store from {entries} entries; the old store is kept at {}",
                 kept.display()
@@ -72,7 +91,10 @@ fn print_report(result: &FsckOutcome, repaired: Option<&RepairOutcome>, out: &mu
         }
         let rows: u64 = Space::ALL.iter().map(|space| report.rows_of(*space)).sum();
         let verdict = if is_clean { "clean" } else { "corrupt" };
-        out.line(&format!("{verdict}: checked {rows} rows and the signatures of {} entries", result.entries))?;
+        out.line(&format!(
+            "{verdict}: checked {rows} rows and the signatures of {} entries",
+            result.entries
+        ))?;
         if result.is_repairable() {
             out.line("only entries are corrupt; start the node to restore them from its peers")?;
         } else if !is_clean {
@@ -81,7 +103,11 @@ fn print_report(result: &FsckOutcome, repaired: Option<&RepairOutcome>, out: &mu
             )?;
         }
     }
-    Ok(if is_clean { Exit::Success } else { Exit::Failure })
+    Ok(if is_clean {
+        Exit::Success
+    } else {
+        Exit::Failure
+    })
 }
 
 /// Runs `work` with a progress bar that counts `unit`.
@@ -103,9 +129,9 @@ fn progress_bar(unit: &str) -> ProgressBar {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }
     let bar = ProgressBar::new(0);
-    if let Ok(style) =
-        ProgressStyle::with_template(&format!("{{bar:40}} {{human_pos}}/{{human_len}} {unit}, {{eta}} remaining"))
-    {
+    if let Ok(style) = ProgressStyle::with_template(&format!(
+        "{{bar:40}} {{human_pos}}/{{human_len}} {unit}, {{eta}} remaining"
+    )) {
         bar.set_style(style);
     }
     bar

@@ -13,10 +13,21 @@ use clap::builder::StyledStr;
 
 /// Headings of the top-level help, each with its commands in display order.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Alerts and contacts", &["alert", "search", "contact", "duty", "console", "audience", "erase"]),
-    ("Integrations", &["tail", "subscription", "sink", "source", "inbox", "token"]),
+    (
+        "Alerts and contacts",
+        &[
+            "alert", "search", "contact", "duty", "console", "audience", "erase",
+        ],
+    ),
+    (
+        "Integrations",
+        &["tail", "subscription", "sink", "source", "inbox", "token"],
+    ),
     ("Monitoring", &["status", "doctor", "digest", "audit"]),
-    ("Node administration", &["node", "peer", "quarantine", "bundle", "fsck"]),
+    (
+        "Node administration",
+        &["node", "peer", "quarantine", "bundle", "fsck"],
+    ),
     ("Federation", &["join", "member", "charter"]),
     ("Drills and testing", &["exercise", "link", "lab"]),
     ("Shell", &["completions", "man"]),
@@ -27,22 +38,40 @@ const EXAMPLES: &str = include_str!("help/examples.txt");
 /// Adds the headings and the examples to the command tree.
 pub(super) fn apply(root: Command) -> Command {
     let template = grouped_template(&root);
-    root.help_template(template).mut_subcommands(|command| with_examples(command, &[]))
+    root.help_template(template)
+        .mut_subcommands(|command| with_examples(command, &[]))
 }
 
 /// Builds the template of the top-level help. clap has headings for options, but not for subcommands.
 fn grouped_template(root: &Command) -> StyledStr {
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
-    let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
+    let (header, literal) = (
+        root.get_styles().get_header(),
+        root.get_styles().get_literal(),
+    );
+    let width = root
+        .get_subcommands()
+        .map(|command| command.get_name().len())
+        .max()
+        .unwrap_or_default();
     let mut text = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         let _ = writeln!(text, "\n{header}{heading}:{header:#}");
         for command in names.iter().filter_map(|name| root.find_subcommand(name)) {
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            let _ = writeln!(text, "  {literal}{:width$}{literal:#}  {about}", command.get_name());
+            let about = command
+                .get_about()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            let _ = writeln!(
+                text,
+                "  {literal}{:width$}{literal:#}  {about}",
+                command.get_name()
+            );
         }
     }
-    let _ = write!(text, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    let _ = write!(
+        text,
+        "\n{header}Options:{header:#}\n{{options}}{{after-help}}"
+    );
     text.into()
 }
 
@@ -50,7 +79,9 @@ fn grouped_template(root: &Command) -> StyledStr {
 fn with_examples(mut command: Command, parents: &[&str]) -> Command {
     let name = command.get_name().to_owned();
     let path = [parents, &[&name]].concat();
-    let examples: Vec<String> = examples_of(&command, &path).map(|example| example.replace('\n', "\n  ")).collect();
+    let examples: Vec<String> = examples_of(&command, &path)
+        .map(|example| example.replace('\n', "\n  "))
+        .collect();
     if !examples.is_empty() {
         let header = command.get_styles().get_header();
         let section = format!("{header}Examples:{header:#}\n  {}", examples.join("\n\n  "));
@@ -65,11 +96,16 @@ fn with_examples(mut command: Command, parents: &[&str]) -> Command {
 }
 
 /// Returns the examples that invoke `command` itself, rather than one of its subcommands.
-fn examples_of<'a>(command: &'a Command, path: &'a [&str]) -> impl Iterator<Item = &'static str> + 'a {
+fn examples_of<'a>(
+    command: &'a Command,
+    path: &'a [&str],
+) -> impl Iterator<Item = &'static str> + 'a {
     EXAMPLES.trim_end().split("\n\n").filter(move |example| {
         let mut words = command_line(example).split_whitespace().skip(1);
         path.iter().all(|name| words.next() == Some(name))
-            && words.next().is_none_or(|word| command.find_subcommand(word).is_none())
+            && words
+                .next()
+                .is_none_or(|word| command.find_subcommand(word).is_none())
     })
 }
 
@@ -93,7 +129,10 @@ mod tests {
     /// Returns the path and the rendered help of every command that can be run.
     fn runnable_help(command: &Command, path: &str) -> Vec<(String, String)> {
         let mut pages = Vec::new();
-        for child in command.get_subcommands().filter(|child| !child.is_hide_set()) {
+        for child in command
+            .get_subcommands()
+            .filter(|child| !child.is_hide_set())
+        {
             let path = format!("{path} {}", child.get_name());
             if !child.is_subcommand_required_set() {
                 pages.push((path.clone(), child.clone().render_help().to_string()));
@@ -107,7 +146,10 @@ mod tests {
     #[test]
     fn every_top_level_command_is_under_one_heading() {
         let root = command();
-        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let mut grouped: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .collect();
         grouped.sort_unstable();
         let all: BTreeSet<&str> = root.get_subcommands().map(Command::get_name).collect();
         assert_eq!(grouped, Vec::from_iter(all));
@@ -118,18 +160,27 @@ mod tests {
         let help = command().render_help().to_string();
         for child in command().get_subcommands() {
             let about = child.get_about().unwrap().to_string();
-            assert!(help.contains(&about), "shorten the summary of `{}`: {about}", child.get_name());
+            assert!(
+                help.contains(&about),
+                "shorten the summary of `{}`: {about}",
+                child.get_name()
+            );
         }
     }
 
     #[test]
     fn every_runnable_command_shows_examples_that_parse() {
         for (path, help) in runnable_help(&command(), "vatra") {
-            let (_, section) = help.split_once("\nExamples:\n").unwrap_or_else(|| panic!("`{path}` has no examples"));
+            let (_, section) = help
+                .split_once("\nExamples:\n")
+                .unwrap_or_else(|| panic!("`{path}` has no examples"));
             for example in section.split("\n\n") {
                 let line = command_line(example).replace("\\\n", "");
                 let line = line.split(" > ").next().unwrap().trim();
-                assert!(line.starts_with(&path), "`{path}` shows an example of another command: {line}");
+                assert!(
+                    line.starts_with(&path),
+                    "`{path}` shows an example of another command: {line}"
+                );
                 let matches = command().try_get_matches_from(shlex::split(line).unwrap());
                 let parsed = matches.and_then(|matches| Cli::from_arg_matches(&matches));
                 assert!(parsed.is_ok(), "{line}\n{}", parsed.unwrap_err());
@@ -139,9 +190,15 @@ mod tests {
 
     #[test]
     fn every_example_is_shown_without_wrapping() {
-        let help: String = runnable_help(&command(), "vatra").into_iter().map(|(_, help)| help).collect();
+        let help: String = runnable_help(&command(), "vatra")
+            .into_iter()
+            .map(|(_, help)| help)
+            .collect();
         for line in EXAMPLES.lines() {
-            assert!(line.len() + 2 <= COLUMNS_MAX && help.contains(line), "not shown as written: {line}");
+            assert!(
+                line.len() + 2 <= COLUMNS_MAX && help.contains(line),
+                "not shown as written: {line}"
+            );
         }
     }
 }

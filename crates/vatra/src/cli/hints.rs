@@ -18,14 +18,20 @@ const REMEDY_ENDINGS: &[(&str, &str)] = &[
 pub(super) fn for_error(error: &Error) -> Option<String> {
     let hint = match error {
         Error::Rejected(problem) => return problem.remedy.as_deref().map(cli_remedy),
-        Error::Unreachable { .. } => "check that the node is running and that this is its [api] listen address",
-        Error::Tls { reason: rustls::Error::AlertReceived(_), .. } => {
-            "the node may require a client certificate; pass it with --cert FILE"
+        Error::Unreachable { .. } => {
+            "check that the node is running and that this is its [api] listen address"
         }
-        Error::Tls { reason: rustls::Error::InvalidMessage(_), .. } => {
-            "this port does not use TLS; connect with http://"
+        Error::Tls {
+            reason: rustls::Error::AlertReceived(_),
+            ..
+        } => "the node may require a client certificate; pass it with --cert FILE",
+        Error::Tls {
+            reason: rustls::Error::InvalidMessage(_),
+            ..
+        } => "this port does not use TLS; connect with http://",
+        Error::Tls { .. } => {
+            "pass the CA certificate that signed the node's certificate with --ca FILE"
         }
-        Error::Tls { .. } => "pass the CA certificate that signed the node's certificate with --ca FILE",
         Error::Usage(_) | Error::Unexpected { .. } => return None,
     };
     Some(hint.to_owned())
@@ -34,13 +40,20 @@ pub(super) fn for_error(error: &Error) -> Option<String> {
 /// Rewrites a remedy from the node so that it names options instead of API syntax.
 pub(super) fn cli_remedy(remedy: &str) -> String {
     let translate = |(api, cli): &(&str, &str)| Some(format!("{}{cli}", remedy.split_once(api)?.0));
-    REMEDY_ENDINGS.iter().find_map(translate).unwrap_or_else(|| remedy.to_owned())
+    REMEDY_ENDINGS
+        .iter()
+        .find_map(translate)
+        .unwrap_or_else(|| remedy.to_owned())
 }
 
 /// Replaces the field that an API error names with the option of the invoked command that sets it.
 ///
 /// Other errors are returned unchanged, as are errors about a field that came from `--file`.
-pub(super) fn name_options(mut error: anyhow::Error, root: &Command, matches: &ArgMatches) -> anyhow::Error {
+pub(super) fn name_options(
+    mut error: anyhow::Error,
+    root: &Command,
+    matches: &ArgMatches,
+) -> anyhow::Error {
     let (mut command, mut matches) = (root, matches);
     while let Some((name, child_matches)) = matches.subcommand()
         && let Some(child) = command.find_subcommand(name)
@@ -49,7 +62,10 @@ pub(super) fn name_options(mut error: anyhow::Error, root: &Command, matches: &A
     }
     if let Some(Error::Rejected(problem)) = error.downcast_mut() {
         rename_field(problem, command, matches);
-        if command.get_arguments().any(|argument| argument.get_long() == Some("idempotency-key")) {
+        if command
+            .get_arguments()
+            .any(|argument| argument.get_long() == Some("idempotency-key"))
+        {
             let ProblemDetails { detail, remedy, .. } = &mut **problem;
             for text in remedy.iter_mut().chain([detail]) {
                 *text = text.replace("Idempotency-Key", "--idempotency-key");
@@ -60,10 +76,18 @@ pub(super) fn name_options(mut error: anyhow::Error, root: &Command, matches: &A
 }
 
 fn rename_field(problem: &mut Problem, command: &Command, matches: &ArgMatches) {
-    let Some(field) = problem.field.clone() else { return };
-    let Some(option) = option_for(&field, command, matches) else { return };
+    let Some(field) = problem.field.clone() else {
+        return;
+    };
+    let Some(option) = option_for(&field, command, matches) else {
+        return;
+    };
     // Keep the path into a structured value, such as `indicators[2].value`: the option alone does not locate it.
-    let name = if field.contains('.') { format!("{option} ({field})") } else { option };
+    let name = if field.contains('.') {
+        format!("{option} ({field})")
+    } else {
+        option
+    };
     if let Some(rest) = problem.detail.strip_prefix(&field) {
         problem.detail = format!("{name}{rest}");
     }
@@ -75,11 +99,15 @@ fn rename_field(problem: &mut Problem, command: &Command, matches: &ArgMatches) 
 fn option_for(field: &str, command: &Command, matches: &ArgMatches) -> Option<String> {
     let id = field.split(['[', '.']).next()?.to_lowercase();
     let long = id.replace('_', "-");
-    let argument =
-        command.get_arguments().find(|argument| argument.get_id() == &id || argument.get_long() == Some(&long))?;
+    let argument = command
+        .get_arguments()
+        .find(|argument| argument.get_id() == &id || argument.get_long() == Some(&long))?;
     let is_given = |id: &str| matches.try_contains_id(id).unwrap_or(false);
     let is_from_file = is_given("file") && !is_given(argument.get_id().as_str());
-    argument.get_long().filter(|_| !is_from_file).map(|long| format!("--{long}"))
+    argument
+        .get_long()
+        .filter(|_| !is_from_file)
+        .map(|long| format!("--{long}"))
 }
 
 #[cfg(test)]
@@ -104,28 +132,41 @@ mod tests {
             ("indicators[2].value", "--indicator (indicators[2].value)"),
             ("serial", "serial"),
         ] {
-            assert_eq!(message("vatra alert publish", field), format!("{expected} is invalid (HTTP 422)"));
+            assert_eq!(
+                message("vatra alert publish", field),
+                format!("{expected} is invalid (HTTP 422)")
+            );
         }
     }
 
     #[test]
     fn fields_from_a_file_keep_their_names() {
         let line = "vatra alert publish --file alert.json --title T";
-        assert_eq!(message(line, "countries[0]"), "countries[0] is invalid (HTTP 422)");
+        assert_eq!(
+            message(line, "countries[0]"),
+            "countries[0] is invalid (HTTP 422)"
+        );
         assert_eq!(message(line, "title"), "--title is invalid (HTTP 422)");
     }
 
     #[test]
     fn rejection_shows_detail_status_and_remedy() {
-        let error = Error::Rejected(Problem::field("title", "title is too long").with_remedy("shorten it"));
+        let error =
+            Error::Rejected(Problem::field("title", "title is too long").with_remedy("shorten it"));
         assert_eq!(error.to_string(), "title is too long (HTTP 422)");
         assert_eq!(for_error(&error).as_deref(), Some("shorten it"));
     }
 
     #[test]
     fn remedies_name_options() {
-        assert_eq!(cli_remedy("restart with from=start"), "restart with --from-start");
-        assert_eq!(cli_remedy("take it over with \"takes_over\": 7"), "take it over with --take-over");
+        assert_eq!(
+            cli_remedy("restart with from=start"),
+            "restart with --from-start"
+        );
+        assert_eq!(
+            cli_remedy("take it over with \"takes_over\": 7"),
+            "take it over with --take-over"
+        );
         assert_eq!(cli_remedy("choose another name"), "choose another name");
     }
 }

@@ -5,8 +5,12 @@ use std::io;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use vatra_api_types::routes::{ListSubmissions, ReadSubmission, RejectSubmission, ReleaseSubmission};
-use vatra_api_types::{Drafts, RejectBody, ReleaseBody, Submission, SubmissionId, SubmissionTarget};
+use vatra_api_types::routes::{
+    ListSubmissions, ReadSubmission, RejectSubmission, ReleaseSubmission,
+};
+use vatra_api_types::{
+    Drafts, RejectBody, ReleaseBody, Submission, SubmissionId, SubmissionTarget,
+};
 use vatra_model::schema::enums::Tlp;
 
 use super::api::Api;
@@ -60,19 +64,46 @@ pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow
         InboxCommand::List if out.is_json() => out.json(&items)?,
         InboxCommand::List if items.is_empty() => out.line("the inbox is empty")?,
         InboxCommand::List => {
-            out.table(&["id", "at", "by", "state", "tlp", "title"], items.iter().map(row).collect())?;
+            out.table(
+                &["id", "at", "by", "state", "tlp", "title"],
+                items.iter().map(row).collect(),
+            )?;
         }
-        InboxCommand::Show(which) => show(&api.call(ReadSubmission { submission: find(&which.id, &items)? })?, out)?,
-        InboxCommand::Release { which, to, unlabelled_tlp } => {
-            let body = ReleaseBody { audience: to.audience, unlabelled_tlp };
+        InboxCommand::Show(which) => show(
+            &api.call(ReadSubmission {
+                submission: find(&which.id, &items)?,
+            })?,
+            out,
+        )?,
+        InboxCommand::Release {
+            which,
+            to,
+            unlabelled_tlp,
+        } => {
+            let body = ReleaseBody {
+                audience: to.audience,
+                unlabelled_tlp,
+            };
             for submission in which.find(&items)? {
-                print_decision(&api.call(ReleaseSubmission { submission, body: body.clone() })?, out)?;
+                print_decision(
+                    &api.call(ReleaseSubmission {
+                        submission,
+                        body: body.clone(),
+                    })?,
+                    out,
+                )?;
             }
         }
         InboxCommand::Reject { which, reason } => {
             let body = RejectBody { reason };
             for submission in which.find(&items)? {
-                print_decision(&api.call(RejectSubmission { submission, body: body.clone() })?, out)?;
+                print_decision(
+                    &api.call(RejectSubmission {
+                        submission,
+                        body: body.clone(),
+                    })?,
+                    out,
+                )?;
             }
         }
     }
@@ -89,7 +120,10 @@ impl Selection {
 fn find(id: &str, items: &[Submission]) -> anyhow::Result<SubmissionId> {
     match &Vec::from_iter(items.iter().filter(|item| item.id.starts_with(id)))[..] {
         [item] => Ok(SubmissionId(item.id.clone())),
-        found => bail!("{} submissions match ID {id:?}, expected exactly one; see `vatra inbox list`", found.len()),
+        found => bail!(
+            "{} submissions match ID {id:?}, expected exactly one; see `vatra inbox list`",
+            found.len()
+        ),
     }
 }
 
@@ -108,10 +142,18 @@ fn print_decision(submission: &Submission, out: &mut Printer) -> io::Result<()> 
     if out.is_json() {
         return out.json(submission);
     }
-    out.line(&print::sanitize(submission.decision.as_deref().unwrap_or("-")))?;
-    submission.alerts.iter().try_for_each(|alert| out.line(&alert.to_string()))?;
+    out.line(&print::sanitize(
+        submission.decision.as_deref().unwrap_or("-"),
+    ))?;
+    submission
+        .alerts
+        .iter()
+        .try_for_each(|alert| out.line(&alert.to_string()))?;
     for (alert, fields) in &submission.kept {
-        print::warning(&format!("alert {alert} kept its current {}", fields.join(", ")));
+        print::warning(&format!(
+            "alert {alert} kept its current {}",
+            fields.join(", ")
+        ));
     }
     Ok(())
 }
@@ -120,10 +162,18 @@ fn show(drafts: &Drafts, out: &mut Printer) -> io::Result<()> {
     if out.is_json() {
         return out.json(drafts);
     }
-    drafts.changes.iter().flat_map(describe_target).try_for_each(|line| out.line(&print::sanitize(&line)))?;
+    drafts
+        .changes
+        .iter()
+        .flat_map(describe_target)
+        .try_for_each(|line| out.line(&print::sanitize(&line)))?;
     let rest = json!({"cancels": drafts.withdrawn, "not mapped": drafts.left_out});
     for draft in drafts.drafts.iter().chain([&rest]) {
-        let rows = Vec::from_iter(print::fields(draft, ", ").into_iter().map(|(field, value)| vec![field, value]));
+        let rows = Vec::from_iter(
+            print::fields(draft, ", ")
+                .into_iter()
+                .map(|(field, value)| vec![field, value]),
+        );
         if !rows.is_empty() {
             out.table(&["field", "value"], rows)?;
         }
@@ -133,16 +183,35 @@ fn show(drafts: &Drafts, out: &mut Printer) -> io::Result<()> {
 
 /// Describes how a release would affect an existing alert.
 fn describe_target(target: &SubmissionTarget) -> Vec<String> {
-    let SubmissionTarget { action, id, status, tlp, title, .. } = target;
-    let audience = target.audience.as_ref().map_or_else(|| "all members".to_owned(), ToString::to_string);
-    let mut lines = vec![format!("would {action} existing alert {id} ({status}, tlp {tlp}, for {audience}): {title}")];
+    let SubmissionTarget {
+        action,
+        id,
+        status,
+        tlp,
+        title,
+        ..
+    } = target;
+    let audience = target
+        .audience
+        .as_ref()
+        .map_or_else(|| "all members".to_owned(), ToString::to_string);
+    let mut lines = vec![format!(
+        "would {action} existing alert {id} ({status}, tlp {tlp}, for {audience}): {title}"
+    )];
     match target.draft_tlp {
-        Some(draft) if draft < *tlp => {
-            lines.push(format!("  the draft has tlp {draft}, but the alert would stay {tlp}"))
+        Some(draft) if draft < *tlp => lines.push(format!(
+            "  the draft has tlp {draft}, but the alert would stay {tlp}"
+        )),
+        Some(draft) if draft > *tlp => {
+            lines.push(format!("  its label would be raised to {draft}"))
         }
-        Some(draft) if draft > *tlp => lines.push(format!("  its label would be raised to {draft}")),
         _ => {}
     }
-    lines.extend(target.refusal.as_ref().map(|reason| format!("  cannot be released: {reason}")));
+    lines.extend(
+        target
+            .refusal
+            .as_ref()
+            .map(|reason| format!("  cannot be released: {reason}")),
+    );
     lines
 }

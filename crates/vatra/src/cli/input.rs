@@ -28,9 +28,13 @@ const DURATION_DAYS_MAX: u64 = 3660;
 
 /// Reads a JSON object from a file, or from standard input if `path` is `-`. Without a path, it is empty.
 pub(crate) fn read_object(path: Option<&Path>) -> anyhow::Result<Map<String, Value>> {
-    let Some(path) = path else { return Ok(Map::new()) };
+    let Some(path) = path else {
+        return Ok(Map::new());
+    };
     let bytes = read_bounded(path, RECORD_BYTES_MAX)?;
-    match serde_json::from_slice(&bytes).with_context(|| format!("{}: invalid JSON", path.display()))? {
+    match serde_json::from_slice(&bytes)
+        .with_context(|| format!("{}: invalid JSON", path.display()))?
+    {
         Value::Object(object) => Ok(object),
         _ => anyhow::bail!("{}: expected a JSON object", path.display()),
     }
@@ -40,13 +44,21 @@ pub(crate) fn read_object(path: Option<&Path>) -> anyhow::Result<Map<String, Val
 type FromJson<T> = fn(&[u8]) -> Result<T, DraftError>;
 
 /// Converts the fields from a file and from options into a draft. An error is the one that the node would return.
-pub(crate) fn parse_draft<T>(fields: Map<String, Value>, from_json: FromJson<T>) -> Result<T, Error> {
-    from_json(Value::Object(fields).to_string().as_bytes()).map_err(|error| Error::Rejected(error.into()))
+pub(crate) fn parse_draft<T>(
+    fields: Map<String, Value>,
+    from_json: FromJson<T>,
+) -> Result<T, Error> {
+    from_json(Value::Object(fields).to_string().as_bytes())
+        .map_err(|error| Error::Rejected(error.into()))
 }
 
 /// Like [`parse_draft`], for the patch of an alert or a contact.
-pub(crate) fn parse_patch<T>(fields: Map<String, Value>, from_json: FromJson<T>) -> Result<T, Error> {
-    from_json(Value::Object(fields).to_string().as_bytes()).map_err(|error| Error::Rejected(patch_problem(error)))
+pub(crate) fn parse_patch<T>(
+    fields: Map<String, Value>,
+    from_json: FromJson<T>,
+) -> Result<T, Error> {
+    from_json(Value::Object(fields).to_string().as_bytes())
+        .map_err(|error| Error::Rejected(patch_problem(error)))
 }
 
 /// Reads a file, or standard input if `path` is `-`. Fails if the input exceeds `bytes_max` bytes.
@@ -54,12 +66,19 @@ pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8
     let mut bytes = Vec::new();
     // Read one extra byte to distinguish input at the limit from input that exceeds it.
     let read = if path.as_os_str() == "-" {
-        io::stdin().lock().take(bytes_max + 1).read_to_end(&mut bytes)
+        io::stdin()
+            .lock()
+            .take(bytes_max + 1)
+            .read_to_end(&mut bytes)
     } else {
         open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)
     };
     let length = read.with_context(|| path.display().to_string())?;
-    anyhow::ensure!(length as u64 <= bytes_max, "{}: input exceeds the limit of {bytes_max} bytes", path.display());
+    anyhow::ensure!(
+        length as u64 <= bytes_max,
+        "{}: input exceeds the limit of {bytes_max} bytes",
+        path.display()
+    );
     Ok(bytes)
 }
 
@@ -73,7 +92,9 @@ pub(crate) fn confirm(question: &str, terminal: impl Read) -> io::Result<bool> {
 
 /// Opens a file that the operator named, for reading.
 pub(crate) fn open(path: &Path) -> anyhow::Result<File> {
-    as_owner(path, || File::open(path).with_context(|| path.display().to_string()))
+    as_owner(path, || {
+        File::open(path).with_context(|| path.display().to_string())
+    })
 }
 
 /// Reads and verifies a charter file that the operator named.
@@ -90,7 +111,9 @@ pub(crate) fn time(text: &str) -> Result<WallMs, String> {
         "expected an RFC 3339 time, such as 2026-11-24T02:30:00Z, or a duration from now, such as 48h".to_owned()
     })?;
     if ahead.as_secs() > DURATION_DAYS_MAX * 24 * 60 * 60 {
-        return Err(format!("duration exceeds the maximum of {DURATION_DAYS_MAX} days"));
+        return Err(format!(
+            "duration exceeds the maximum of {DURATION_DAYS_MAX} days"
+        ));
     }
     let ahead_ms = u64::try_from(ahead.as_millis()).map_err(|error| error.to_string())?;
     Ok(WallMs(now().0.saturating_add(ahead_ms)))
@@ -103,12 +126,16 @@ pub(crate) fn past(text: &str) -> Result<WallMs, String> {
         return Ok(WallMs(now().0.saturating_sub(ago_ms)));
     }
     let at = WallMs::parse(text).or_else(|| WallMs::parse(&format!("{text}:00Z")));
-    at.ok_or_else(|| "expected a duration ago, such as 8h, or a UTC time, such as 2026-12-17T22:00".to_owned())
+    at.ok_or_else(|| {
+        "expected a duration ago, such as 8h, or a UTC time, such as 2026-12-17T22:00".to_owned()
+    })
 }
 
 /// Returns the current wall-clock time.
 pub(crate) fn now() -> WallMs {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let elapsed = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     WallMs(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
 }
 
@@ -123,7 +150,9 @@ pub(crate) fn value(text: &str) -> Result<Value, String> {
 /// Parses a `FIELD=KEY` argument, which identifies a list element to remove.
 pub(crate) fn field_key(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((field, key)) if !field.is_empty() && !key.is_empty() => Ok((field.to_owned(), key.to_owned())),
+        Some((field, key)) if !field.is_empty() && !key.is_empty() => {
+            Ok((field.to_owned(), key.to_owned()))
+        }
         _ => Err("expected FIELD=KEY".to_owned()),
     }
 }
@@ -186,8 +215,13 @@ pub(crate) fn patch(
         ));
     }
     for (field, delta) in deltas {
-        if fields.insert(field.to_owned(), serde_json::to_value(delta)?).is_some() {
-            return Err(usage(format!("cannot both replace {field} and modify it with --add or --remove")));
+        if fields
+            .insert(field.to_owned(), serde_json::to_value(delta)?)
+            .is_some()
+        {
+            return Err(usage(format!(
+                "cannot both replace {field} and modify it with --add or --remove"
+            )));
         }
     }
     if fields.is_empty() {
@@ -205,7 +239,10 @@ mod tests {
 
     #[test]
     fn time_accepts_timestamp_or_future_duration() {
-        assert_eq!(time("2025-11-24T16:00:00.123Z"), Ok(WallMs(1_764_000_000_123)));
+        assert_eq!(
+            time("2025-11-24T16:00:00.123Z"),
+            Ok(WallMs(1_764_000_000_123))
+        );
         let before = now().0;
         let ahead = time("48h").unwrap().0;
         assert!((before + 48 * 3_600_000..=now().0 + 48 * 3_600_000).contains(&ahead));
@@ -216,14 +253,22 @@ mod tests {
 
     #[test]
     fn filter_requires_name_and_value() {
-        assert_eq!(filter("severity=severe"), Ok(("severity".into(), "severe".into())));
-        assert!(filter("severity").is_err() && filter("=x").is_err() && filter("cursor=x").is_err());
+        assert_eq!(
+            filter("severity=severe"),
+            Ok(("severity".into(), "severe".into()))
+        );
+        assert!(
+            filter("severity").is_err() && filter("=x").is_err() && filter("cursor=x").is_err()
+        );
     }
 
     #[test]
     fn patch_combines_sets_deltas_and_clears() {
         let fields = json!({"title": "t"}).as_object().cloned().unwrap();
-        let add = [pair("countries=UA").unwrap(), pair(r#"references={"url":"https://x"}"#).unwrap()];
+        let add = [
+            pair("countries=UA").unwrap(),
+            pair(r#"references={"url":"https://x"}"#).unwrap(),
+        ];
         let remove = [field_key("countries=LT").unwrap()];
         let patch = patch(fields, &["lang".into()], &add, &remove).unwrap();
         let expected = json!({
@@ -237,8 +282,18 @@ mod tests {
     #[test]
     fn invalid_fields_get_the_status_that_the_node_returns() {
         let fields = || json!({"audience": ["UA"]}).as_object().cloned().unwrap();
-        assert_eq!(parse_draft(fields(), ResponseDraft::from_json).unwrap_err().status(), Some(422));
-        assert_eq!(parse_patch(fields(), AlertPatch::from_json).unwrap_err().status(), Some(409));
+        assert_eq!(
+            parse_draft(fields(), ResponseDraft::from_json)
+                .unwrap_err()
+                .status(),
+            Some(422)
+        );
+        assert_eq!(
+            parse_patch(fields(), AlertPatch::from_json)
+                .unwrap_err()
+                .status(),
+            Some(409)
+        );
     }
 
     #[test]
@@ -247,7 +302,20 @@ mod tests {
         assert!(patch(fields(), &["countries".into()], &[], &[]).is_err());
         assert!(patch(fields(), &[], &[("countries".into(), json!("LT"))], &[]).is_err());
         assert!(patch(Map::new(), &[], &[], &[]).is_err());
-        assert!(patch(Map::new(), &[], &[], &[("translations".into(), "uk".into())]).is_err());
-        assert!(field_key("x=").is_err() && pair("=x").is_err() && pair("x").is_err() && pair("x={").is_err());
+        assert!(
+            patch(
+                Map::new(),
+                &[],
+                &[],
+                &[("translations".into(), "uk".into())]
+            )
+            .is_err()
+        );
+        assert!(
+            field_key("x=").is_err()
+                && pair("=x").is_err()
+                && pair("x").is_err()
+                && pair("x={").is_err()
+        );
     }
 }

@@ -83,7 +83,11 @@ pub(crate) struct AcceptArgs {
 }
 
 /// Runs a `vatra join` subcommand.
-pub(crate) fn run(command: JoinCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: JoinCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     match command {
         JoinCommand::Request(args) => request(&args, target, out),
         JoinCommand::Accept(args) => accept(&args, target, out),
@@ -92,16 +96,32 @@ pub(crate) fn run(command: JoinCommand, target: &Target, out: &mut Printer) -> a
 
 fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let lower = args.code.as_str().to_lowercase();
-    let keys_dir = args.member.clone().unwrap_or_else(|| PathBuf::from(format!("{lower}-keys")));
-    let file = args.out.clone().unwrap_or_else(|| PathBuf::from(format!("{lower}.join")));
+    let keys_dir = args
+        .member
+        .clone()
+        .unwrap_or_else(|| PathBuf::from(format!("{lower}-keys")));
+    let file = args
+        .out
+        .clone()
+        .unwrap_or_else(|| PathBuf::from(format!("{lower}.join")));
     // Validate the node plan and the output path before writing any file.
-    let node = target.dir.as_ref().map(|dir| Ok::<_, anyhow::Error>((dir, plan_node(args, dir)?))).transpose()?;
+    let node = target
+        .dir
+        .as_ref()
+        .map(|dir| Ok::<_, anyhow::Error>((dir, plan_node(args, dir)?)))
+        .transpose()?;
     let exists = |path: &Path| as_owner(path, || anyhow::Ok(path.exists()));
-    anyhow::ensure!(!exists(&file)?, "{} already exists; nothing was written", file.display());
+    anyhow::ensure!(
+        !exists(&file)?,
+        "{} already exists; nothing was written",
+        file.display()
+    );
     let is_new_member = !exists(&keys_dir)?;
     let keys = match &args.name {
         _ if exists(&keys_dir)? => MemberKeys::load(&keys_dir)?,
-        Some(name) => MemberKeys::create(&keys_dir, args.code, name, &args.addresses, Purpose::Real)?,
+        Some(name) => {
+            MemberKeys::create(&keys_dir, args.code, name, &args.addresses, Purpose::Real)?
+        }
         None => {
             return Err(usage(format!(
                 "no keys found in {}; specify the member's --name to generate them",
@@ -109,9 +129,16 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
             )));
         }
     };
-    keys.passphrase_warning().iter().for_each(|warning| print::warning(warning));
+    keys.passphrase_warning()
+        .iter()
+        .for_each(|warning| print::warning(warning));
     let code = keys.public.code;
-    anyhow::ensure!(code == args.code, "{} contains the keys of {code}, not of {}", keys_dir.display(), args.code);
+    anyhow::ensure!(
+        code == args.code,
+        "{} contains the keys of {code}, not of {}",
+        keys_dir.display(),
+        args.code
+    );
     if let Some((dir, plan)) = &node {
         let certificate = plan.create(dir, keys.public.code, &keys.root, input::now())?;
         super::node::register(&keys_dir, certificate, plan.mesh, args.addresses.first());
@@ -121,8 +148,15 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
         }
     }
     let addresses = args.addresses.iter().map(ToString::to_string).collect();
-    let name = args.name.clone().unwrap_or_else(|| keys.public.name.clone());
-    let public = PublicMember { name, addresses, ..keys.public };
+    let name = args
+        .name
+        .clone()
+        .unwrap_or_else(|| keys.public.name.clone());
+    let public = PublicMember {
+        name,
+        addresses,
+        ..keys.public
+    };
     write_public(&file, public.to_text()?.as_bytes())?;
     let fingerprint = public.fingerprint();
     if out.is_json() {
@@ -132,13 +166,24 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
         }))?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("{}  public: send this request to the federation", file.display()))?;
-    out.line(&format!("{}  secret: the member's keys; keep them offline", keys_dir.display()))?;
+    out.line(&format!(
+        "{}  public: send this request to the federation",
+        file.display()
+    ))?;
+    out.line(&format!(
+        "{}  secret: the member's keys; keep them offline",
+        keys_dir.display()
+    ))?;
     if let Some((dir, _)) = &node {
-        out.line(&format!("{}  node directory (needs the charter before it can start)", dir.display()))?;
+        out.line(&format!(
+            "{}  node directory (needs the charter before it can start)",
+            dir.display()
+        ))?;
     }
     out.line(&format!("fingerprint of {code}: {fingerprint}"))?;
-    let dir = node.as_ref().map_or_else(|| "DIR".to_owned(), |(dir, _)| dir.display().to_string());
+    let dir = node
+        .as_ref()
+        .map_or_else(|| "DIR".to_owned(), |(dir, _)| dir.display().to_string());
     print::hint(&format!(
         "confirm the fingerprint with the federation by telephone; when you receive the charter, run: vatra \
              join accept FILE --dir {dir}"
@@ -149,13 +194,19 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
 /// Builds and validates the plan for the member's first node.
 fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
     let named = PathBuf::from(without_aliases(&dir.to_string_lossy()));
-    let name = named.file_name().and_then(|name| name.to_str()).map(str::to_owned);
+    let name = named
+        .file_name()
+        .and_then(|name| name.to_str())
+        .map(str::to_owned);
     let node = args
         .node
         .clone()
         .or(name)
         .ok_or_else(|| usage("cannot derive a node name from --dir; specify it with --node"))?;
-    let first = args.addresses.iter().find(|address| address.mesh_port().is_some());
+    let first = args
+        .addresses
+        .iter()
+        .find(|address| address.mesh_port().is_some());
     let port = first.and_then(DialAddress::mesh_port).unwrap_or(MESH_PORT);
     let wildcard: IpAddr = match first.and_then(DialAddress::ip) {
         Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
@@ -181,7 +232,11 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     let charter = input::read_charter(&args.charter)?;
     let is_first = !dir.join(CHARTER_FILE).exists();
     let is_changed = install_charter(dir, &charter)?;
-    let exit = if is_first || !is_changed { Exit::Success } else { reload::apply(target)? };
+    let exit = if is_first || !is_changed {
+        Exit::Success
+    } else {
+        reload::apply(target)?
+    };
     let installed = current_charter(dir)?;
     let current = installed.current();
     if !is_changed {
@@ -199,11 +254,16 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
         return Ok(exit);
     }
     let name = print::sanitize(&current.federation);
-    out.line(&format!("charter of {name}, epoch {}; members:", current.epoch))?;
+    out.line(&format!(
+        "charter of {name}, epoch {}; members:",
+        current.epoch
+    ))?;
     print_members(&current.members, out)?;
     if is_first {
         let start = match dir.strip_prefix("/var/lib/vatra") {
-            Ok(name) if name.components().count() == 1 => format!("systemctl enable --now vatra@{}", name.display()),
+            Ok(name) if name.components().count() == 1 => {
+                format!("systemctl enable --now vatra@{}", name.display())
+            }
             _ => format!("vatra node run --dir {}", dir.display()),
         };
         print::hint(&format!(

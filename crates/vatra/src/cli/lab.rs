@@ -59,9 +59,18 @@ pub(crate) fn run(command: LabCommand, out: &mut Printer) -> anyhow::Result<Exit
     }
     let rows = lab.nodes.iter().map(|node| {
         let api = format!("http://{}", node.api);
-        vec![node.name.clone(), node.member.to_string(), node.mesh.to_string(), api, node.dir.display().to_string()]
+        vec![
+            node.name.clone(),
+            node.member.to_string(),
+            node.mesh.to_string(),
+            api,
+            node.dir.display().to_string(),
+        ]
     });
-    out.table(&["node", "member", "mesh", "api", "directory"], rows.collect())?;
+    out.table(
+        &["node", "member", "mesh", "api", "directory"],
+        rows.collect(),
+    )?;
     print::warning("these lab keys were all generated on one host; never use them in production");
     Ok(Exit::Success)
 }

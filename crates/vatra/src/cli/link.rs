@@ -34,7 +34,11 @@ pub(crate) struct CutArgs {
 }
 
 /// Runs a `vatra link` subcommand.
-pub(crate) fn run(command: LinkCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: LinkCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     match command {
         LinkCommand::Cut(args) => {
             let body = cut_body(&args)?;
@@ -42,7 +46,11 @@ pub(crate) fn run(command: LinkCommand, target: &Target, out: &mut Printer) -> a
             if out.is_json() {
                 out.json(&cut)?;
             } else {
-                out.line(&format!("cut links to {} for {}", args.members, humantime::format_duration(args.duration)))?;
+                out.line(&format!(
+                    "cut links to {} for {}",
+                    args.members,
+                    humantime::format_duration(args.duration)
+                ))?;
             }
         }
         LinkCommand::Heal => match target.connect()?.call(HealLinks {})? {
@@ -57,15 +65,25 @@ fn cut_body(args: &CutArgs) -> anyhow::Result<CutRequest> {
     let members = if args.members == "all" {
         CutTarget::All
     } else {
-        let codes: Result<Vec<MemberCode>, _> = args.members.split(',').map(|code| code.trim().parse()).collect();
+        let codes: Result<Vec<MemberCode>, _> = args
+            .members
+            .split(',')
+            .map(|code| code.trim().parse())
+            .collect();
         CutTarget::Members(codes.map_err(|error| usage(error.to_string()))?)
     };
     let seconds = args.duration.as_secs();
     if !(1..=CUT_SECONDS_MAX).contains(&seconds) {
         let longest = humantime::format_duration(Duration::from_secs(CUT_SECONDS_MAX));
-        return Err(usage(format!("invalid --for {seconds}s: duration must be between 1s and {longest}")));
+        return Err(usage(format!(
+            "invalid --for {seconds}s: duration must be between 1s and {longest}"
+        )));
     }
-    Ok(CutRequest { members, seconds, reason: args.reason.clone() })
+    Ok(CutRequest {
+        members,
+        seconds,
+        reason: args.reason.clone(),
+    })
 }
 
 #[cfg(test)]
@@ -74,21 +92,35 @@ mod tests {
 
     fn body(members: &str, seconds: u64) -> anyhow::Result<CutRequest> {
         let duration = Duration::from_secs(seconds);
-        cut_body(&CutArgs { members: members.into(), duration, reason: "drill".into() })
+        cut_body(&CutArgs {
+            members: members.into(),
+            duration,
+            reason: "drill".into(),
+        })
     }
 
     #[test]
     fn cut_body_validates_members_and_duration() {
         assert_eq!(
             body("all", 30).unwrap(),
-            CutRequest { members: CutTarget::All, seconds: 30, reason: "drill".into() }
+            CutRequest {
+                members: CutTarget::All,
+                seconds: 30,
+                reason: "drill".into()
+            }
         );
         let members = ["LT", "PL"].map(|code| code.parse().unwrap()).to_vec();
-        assert_eq!(body("LT,PL", 5).unwrap().members, CutTarget::Members(members));
+        assert_eq!(
+            body("LT,PL", 5).unwrap().members,
+            CutTarget::Members(members)
+        );
         assert!(body("lt", 5).is_err());
         assert!(body("LT,", 5).is_err());
         assert!(body("LT", 0).is_err() && body("LT", 86_400).is_ok());
         let error = body("LT", 86_401).unwrap_err().to_string();
-        assert_eq!(error, "invalid --for 86401s: duration must be between 1s and 1day");
+        assert_eq!(
+            error,
+            "invalid --for 86401s: duration must be between 1s and 1day"
+        );
     }
 }

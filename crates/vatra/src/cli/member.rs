@@ -55,7 +55,11 @@ pub(crate) struct NewArgs {
 }
 
 /// Runs a `vatra member` subcommand.
-pub(crate) fn run(command: &MemberCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: &MemberCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     match command {
         MemberCommand::New(args) => new(args, out),
         MemberCommand::Rekey(args) => sealing_keys::rekey(args, target, out),
@@ -76,8 +80,16 @@ pub(crate) fn run(command: &MemberCommand, target: &Target, out: &mut Printer) -
 }
 
 fn new(args: &NewArgs, out: &mut Printer) -> anyhow::Result<Exit> {
-    let keys = MemberKeys::create(&args.out, args.code, &args.name, &args.addresses, Purpose::Real)?;
-    keys.passphrase_warning().iter().for_each(|warning| print::warning(warning));
+    let keys = MemberKeys::create(
+        &args.out,
+        args.code,
+        &args.name,
+        &args.addresses,
+        Purpose::Real,
+    )?;
+    keys.passphrase_warning()
+        .iter()
+        .for_each(|warning| print::warning(warning));
     let public = &keys.public;
     let dir = args.out.display();
     if out.is_json() {
@@ -86,9 +98,15 @@ fn new(args: &NewArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         }))?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("{dir}/root.key     secret: signs node certificates and charters; keep it offline"))?;
-    out.line(&format!("{dir}/sealing.key  secret: decrypts records sealed to the member"))?;
-    out.line(&format!("{dir}/member.toml  public: send it to the charter maintainer"))?;
+    out.line(&format!(
+        "{dir}/root.key     secret: signs node certificates and charters; keep it offline"
+    ))?;
+    out.line(&format!(
+        "{dir}/sealing.key  secret: decrypts records sealed to the member"
+    ))?;
+    out.line(&format!(
+        "{dir}/member.toml  public: send it to the charter maintainer"
+    ))?;
     out.line(&format!("fingerprint    {}", public.fingerprint()))?;
     Ok(Exit::Success)
 }

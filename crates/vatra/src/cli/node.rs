@@ -120,7 +120,9 @@ pub(crate) struct DirArgs {
 
 /// Validates a socket address argument and returns it as a string.
 pub(super) fn parse_socket_address(text: &str) -> Result<String, String> {
-    text.parse::<SocketAddr>().map(|address| address.to_string()).map_err(|error| error.to_string())
+    text.parse::<SocketAddr>()
+        .map(|address| address.to_string())
+        .map_err(|error| error.to_string())
 }
 
 /// Log output format.
@@ -143,10 +145,18 @@ impl From<LogFormat> for vatra_node::LogFormat {
 }
 
 /// Runs a `vatra node` subcommand. `node run` returns the daemon's own exit code.
-pub(crate) fn run(command: NodeCommand, target: &Target, out: &mut Printer) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(
+    command: NodeCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<ExitCode> {
     let exit = match command {
         NodeCommand::Run(args) => {
-            return vatra_node::run(NodeConfig::load(&args.dir)?, args.log_format.into(), crate::VERSION);
+            return vatra_node::run(
+                NodeConfig::load(&args.dir)?,
+                args.log_format.into(),
+                crate::VERSION,
+            );
         }
         NodeCommand::Init(args) => init(&args, out)?,
         NodeCommand::Show(args) => show(&args, out)?,
@@ -165,7 +175,11 @@ pub(crate) fn run(command: NodeCommand, target: &Target, out: &mut Printer) -> a
 }
 
 fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
-    let charter = args.charter.as_deref().map(input::read_charter).transpose()?;
+    let charter = args
+        .charter
+        .as_deref()
+        .map(input::read_charter)
+        .transpose()?;
     let mut plan = NodePlan {
         site: args.site.clone().unwrap_or_else(|| DEFAULT_SITE.to_owned()),
         node: args.node.clone(),
@@ -181,10 +195,25 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         RootKey::Local(keys_dir) => keys_dir,
         RootKey::Offline(file) => {
             plan.check(&args.dir)?;
-            let (code, charter) = args.code.zip(charter).context("--request requires --code and --charter")?;
-            anyhow::ensure!(charter.current().member(code).is_some(), "--code {code}: no such member in the charter");
-            let new = Some(NewNode { mesh: plan.mesh, api: plan.api, relay_only: plan.relay_only });
-            let node = |key| NodeToCertify { node: args.node.clone(), site: args.site.clone(), key, new };
+            let (code, charter) = args
+                .code
+                .zip(charter)
+                .context("--request requires --code and --charter")?;
+            anyhow::ensure!(
+                charter.current().member(code).is_some(),
+                "--code {code}: no such member in the charter"
+            );
+            let new = Some(NewNode {
+                mesh: plan.mesh,
+                api: plan.api,
+                relay_only: plan.relay_only,
+            });
+            let node = |key| NodeToCertify {
+                node: args.node.clone(),
+                site: args.site.clone(),
+                key,
+                new,
+            };
             return signing::request_certificate(
                 &args.dir,
                 SigningRequest::new(code, charter),
@@ -196,9 +225,16 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         }
     };
     let (member, register) = (MemberKeys::load(keys_dir)?, NodeRegister::read(keys_dir)?);
-    plan.site = args.site.clone().map_or_else(|| register.default_site(), Ok)?;
+    plan.site = args
+        .site
+        .clone()
+        .map_or_else(|| register.default_site(), Ok)?;
     let mut siblings = register.siblings(&plan.site, &args.node, &args.mesh.into());
-    siblings.retain(|sibling| charter.as_ref().is_none_or(|charter| charter.admit(&sibling.certificate).is_ok()));
+    siblings.retain(|sibling| {
+        charter
+            .as_ref()
+            .is_none_or(|charter| charter.admit(&sibling.certificate).is_ok())
+    });
     let certificate = plan.create(&args.dir, member.public.code, &member.root, input::now())?;
     if !args.relay_only {
         member.install_sealing_keys(&args.dir)?;
@@ -213,19 +249,37 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         )?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("created node {} of {} in site {}, key {key}", args.node, member.public.code, plan.site))?;
-    for PeerAddition { certificate, address, .. } in &siblings {
-        let at = address.as_ref().map(|address| format!(" at {address}")).unwrap_or_default();
-        out.line(&format!("added {} of the same site as a peer{at}", certificate.certificate().node))?;
+    out.line(&format!(
+        "created node {} of {} in site {}, key {key}",
+        args.node, member.public.code, plan.site
+    ))?;
+    for PeerAddition {
+        certificate,
+        address,
+        ..
+    } in &siblings
+    {
+        let at = address
+            .as_ref()
+            .map(|address| format!(" at {address}"))
+            .unwrap_or_default();
+        out.line(&format!(
+            "added {} of the same site as a peer{at}",
+            certificate.certificate().node
+        ))?;
     }
     if !siblings.is_empty() {
         print::note(
             "claims wait until the node has reached these peers; if one does not exist, use `vatra peer remove`",
         );
     }
-    out.line(&format!("{dir}/admin.token  secret: API token (node.toml contains only its hash)"))?;
+    out.line(&format!(
+        "{dir}/admin.token  secret: API token (node.toml contains only its hash)"
+    ))?;
     if plan.charter.is_none() {
-        print::hint(&format!("copy the charter to {dir}/charter.vatra before starting the node"));
+        print::hint(&format!(
+            "copy the charter to {dir}/charter.vatra before starting the node"
+        ));
     }
     Ok(Exit::Success)
 }
@@ -233,10 +287,21 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
 /// Records a new node in the key directory `keys`, with its listen address, or with `public` if that is a wildcard.
 ///
 /// A failure is only a warning, because the keys may be on a read-only medium.
-pub(super) fn register(keys: &Path, certificate: SignedCertificate, listen: SocketAddr, public: Option<&DialAddress>) {
-    let address = if listen.ip().is_unspecified() { public.cloned() } else { Some(listen.into()) };
+pub(super) fn register(
+    keys: &Path,
+    certificate: SignedCertificate,
+    listen: SocketAddr,
+    public: Option<&DialAddress>,
+) {
+    let address = if listen.ip().is_unspecified() {
+        public.cloned()
+    } else {
+        Some(listen.into())
+    };
     if let Err(error) = NodeRegister::record(keys, certificate, address) {
-        print::warning(&format!("later nodes will not learn of this one from the key directory: {error:#}"));
+        print::warning(&format!(
+            "later nodes will not learn of this one from the key directory: {error:#}"
+        ));
     }
 }
 
@@ -260,24 +325,49 @@ fn show(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
 
 fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
-    check_address("mesh.listen", config.mesh.listen, "0.0.0.0 or [::] to listen on all interfaces")?;
-    check_address("api.listen", config.api.listen, "127.0.0.1 for local clients")?;
+    check_address(
+        "mesh.listen",
+        config.mesh.listen,
+        "0.0.0.0 or [::] to listen on all interfaces",
+    )?;
+    check_address(
+        "api.listen",
+        config.api.listen,
+        "127.0.0.1 for local clients",
+    )?;
     if let Some(tls) = &config.api.tls {
-        check_address("api.tls.listen", tls.listen, "0.0.0.0 or [::] to listen on all interfaces")?;
+        check_address(
+            "api.tls.listen",
+            tls.listen,
+            "0.0.0.0 or [::] to listen on all interfaces",
+        )?;
         if let Some(error) = tls.certificate.error() {
-            return Err(anyhow!("api.tls: {error}; the node can still run, but cannot serve remote clients"));
+            return Err(anyhow!(
+                "api.tls: {error}; the node can still run, but cannot serve remote clients"
+            ));
         }
     }
     if let Some(fallback) = &config.mesh.fallback {
         fallback.load()?;
-        if let Some(error) = fallback.tls.as_ref().and_then(|tls| tls.certificate.error()) {
-            return Err(anyhow!("mesh.tls: {error}; the node can still run, but cannot accept wss:// links"));
+        if let Some(error) = fallback
+            .tls
+            .as_ref()
+            .and_then(|tls| tls.certificate.error())
+        {
+            return Err(anyhow!(
+                "mesh.tls: {error}; the node can still run, but cannot accept wss:// links"
+            ));
         }
     }
     let epoch = config.charter.current();
     match vatra_node::maintenance::not_admitted(&config) {
         Ok(None) => {}
-        Ok(Some(error)) => return Err(anyhow!("{error} (according to the charter in the store); {}", error.remedy())),
+        Ok(Some(error)) => {
+            return Err(anyhow!(
+                "{error} (according to the charter in the store); {}",
+                error.remedy()
+            ));
+        }
         Err(error) => print::warning(&format!(
             "cannot open the store, so its charter was not checked (run `vatra doctor --dir {}` for details): \
                  {error:#}",
@@ -312,10 +402,22 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     }
     for token in &config.api.tokens {
         let name = print::sanitize(&token.name);
-        out.line(&format!("token {name}: {}, cleared up to TLP {}", token.role.as_str(), token.tlp))?;
+        out.line(&format!(
+            "token {name}: {}, cleared up to TLP {}",
+            token.role.as_str(),
+            token.tlp
+        ))?;
     }
-    if let Some((tls, (_, until))) = config.api.tls.as_ref().and_then(|tls| Some((tls, tls.certificate.validity()?))) {
-        out.line(&format!("TLS API on {}, certificate expires {until}", tls.listen))?;
+    if let Some((tls, (_, until))) = config
+        .api
+        .tls
+        .as_ref()
+        .and_then(|tls| Some((tls, tls.certificate.validity()?)))
+    {
+        out.line(&format!(
+            "TLS API on {}, certificate expires {until}",
+            tls.listen
+        ))?;
     }
     out.line(&format!(
         "ok: node {} of {}, charter epoch {} of {} with {} members, {} peers, mesh {}, API {}",
@@ -337,9 +439,10 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
 fn check_address(key: &str, mut listen: SocketAddr, alternative: &str) -> anyhow::Result<()> {
     listen.set_port(0);
     match UdpSocket::bind(listen) {
-        Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
-            Err(anyhow!("{key}: address {} is not assigned to this host; use {alternative}", listen.ip()))
-        }
+        Err(error) if error.kind() == ErrorKind::AddrNotAvailable => Err(anyhow!(
+            "{key}: address {} is not assigned to this host; use {alternative}",
+            listen.ip()
+        )),
         _ => Ok(()),
     }
 }

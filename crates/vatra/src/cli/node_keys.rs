@@ -21,7 +21,9 @@ use super::reload;
 use super::signing::{self, RootKey, RootKeyArgs};
 use super::target::Target;
 use crate::founding::signing_request::{DraftRevocation, NodeToCertify, SigningRequest};
-use crate::founding::{MemberKeys, current_charter, fingerprint_of, install_charter, write_charter};
+use crate::founding::{
+    MemberKeys, current_charter, fingerprint_of, install_charter, write_charter,
+};
 
 #[derive(Debug, Args)]
 #[command(
@@ -68,15 +70,36 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     let is_revoked = config.charter.is_revoked(config.member, &old.key);
     let retire = || {
         let cut = maintenance::retire_key(&config, args.force || is_revoked)?;
-        anyhow::Ok((!is_revoked).then_some(Revocation { key: old.key, name, only_of: None, cut }))
+        anyhow::Ok((!is_revoked).then_some(Revocation {
+            key: old.key,
+            name,
+            only_of: None,
+            cut,
+        }))
     };
     let keys = match args.root.get() {
         RootKey::Local(keys_dir) => load_member_keys(keys_dir, config.member)?,
         RootKey::Offline(file) => {
-            let revoke = retire()?.map(|it| DraftRevocation::new(&it, std::slice::from_ref(&config.certificate)));
-            let request = SigningRequest { revoke, ..SigningRequest::new(config.member, config.charter.clone()) };
-            let node = |key| NodeToCertify { node: old.node.clone(), site: Some(old.site.clone()), key, new: None };
-            let exit = signing::request_certificate(&args.dir, request, config.key.purpose(), node, file, out)?;
+            let revoke = retire()?
+                .map(|it| DraftRevocation::new(&it, std::slice::from_ref(&config.certificate)));
+            let request = SigningRequest {
+                revoke,
+                ..SigningRequest::new(config.member, config.charter.clone())
+            };
+            let node = |key| NodeToCertify {
+                node: old.node.clone(),
+                site: Some(old.site.clone()),
+                key,
+                new: None,
+            };
+            let exit = signing::request_certificate(
+                &args.dir,
+                request,
+                config.key.purpose(),
+                node,
+                file,
+                out,
+            )?;
             print::hint("keep the node stopped until you have run `vatra node accept`");
             return Ok(exit);
         }
@@ -85,16 +108,27 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     // Revoke the old key before installing the new one. If the command is interrupted in between, the old key is
     // already unusable and the command can be run again.
     if let Some(revocation) = retire()? {
-        write_charter(&args.dir, &with_revocation(current_charter(&args.dir)?, &keys, revocation)?)?;
+        write_charter(
+            &args.dir,
+            &with_revocation(current_charter(&args.dir)?, &keys, revocation)?,
+        )?;
     }
     let certificate = replace_key(&args.dir, &config, &keys.root, input::now())?;
     let key = certificate.certificate().key;
     if out.is_json() {
-        out.json(&json!({"node": config.name, "member": config.member, "key": key, "revoked": old.key}))?;
+        out.json(
+            &json!({"node": config.name, "member": config.member, "key": key, "revoked": old.key}),
+        )?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("new key of {} of {}: {key}", config.name, config.member))?;
-    out.line(&format!("revoked the old key {}..; entries already signed with it remain valid", old.key.short()))?;
+    out.line(&format!(
+        "new key of {} of {}: {key}",
+        config.name, config.member
+    ))?;
+    out.line(&format!(
+        "revoked the old key {}..; entries already signed with it remain valid",
+        old.key.short()
+    ))?;
     print::hint("start the node to announce the change to the federation, and make a new backup");
     if config.mesh.peers == PeerSource::Listed {
         print::hint(
@@ -105,7 +139,11 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     Ok(Exit::Success)
 }
 
-pub(super) fn revoke(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(super) fn revoke(
+    args: &RevokeArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
     let plan = plan_revocation(&args.node, target)?;
     let queried = ConfigFile::read(dir)?.identity()?.certificate;
@@ -117,7 +155,9 @@ pub(super) fn revoke(args: &RevokeArgs, target: &Target, out: &mut Printer) -> a
              directory to --dir"
     );
     let (code, keys) = match args.root.get() {
-        RootKey::Local(keys_dir) => MemberKeys::load(keys_dir).map(|keys| (keys.public.code, Some(keys)))?,
+        RootKey::Local(keys_dir) => {
+            MemberKeys::load(keys_dir).map(|keys| (keys.public.code, Some(keys)))?
+        }
         RootKey::Offline(_) => (queried.certificate().member, None),
     };
     if !args.force {
@@ -136,13 +176,19 @@ pub(super) fn revoke(args: &RevokeArgs, target: &Target, out: &mut Printer) -> a
         print::note("the key remains valid until you have run `vatra node accept`");
         let revoke = Some(DraftRevocation::new(&plan.revocation, &plan.certificates));
         return signing::write_request(
-            &SigningRequest { revoke, ..SigningRequest::new(code, current_charter(dir)?) },
+            &SigningRequest {
+                revoke,
+                ..SigningRequest::new(code, current_charter(dir)?)
+            },
             file,
             out,
         );
     }
     let keys = keys.context("the member's keys are required")?;
-    install_charter(dir, &with_revocation(current_charter(dir)?, &keys, plan.revocation.clone())?)?;
+    install_charter(
+        dir,
+        &with_revocation(current_charter(dir)?, &keys, plan.revocation.clone())?,
+    )?;
     let exit = reload::apply(target)?;
     if out.is_json() {
         out.json(&json!({"key": key, "node": plan.revocation.name, "member": code, "statements": plan.revocation.cut.statements}))?;
@@ -159,7 +205,11 @@ pub(super) fn revoke(args: &RevokeArgs, target: &Target, out: &mut Printer) -> a
 
 /// Fails if the queried node may be missing entries of the node being revoked, because the revocation would retract
 /// them.
-fn check_caught_up(plan: &RevocationPlan, member: MemberCode, target: &Target) -> anyhow::Result<()> {
+fn check_caught_up(
+    plan: &RevocationPlan,
+    member: MemberCode,
+    target: &Target,
+) -> anyhow::Result<()> {
     anyhow::ensure!(
         plan.member.is_some(),
         "the queried node has no entries of this key, so none would remain valid; query another node, or use \
@@ -182,7 +232,12 @@ pub(super) fn with_revocation(
     revocation: Revocation,
 ) -> anyhow::Result<Charter> {
     check_root(&charter, keys)?;
-    let own = OwnRevocation::sign(charter.founding_hash(), keys.public.code, revocation, &keys.root.secret())?;
+    let own = OwnRevocation::sign(
+        charter.founding_hash(),
+        keys.public.code,
+        revocation,
+        &keys.root.secret(),
+    )?;
     anyhow::ensure!(
         charter.revoke(own)?,
         "the key is already revoked, and this revocation would not shorten any of its logs or void a statement"
@@ -194,7 +249,8 @@ pub(super) fn with_revocation(
 pub(super) fn check_root(charter: &Charter, keys: &MemberKeys) -> anyhow::Result<()> {
     let code = keys.public.code;
     let listed = charter.current().member(code);
-    let listed = listed.with_context(|| format!("{code} is not a member in the current charter"))?;
+    let listed =
+        listed.with_context(|| format!("{code} is not a member in the current charter"))?;
     anyhow::ensure!(
         listed.root == keys.public.root,
         "root key mismatch for {code}: the current charter has fingerprint {}, but these keys have {}",
@@ -207,6 +263,10 @@ pub(super) fn check_root(charter: &Charter, keys: &MemberKeys) -> anyhow::Result
 pub(super) fn load_member_keys(dir: &Path, member: MemberCode) -> anyhow::Result<MemberKeys> {
     let keys = MemberKeys::load(dir)?;
     let code = keys.public.code;
-    anyhow::ensure!(code == member, "{} contains the keys of {code}, but the node belongs to {member}", dir.display());
+    anyhow::ensure!(
+        code == member,
+        "{} contains the keys of {code}, but the node belongs to {member}",
+        dir.display()
+    );
     Ok(keys)
 }

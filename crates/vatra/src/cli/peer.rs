@@ -8,7 +8,9 @@ use vatra_api_types::LinkState;
 use vatra_api_types::routes::ReadStatus;
 use vatra_model::NodeKey;
 use vatra_model::certificate::NodeCertificate;
-use vatra_node::config::directory::{PeerAddition, add_peer, read_certificate, remove_peer, set_peer};
+use vatra_node::config::directory::{
+    PeerAddition, add_peer, read_certificate, remove_peer, set_peer,
+};
 use vatra_node::config::{ConfigFile, PeerConfig};
 use vatra_node::privileges::as_owner;
 use vatra_transport::DialAddress;
@@ -69,9 +71,13 @@ impl PeerName {
     fn find(&self, peers: Vec<PeerConfig>) -> anyhow::Result<PeerConfig> {
         let is_match = |peer: &NodeCertificate| {
             let PeerName { name } = self;
-            *name == peer.node || *name == format!("{}/{}", peer.member, peer.node) || *name == peer.key.short()
+            *name == peer.node
+                || *name == format!("{}/{}", peer.member, peer.node)
+                || *name == peer.key.short()
         };
-        let mut matches = peers.into_iter().filter(|peer| is_match(peer.certificate.certificate()));
+        let mut matches = peers
+            .into_iter()
+            .filter(|peer| is_match(peer.certificate.certificate()));
         match (matches.next(), matches.next()) {
             (Some(peer), None) => Ok(peer),
             (Some(_), Some(_)) => anyhow::bail!(
@@ -84,18 +90,37 @@ impl PeerName {
 }
 
 /// Runs a `vatra peer` subcommand.
-pub(crate) fn run(command: PeerCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: PeerCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
     let (peer, summary) = match command {
         PeerCommand::List => return list(target, out),
-        PeerCommand::Add(AddArgs { certificate, address, no_dial }) => {
+        PeerCommand::Add(AddArgs {
+            certificate,
+            address,
+            no_dial,
+        }) => {
             let certificate = as_owner(&certificate, || read_certificate(&certificate))?;
             let peer = certificate.certificate().clone();
             let summary = format!("is a peer at {address}");
-            add_peer(dir, PeerAddition { certificate, address: Some(address), dial: !no_dial })?;
+            add_peer(
+                dir,
+                PeerAddition {
+                    certificate,
+                    address: Some(address),
+                    dial: !no_dial,
+                },
+            )?;
             (peer, summary)
         }
-        PeerCommand::Set(SetArgs { peer, address, dial }) => {
+        PeerCommand::Set(SetArgs {
+            peer,
+            address,
+            dial,
+        }) => {
             if address.is_none() && dial.is_none() {
                 return Err(usage("nothing to change; specify --address or --dial"));
             }
@@ -103,11 +128,27 @@ pub(crate) fn run(command: PeerCommand, target: &Target, out: &mut Printer) -> a
             let (address, dial) = (address.or(peer.address), dial.unwrap_or(peer.dial));
             let peer = peer.certificate.certificate().clone();
             set_peer(dir, peer.key, address.as_ref(), dial)?;
-            let at = address.map(|address| format!(" at {address}")).unwrap_or_default();
-            (peer, format!("is now {}{at}", if dial { "dialled" } else { "an inbound-only peer" }))
+            let at = address
+                .map(|address| format!(" at {address}"))
+                .unwrap_or_default();
+            (
+                peer,
+                format!(
+                    "is now {}{at}",
+                    if dial {
+                        "dialled"
+                    } else {
+                        "an inbound-only peer"
+                    }
+                ),
+            )
         }
         PeerCommand::Remove(peer) => {
-            let peer = peer.find(configured_peers(target)?)?.certificate.certificate().clone();
+            let peer = peer
+                .find(configured_peers(target)?)?
+                .certificate
+                .certificate()
+                .clone();
             remove_peer(dir, &peer)?;
             (peer, "was removed from the peer list".to_owned())
         }
@@ -128,18 +169,31 @@ fn configured_peers(target: &Target) -> anyhow::Result<Vec<PeerConfig>> {
 
 fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let peers = configured_peers(target)?;
-    let links = match target.connect().and_then(|api| Ok(api.call(ReadStatus {})?)) {
+    let links = match target
+        .connect()
+        .and_then(|api| Ok(api.call(ReadStatus {})?))
+    {
         Ok(response) => Some(response.status.links),
         Err(error) => {
             print::note(&format!("link state is unavailable: {error:#}"));
             None
         }
     };
-    let is_linked =
-        |key: &NodeKey| Some(links.as_ref()?.iter().any(|link| link.node == *key && link.state == LinkState::Up));
+    let is_linked = |key: &NodeKey| {
+        Some(
+            links
+                .as_ref()?
+                .iter()
+                .any(|link| link.node == *key && link.state == LinkState::Up),
+        )
+    };
     if out.is_json() {
         let row = |peer: &PeerConfig| {
-            let PeerConfig { certificate, address, dial } = peer;
+            let PeerConfig {
+                certificate,
+                address,
+                dial,
+            } = peer;
             let peer = certificate.certificate();
             json!({
                 "node": peer.node, "member": peer.member, "key": peer.key, "address": address.as_ref().map(ToString::to_string), "dial": dial,
@@ -150,7 +204,11 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
         return Ok(Exit::Success);
     }
     let yes_or_no = |flag: bool| if flag { "yes" } else { "no" }.to_owned();
-    let row = |PeerConfig { certificate, address, dial }: &PeerConfig| {
+    let row = |PeerConfig {
+                   certificate,
+                   address,
+                   dial,
+               }: &PeerConfig| {
         let peer = certificate.certificate();
         let linked = is_linked(&peer.key).map_or_else(|| "-".to_owned(), yes_or_no);
         let (name, member) = (peer.node.clone(), peer.member.to_string());
@@ -163,6 +221,9 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
             linked,
         ]
     };
-    out.table(&["name", "member", "key", "address", "dial", "linked"], peers.iter().map(row).collect())?;
+    out.table(
+        &["name", "member", "key", "address", "dial", "linked"],
+        peers.iter().map(row).collect(),
+    )?;
     Ok(Exit::Success)
 }

@@ -49,12 +49,20 @@ impl Printer {
 
     /// Prints a value as a pretty-printed JSON document.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> io::Result<()> {
-        writeln!(io::stdout().lock(), "{}", without_aliases(&serde_json::to_string_pretty(value)?))
+        writeln!(
+            io::stdout().lock(),
+            "{}",
+            without_aliases(&serde_json::to_string_pretty(value)?)
+        )
     }
 
     /// Prints the result of a command: `value` with `--json`, and otherwise the sanitised `summary`.
     pub(crate) fn json_or_line(&mut self, value: &impl Serialize, summary: &str) -> io::Result<()> {
-        if self.json { self.json(value) } else { self.line(&sanitize(summary)) }
+        if self.json {
+            self.json(value)
+        } else {
+            self.line(&sanitize(summary))
+        }
     }
 
     /// Prints a value as one line of JSON and flushes the output.
@@ -93,7 +101,11 @@ pub(crate) fn wide_table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
     format_table(headings, rows, ContentArrangement::Disabled)
 }
 
-fn format_table(headings: &[&str], rows: Vec<Vec<String>>, arrangement: ContentArrangement) -> String {
+fn format_table(
+    headings: &[&str],
+    rows: Vec<Vec<String>>,
+    arrangement: ContentArrangement,
+) -> String {
     let mut table = Table::new();
     table
         .load_preset(presets::NOTHING)
@@ -117,17 +129,29 @@ fn format_table(headings: &[&str], rows: Vec<Vec<String>>, arrangement: ContentA
 
 /// Prints an error message to standard error.
 pub(crate) fn error(text: &str) {
-    let _ = writeln!(anstream::stderr().lock(), "{RED}error:{RED:#} {}", sanitize(text));
+    let _ = writeln!(
+        anstream::stderr().lock(),
+        "{RED}error:{RED:#} {}",
+        sanitize(text)
+    );
 }
 
 /// Prints a warning message to standard error.
 pub(crate) fn warning(text: &str) {
-    let _ = writeln!(anstream::stderr().lock(), "{YELLOW}warning:{YELLOW:#} {}", sanitize(text));
+    let _ = writeln!(
+        anstream::stderr().lock(),
+        "{YELLOW}warning:{YELLOW:#} {}",
+        sanitize(text)
+    );
 }
 
 /// Prints a suggested next step to standard error.
 pub(crate) fn hint(text: &str) {
-    let _ = writeln!(anstream::stderr().lock(), "{BOLD}hint:{BOLD:#} {}", sanitize(text));
+    let _ = writeln!(
+        anstream::stderr().lock(),
+        "{BOLD}hint:{BOLD:#} {}",
+        sanitize(text)
+    );
 }
 
 /// Prints a progress or informational message to standard error.
@@ -178,7 +202,9 @@ pub(crate) fn sanitize(text: &str) -> String {
     for character in without_aliases(text).chars() {
         match character {
             '\n' | '\t' => sanitized.push(character),
-            '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => sanitized.extend(character.escape_unicode()),
+            '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                sanitized.extend(character.escape_unicode())
+            }
             character if character.is_control() => sanitized.extend(character.escape_unicode()),
             character => sanitized.push(character),
         }
@@ -193,8 +219,12 @@ pub(crate) fn flat(value: &impl Serialize) -> String {
 
 /// Formats the fields of a struct or map that are not empty, with `separator` between the items of a list.
 pub(crate) fn fields(value: &impl Serialize, separator: &str) -> BTreeMap<String, String> {
-    let Value::Object(fields) = json!(value) else { return BTreeMap::new() };
-    let formatted = fields.into_iter().map(|(name, value)| (name, flat_json(&value, separator)));
+    let Value::Object(fields) = json!(value) else {
+        return BTreeMap::new();
+    };
+    let formatted = fields
+        .into_iter()
+        .map(|(name, value)| (name, flat_json(&value, separator)));
     formatted.filter(|(_, text)| !text.is_empty()).collect()
 }
 
@@ -204,9 +234,12 @@ fn flat_json(value: &Value, separator: &str) -> String {
         Value::String(text) => text.clone(),
         Value::Bool(_) | Value::Number(_) => value.to_string(),
         Value::Array(items) => Vec::from_iter(items.iter().map(flat)).join(separator),
-        Value::Object(_) => {
-            Vec::from_iter(fields(value, ", ").iter().map(|(name, text)| format!("{name} {text}"))).join(", ")
-        }
+        Value::Object(_) => Vec::from_iter(
+            fields(value, ", ")
+                .iter()
+                .map(|(name, text)| format!("{name} {text}")),
+        )
+        .join(", "),
     }
 }
 
@@ -244,15 +277,25 @@ mod tests {
 
     #[test]
     fn sanitize_escapes_control_and_bidi_characters() {
-        assert_eq!(sanitize("a\x1b[2Jb\u{9b}c\u{202e}d\ne\rf"), "a\\u{1b}[2Jb\\u{9b}c\\u{202e}d\ne\\u{d}f");
+        assert_eq!(
+            sanitize("a\x1b[2Jb\u{9b}c\u{202e}d\ne\rf"),
+            "a\\u{1b}[2Jb\\u{9b}c\\u{202e}d\ne\\u{d}f"
+        );
     }
 
     #[test]
     fn tables_fit_in_100_columns() {
         let long = "word ".repeat(60);
         let unbroken = "x".repeat(300);
-        let text = table(&["id", "title", "body"], vec![vec!["1".into(), long, unbroken]]);
-        assert!(text.lines().all(|line| line.chars().count() <= usize::from(COLUMNS_MAX)), "{text}");
+        let text = table(
+            &["id", "title", "body"],
+            vec![vec!["1".into(), long, unbroken]],
+        );
+        assert!(
+            text.lines()
+                .all(|line| line.chars().count() <= usize::from(COLUMNS_MAX)),
+            "{text}"
+        );
         assert!(text.starts_with("ID"), "{text}");
         let id = "ab".repeat(16);
         let text = table(&["id", "title"], vec![vec![id.clone(), "word ".repeat(60)]]);
@@ -261,8 +304,7 @@ mod tests {
 
     #[test]
     fn empty_fields_are_omitted() {
-        let response =
-            json!({"assessment": "affected", "note": null, "advisories": [], "impact": {}, "to": ["LT", "PL"]});
+        let response = json!({"assessment": "affected", "note": null, "advisories": [], "impact": {}, "to": ["LT", "PL"]});
         assert_eq!(flat(&response), "assessment affected, to LT, PL");
         assert_eq!(fields(&response, "; ")["to"], "LT; PL");
     }

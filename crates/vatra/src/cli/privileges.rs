@@ -16,8 +16,20 @@ pub(super) fn switch_user(matches: ArgMatches) -> anyhow::Result<ArgMatches> {
         words.push(word);
         leaf = inner;
     }
-    let paths = |id: &str| leaf.try_get_many::<PathBuf>(id).ok().flatten().into_iter().flatten().map(PathBuf::as_path);
-    let dir = paths(if words == ["node", "clone"] { "from" } else { "dir" }).next();
+    let paths = |id: &str| {
+        leaf.try_get_many::<PathBuf>(id)
+            .ok()
+            .flatten()
+            .into_iter()
+            .flatten()
+            .map(PathBuf::as_path)
+    };
+    let dir = paths(if words == ["node", "clone"] {
+        "from"
+    } else {
+        "dir"
+    })
+    .next();
     if let Some(dir) = dir {
         privileges::become_node_user(dir)?;
     }
@@ -35,7 +47,11 @@ pub(super) fn switch_user(matches: ArgMatches) -> anyhow::Result<ArgMatches> {
     if !has_other_files {
         privileges::renounce_root()?;
     }
-    Ok(if has_aliases { with_aliases(super::command()).get_matches() } else { matches })
+    Ok(if has_aliases {
+        with_aliases(super::command()).get_matches()
+    } else {
+        matches
+    })
 }
 
 /// Makes all path arguments of `command` and its subcommands parse to their aliases.

@@ -31,8 +31,15 @@ pub(crate) struct OriginArgs {
 }
 
 /// Runs a `vatra quarantine` subcommand, and prints the origins that are then in quarantine.
-pub(crate) fn run(command: &QuarantineCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
-    let body = |args: &OriginArgs| QuarantineBody { origin: args.origin.clone(), reason: args.reason.clone() };
+pub(crate) fn run(
+    command: &QuarantineCommand,
+    api: &Api,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let body = |args: &OriginArgs| QuarantineBody {
+        origin: args.origin.clone(),
+        reason: args.reason.clone(),
+    };
     let origins = match command {
         QuarantineCommand::Add(args) => api.call(QuarantineOrigin { body: body(args) })?,
         QuarantineCommand::List => api.call(ListQuarantine {})?,
@@ -43,16 +50,34 @@ pub(crate) fn run(command: &QuarantineCommand, api: &Api, out: &mut Printer) -> 
         return Ok(Exit::Success);
     }
     if let QuarantineCommand::Release(args) = command {
-        out.line(&format!("released {}; its withheld events are being delivered", args.origin))?;
+        out.line(&format!(
+            "released {}; its withheld events are being delivered",
+            args.origin
+        ))?;
     }
-    let row = |QuarantinedOrigin { origin, since, by, withheld, reason }| {
-        vec![origin, format!("{:.16}", format_time(since)), by, withheld.to_string(), reason]
+    let row = |QuarantinedOrigin {
+                   origin,
+                   since,
+                   by,
+                   withheld,
+                   reason,
+               }| {
+        vec![
+            origin,
+            format!("{:.16}", format_time(since)),
+            by,
+            withheld.to_string(),
+            reason,
+        ]
     };
     let rows = Vec::from_iter(origins.items.into_iter().map(row));
     if rows.is_empty() {
         out.line("no member or node is in quarantine")?;
     } else {
-        out.table(&["Origin", "Since (UTC)", "By", "Withheld records", "Reason"], rows)?;
+        out.table(
+            &["Origin", "Since (UTC)", "By", "Withheld records", "Reason"],
+            rows,
+        )?;
     }
     Ok(Exit::Success)
 }

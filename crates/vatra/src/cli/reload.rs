@@ -11,14 +11,21 @@ use super::target::Target;
 /// Asks the node to reload its configuration and prints the result.
 pub(super) fn run(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let response = target.maintain(&target.connect()?, |api| api.call(Reload {}))?;
-    let exit = if response.needs_restart.is_empty() { Exit::Success } else { Exit::Partial };
+    let exit = if response.needs_restart.is_empty() {
+        Exit::Success
+    } else {
+        Exit::Partial
+    };
     if out.is_json() {
         out.json(&response)?;
         return Ok(exit);
     }
     match &response.changed[..] {
         [] => out.line("no changes to apply")?,
-        changed => out.line(&format!("applied: {}", print::sanitize(&changed.join(", "))))?,
+        changed => out.line(&format!(
+            "applied: {}",
+            print::sanitize(&changed.join(", "))
+        ))?,
     }
     print_warnings(&response);
     Ok(exit)
@@ -45,7 +52,9 @@ pub(super) fn apply(target: &Target) -> anyhow::Result<Exit> {
         }
         Err(error) => {
             let cause = token_error.unwrap_or_else(|| error.into());
-            print::warning(&format!("saved the change, but the running node did not reload it: {cause:#}"));
+            print::warning(&format!(
+                "saved the change, but the running node did not reload it: {cause:#}"
+            ));
             print::hint(
                 "send SIGHUP to the node (`systemctl reload`), or run `vatra node reload` with an admin token \
                      in VATRA_TOKEN",

@@ -45,18 +45,30 @@ pub(crate) enum KeyCommand {
 
 pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
-    let NodeConfig { member, mut charter, .. } = NodeConfig::load(dir)?;
+    let NodeConfig {
+        member,
+        mut charter,
+        ..
+    } = NodeConfig::load(dir)?;
     let keys_dir = match args.root.get() {
         RootKey::Local(keys_dir) => keys_dir,
         RootKey::Offline(file) => {
             return signing::write_request(
-                &SigningRequest { rekey: true, ..SigningRequest::new(member, charter) },
+                &SigningRequest {
+                    rekey: true,
+                    ..SigningRequest::new(member, charter)
+                },
                 file,
                 out,
             );
         }
     };
-    let (key, file) = rotate(&mut charter, &node_keys::load_member_keys(keys_dir, member)?.root, member, keys_dir)?;
+    let (key, file) = rotate(
+        &mut charter,
+        &node_keys::load_member_keys(keys_dir, member)?.root,
+        member,
+        keys_dir,
+    )?;
     // Install the key only if the directory already has sealing keys. A relay-only node must remain one, and keys
     // supplied by the service manager must not be written to disk.
     let is_installed = !sealing::node_keys(dir)?.is_empty();
@@ -66,7 +78,9 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
     install_charter(dir, &charter)?;
     let public = hex::encode(key.public());
     if out.is_json() {
-        out.json(&json!({"member": member, "sealing": public, "file": file, "installed": is_installed}))?;
+        out.json(
+            &json!({"member": member, "sealing": public, "file": file, "installed": is_installed}),
+        )?;
     } else {
         out.line(&format!("new sealing key of {member}: {public}"))?;
         let nodes = if is_installed { "other node" } else { "node" };
@@ -86,16 +100,27 @@ pub(super) fn rotate(
     keys_dir: &Path,
 ) -> anyhow::Result<(Key, PathBuf)> {
     let key = Key::random(KeyKind::Sealing, root.purpose())?;
-    charter.rekey(member, vatra_seal::public_key(key.seed()), &root.secret(), input::now())?;
+    charter.rekey(
+        member,
+        vatra_seal::public_key(key.seed()),
+        &root.secret(),
+        input::now(),
+    )?;
     // Make the secret key durable before publishing the public key, or records could be sealed to a lost key.
     let file = keys_dir.join(sealing::file_name(&key));
     as_owner(&file, || key.write(&file, KeyKind::Sealing))?;
     Ok((key, file))
 }
 
-pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(super) fn run(
+    command: &KeyCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
-    let NodeConfig { member, charter, .. } = NodeConfig::load(dir)?;
+    let NodeConfig {
+        member, charter, ..
+    } = NodeConfig::load(dir)?;
     let mut exit = Exit::Success;
     if let KeyCommand::Add { files } = command {
         let load = |file: &PathBuf| as_owner(file, || Key::load(file, KeyKind::Sealing));
@@ -107,7 +132,9 @@ pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> a
                 .iter()
                 .map(|other| other.code)
                 .filter(|_| !charter.knows_sealing_key(member, &key.public()));
-            if let Some(other) = others.find(|other| charter.knows_sealing_key(*other, &key.public())) {
+            if let Some(other) =
+                others.find(|other| charter.knows_sealing_key(*other, &key.public()))
+            {
                 anyhow::bail!(
                     "{} is a key of {other}, but this node belongs to {member}; no keys were added",
                     file.display()
@@ -123,11 +150,19 @@ pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> a
         false => "not in the charter",
     };
     let keys = sealing::node_keys(dir)?;
-    let rows = keys.iter().map(|key| (hex::encode(key.public()), state(key.public())));
+    let rows = keys
+        .iter()
+        .map(|key| (hex::encode(key.public()), state(key.public())));
     if out.is_json() {
-        out.json(&Vec::from_iter(rows.map(|(key, state)| json!({"key": key, "state": state}))))?;
+        out.json(&Vec::from_iter(
+            rows.map(|(key, state)| json!({"key": key, "state": state})),
+        ))?;
     } else {
-        out.table(&["sealing key", "state"], rows.map(|(key, state)| vec![key, state.to_owned()]).collect())?;
+        out.table(
+            &["sealing key", "state"],
+            rows.map(|(key, state)| vec![key, state.to_owned()])
+                .collect(),
+        )?;
     }
     Ok(exit)
 }

@@ -59,7 +59,11 @@ impl RootKeyArgs {
     pub(super) fn get(&self) -> RootKey<'_> {
         match &self.member {
             Some(dir) => RootKey::Local(dir),
-            None => RootKey::Offline(self.request.as_deref().expect("clap requires one of the two options")),
+            None => RootKey::Offline(
+                self.request
+                    .as_deref()
+                    .expect("clap requires one of the two options"),
+            ),
         }
     }
 }
@@ -87,14 +91,20 @@ pub(crate) struct AcceptArgs {
 }
 
 /// Writes `request` to `file`, and prints its fingerprint.
-pub(super) fn write_request(request: &SigningRequest, file: &Path, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(super) fn write_request(
+    request: &SigningRequest,
+    file: &Path,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     write_public(file, request.to_text()?.as_bytes())?;
     let (fingerprint, name) = (request.fingerprint()?, file.display());
     out.json_or_line(
         &json!({"request": file, "fingerprint": fingerprint}),
         &format!("wrote {name}, fingerprint {fingerprint}"),
     )?;
-    print::hint(&format!("on the machine with the root key, run: vatra member sign {name} --member DIR --out FILE"));
+    print::hint(&format!(
+        "on the machine with the root key, run: vatra member sign {name} --member DIR --out FILE"
+    ));
     Ok(Exit::Success)
 }
 
@@ -113,8 +123,12 @@ pub(super) fn request_certificate(
     let key = Key::random(KeyKind::Node, purpose)?;
     request.certify = Some(describe(NodeKey(key.public())));
     create_private_dir(dir)?;
-    for (name, text) in [(PENDING_KEY, key.to_text(KeyKind::Node, None)?), (PENDING_REQUEST, request.to_text()?)] {
-        replace_file(&dir.join(name), text.as_bytes()).with_context(|| dir.display().to_string())?;
+    for (name, text) in [
+        (PENDING_KEY, key.to_text(KeyKind::Node, None)?),
+        (PENDING_REQUEST, request.to_text()?),
+    ] {
+        replace_file(&dir.join(name), text.as_bytes())
+            .with_context(|| dir.display().to_string())?;
     }
     write_request(&request, file, out)
 }
@@ -122,15 +136,26 @@ pub(super) fn request_certificate(
 pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let request = SigningRequest::read(&args.request)?;
     as_owner(&args.out, || ensure_absent(std::slice::from_ref(&args.out)))?;
-    let (keys, register) =
-        (node_keys::load_member_keys(&args.member, request.member)?, NodeRegister::read(&args.member)?);
+    let (keys, register) = (
+        node_keys::load_member_keys(&args.member, request.member)?,
+        NodeRegister::read(&args.member)?,
+    );
     let mut charter = request.charter.0.clone();
     node_keys::check_root(&charter, &keys)?;
     let certify = |node: &NodeToCertify| {
-        let site = node.site.clone().map_or_else(|| register.default_site(), Ok)?;
+        let site = node
+            .site
+            .clone()
+            .map_or_else(|| register.default_site(), Ok)?;
         let (member, now) = (request.member, input::now());
-        let claim =
-            NodeCertificate { member, site, node: node.node.clone(), key: node.key, not_before: now, serial: now.0 };
+        let claim = NodeCertificate {
+            member,
+            site,
+            node: node.node.clone(),
+            key: node.key,
+            not_before: now,
+            serial: now.0,
+        };
         anyhow::Ok(claim.sign(&keys.root.secret())?)
     };
     let certificate = request.certify.as_ref().map(certify).transpose()?;
@@ -142,38 +167,60 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         request.member,
         print::sanitize(&charter.current().federation)
     ));
-    effects.iter().for_each(|effect| print::note(&print::sanitize(effect)));
-    let is_attended = print::stderr_is_terminal() && std::io::IsTerminal::is_terminal(&std::io::stdin());
-    ensure!(!is_attended || input::confirm("Sign this request?", std::io::stdin())?, "nothing was signed");
+    effects
+        .iter()
+        .for_each(|effect| print::note(&print::sanitize(effect)));
+    let is_attended =
+        print::stderr_is_terminal() && std::io::IsTerminal::is_terminal(&std::io::stdin());
+    ensure!(
+        !is_attended || input::confirm("Sign this request?", std::io::stdin())?,
+        "nothing was signed"
+    );
 
     if let Some(revocation) = &request.revoke {
         charter = node_keys::with_revocation(charter, &keys, revocation.to_charter())?;
     }
-    let sealing_key =
-        request.rekey.then(|| sealing_keys::rotate(&mut charter, &keys.root, request.member, &args.member));
+    let sealing_key = request
+        .rekey
+        .then(|| sealing_keys::rotate(&mut charter, &keys.root, request.member, &args.member));
     let sealing_key = sealing_key.transpose()?.map(|(_, file)| file);
     let mut sibling = Vec::new();
-    if let Some((certificate, NewNode { mesh, .. })) =
-        certificate.as_ref().zip(request.certify.and_then(|node| node.new))
+    if let Some((certificate, NewNode { mesh, .. })) = certificate
+        .as_ref()
+        .zip(request.certify.and_then(|node| node.new))
     {
         let NodeCertificate { site, node, .. } = certificate.certificate();
         let encode = |peer: PeerAddition| Sibling {
             certificate: BASE64_STANDARD.encode(peer.certificate.encode()),
             address: peer.address.map(|address| address.to_string()),
         };
-        sibling.extend(register.siblings(site, node, &mesh.into()).into_iter().map(encode));
+        sibling.extend(
+            register
+                .siblings(site, node, &mesh.into())
+                .into_iter()
+                .map(encode),
+        );
         super::node::register(&args.member, certificate.clone(), mesh, None);
     }
     let certificate = certificate.map(|signed| BASE64_STANDARD.encode(signed.encode()));
-    let response = SigningResponse { certificate, signed_charter: EncodedCharter(charter), sibling };
+    let response = SigningResponse {
+        certificate,
+        signed_charter: EncodedCharter(charter),
+        sibling,
+    };
     write_public(&args.out, response.to_text()?.as_bytes())?;
-    let result =
-        json!({"signed": args.out, "fingerprint": fingerprint, "effects": effects, "sealing_key": sealing_key});
+    let result = json!({"signed": args.out, "fingerprint": fingerprint, "effects": effects, "sealing_key": sealing_key});
     out.json_or_line(&result, &format!("wrote {}", args.out.display()))?;
     if let Some(file) = sealing_key {
-        print::hint(&format!("first install {} on each reading node with `vatra node key add`", file.display()));
+        print::hint(&format!(
+            "first install {} on each reading node with `vatra node key add`",
+            file.display()
+        ));
     }
-    print::hint(&format!("on the node, run: vatra node accept {} --dir DIR", args.out.display()));
+    print::hint(&format!(
+        "on the node, run: vatra node accept {} --dir DIR",
+        args.out.display()
+    ));
     Ok(Exit::Success)
 }
 
@@ -184,16 +231,25 @@ fn describe(
     keys: &MemberKeys,
 ) -> anyhow::Result<Vec<String>> {
     let mut effects = Vec::new();
-    if let Some(NodeCertificate { node, site, key, .. }) = certificate.map(SignedCertificate::certificate) {
+    if let Some(NodeCertificate {
+        node, site, key, ..
+    }) = certificate.map(SignedCertificate::certificate)
+    {
         effects
             .push(format!("certifies key {key} as node {node} in site {site}; its holder can publish as the member"));
     }
     if let Some(draft) = &request.revoke {
         let revocation = draft.to_charter();
-        let mut certificates = draft.certificates.iter().filter_map(|text| decode_certificate(text).ok());
-        let own =
-            certificates.find(|it| it.certificate().key == revocation.key && it.verify(&keys.public.root).is_ok());
-        let node = own.map_or("AN UNVERIFIED NODE".to_owned(), |signed| format!("node {}", signed.certificate().node));
+        let mut certificates = draft
+            .certificates
+            .iter()
+            .filter_map(|text| decode_certificate(text).ok());
+        let own = certificates.find(|it| {
+            it.certificate().key == revocation.key && it.verify(&keys.public.root).is_ok()
+        });
+        let node = own.map_or("AN UNVERIFIED NODE".to_owned(), |signed| {
+            format!("node {}", signed.certificate().node)
+        });
         let (logs, statements) = (revocation.cut.logs.len(), revocation.cut.statements.len());
         effects.push(format!(
             "permanently revokes key {} of {node}; it keeps entries in {logs} logs and {statements} erasures or \
@@ -202,13 +258,20 @@ fn describe(
         ));
     }
     if request.rekey {
-        effects.push("replaces the member's sealing key with a new one, written to the key directory".to_owned());
+        effects.push(
+            "replaces the member's sealing key with a new one, written to the key directory"
+                .to_owned(),
+        );
     }
     ensure!(!effects.is_empty(), "the request is empty");
     Ok(effects)
 }
 
-pub(super) fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(super) fn accept(
+    args: &AcceptArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let (dir, response) = (target.directory()?, SigningResponse::read(&args.signed)?);
     let EncodedCharter(charter) = &response.signed_charter;
     let Some(certificate) = &response.certificate else {
@@ -216,12 +279,26 @@ pub(super) fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> a
         let before = current_charter(dir)?;
         install_charter(dir, charter)?;
         let after = current_charter(dir)?;
-        let revoked = after.own_revocations().iter().filter(|own| !before.own_revocations().contains(own));
-        let revoked = revoked
-            .map(|own| format!("revoked key {} ({})", own.revocation.key, print::sanitize(&own.revocation.name)));
+        let revoked = after
+            .own_revocations()
+            .iter()
+            .filter(|own| !before.own_revocations().contains(own));
+        let revoked = revoked.map(|own| {
+            format!(
+                "revoked key {} ({})",
+                own.revocation.key,
+                print::sanitize(&own.revocation.name)
+            )
+        });
         let rekeyed = after.current().members.iter().filter_map(|member| {
-            let key = after.sealing_key(member.code).filter(|key| !before.knows_sealing_key(member.code, key))?;
-            Some(format!("new sealing key of {}: {}", member.code, hex::encode(key)))
+            let key = after
+                .sealing_key(member.code)
+                .filter(|key| !before.knows_sealing_key(member.code, key))?;
+            Some(format!(
+                "new sealing key of {}: {}",
+                member.code,
+                hex::encode(key)
+            ))
         });
         let changes = Vec::from_iter(revoked.chain(rekeyed));
         ensure!(
@@ -233,36 +310,71 @@ pub(super) fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> a
         out.json_or_line(&json!({"changes": changes}), &changes.join("\n"))?;
         return reload::apply(target);
     };
-    let certificate = decode_certificate(certificate).map_err(anyhow::Error::msg).context("certificate")?;
+    let certificate = decode_certificate(certificate)
+        .map_err(anyhow::Error::msg)
+        .context("certificate")?;
     let pending = || {
         anyhow::Ok((
             SigningRequest::read(&dir.join(PENDING_REQUEST))?,
             Key::load(&dir.join(PENDING_KEY), KeyKind::Node)?,
         ))
     };
-    let (request, key) =
-        pending().with_context(|| format!("no request is waiting for a certificate in {}", dir.display()))?;
-    let (certified, wanted) = (certificate.certificate().clone(), request.certify.as_ref().context("invalid request")?);
+    let (request, key) = pending().with_context(|| {
+        format!(
+            "no request is waiting for a certificate in {}",
+            dir.display()
+        )
+    })?;
+    let (certified, wanted) = (
+        certificate.certificate().clone(),
+        request.certify.as_ref().context("invalid request")?,
+    );
     ensure!(
-        (certified.member, &certified.node, certified.key.0) == (request.member, &wanted.node, key.public())
-            && wanted.site.as_ref().is_none_or(|site| *site == certified.site)
+        (certified.member, &certified.node, certified.key.0)
+            == (request.member, &wanted.node, key.public())
+            && wanted
+                .site
+                .as_ref()
+                .is_none_or(|site| *site == certified.site)
             && charter.founding_hash() == request.charter.0.founding_hash(),
         "{} is not the response to the latest request of this node",
         args.signed.display()
     );
-    request.charter.0.admit(&certificate).context("the member's root key has not signed the certificate")?;
+    request
+        .charter
+        .0
+        .admit(&certificate)
+        .context("the member's root key has not signed the certificate")?;
     match wanted.new {
-        Some(new) => create_node(dir, new, &key, &certificate, &request.charter.0, &response.sibling)?,
+        Some(new) => create_node(
+            dir,
+            new,
+            &key,
+            &certificate,
+            &request.charter.0,
+            &response.sibling,
+        )?,
         None => rotate_key(dir, &request, &key, &certificate, charter)?,
     }
-    [PENDING_KEY, PENDING_REQUEST].iter().try_for_each(|name| fs::remove_file(dir.join(name)))?;
-    let NodeCertificate { member, site, node, key, .. } = certified;
+    [PENDING_KEY, PENDING_REQUEST]
+        .iter()
+        .try_for_each(|name| fs::remove_file(dir.join(name)))?;
+    let NodeCertificate {
+        member,
+        site,
+        node,
+        key,
+        ..
+    } = certified;
     let result = json!({"node": node, "member": member, "site": site, "key": key});
-    out.json_or_line(&result, &format!("node {node} of {member} in site {site} now has key {key}"))?;
+    out.json_or_line(
+        &result,
+        &format!("node {node} of {member} in site {site} now has key {key}"),
+    )?;
     print::hint(match wanted.new {
-        Some(NewNode { relay_only: false, .. }) => {
-            "install the sealing keys with `vatra node key add`, then start the node"
-        }
+        Some(NewNode {
+            relay_only: false, ..
+        }) => "install the sealing keys with `vatra node key add`, then start the node",
         _ => "start the node, and make a new backup",
     });
     Ok(Exit::Success)
@@ -270,7 +382,11 @@ pub(super) fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> a
 
 fn create_node(
     dir: &Path,
-    NewNode { mesh, api, relay_only }: NewNode,
+    NewNode {
+        mesh,
+        api,
+        relay_only,
+    }: NewNode,
     key: &Key,
     certificate: &SignedCertificate,
     charter: &Charter,
@@ -285,7 +401,11 @@ fn create_node(
             dial: true,
         })
     };
-    let mut peers: Vec<PeerAddition> = siblings.iter().map(parse).collect::<anyhow::Result<_>>().context("sibling")?;
+    let mut peers: Vec<PeerAddition> = siblings
+        .iter()
+        .map(parse)
+        .collect::<anyhow::Result<_>>()
+        .context("sibling")?;
     peers.retain(|peer| charter.admit(&peer.certificate).is_ok());
     let (charter, purpose) = (Some(charter.encode()), key.purpose());
     let plan = NodePlan {
@@ -310,7 +430,8 @@ fn rotate_key(
     certificate: &SignedCertificate,
     charter: &Charter,
 ) -> anyhow::Result<()> {
-    let config = NodeConfig::load_unadmitted(dir).with_context(|| dir.join(CONFIG_FILE).display().to_string())?;
+    let config = NodeConfig::load_unadmitted(dir)
+        .with_context(|| dir.join(CONFIG_FILE).display().to_string())?;
     if config.key.public() == key.public() {
         // An earlier run was interrupted after it had installed the key.
         return Ok(());
@@ -326,11 +447,16 @@ fn rotate_key(
             .own_revocations()
             .iter()
             .any(|own| (own.revocation.key, &own.revocation.cut) == (revocation.key, &cut));
-        ensure!(is_signed, "the signed file does not contain the revocation that this node requested");
+        ensure!(
+            is_signed,
+            "the signed file does not contain the revocation that this node requested"
+        );
         write_charter(dir, charter)?;
     }
     // A key that had to be revoked before its rotation may have been stolen.
-    let is_routine =
-        request.revoke.is_some() && !config.charter.is_revoked(config.member, &NodeKey(config.key.public()));
+    let is_routine = request.revoke.is_some()
+        && !config
+            .charter
+            .is_revoked(config.member, &NodeKey(config.key.public()));
     install_key(dir, &config, key, certificate, is_routine)
 }

@@ -38,7 +38,11 @@ pub(crate) struct AddArgs {
     #[arg(long)]
     url: String,
     /// Most restrictive TLP label that the sink receives.
-    #[arg(long, default_value = "green", default_value_if("audit", "true", "red"))]
+    #[arg(
+        long,
+        default_value = "green",
+        default_value_if("audit", "true", "red")
+    )]
     #[arg(value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Tlp,
     /// Send the full contents of sealed and large records, instead of only a reference.
@@ -90,7 +94,13 @@ pub(crate) struct AddArgs {
 }
 
 fn kind_parser() -> impl TypedValueParser<Value = SinkKind> {
-    let names = [SinkKind::Webhook, SinkKind::Syslog, SinkKind::Nats, SinkKind::Email].map(SinkKind::as_str);
+    let names = [
+        SinkKind::Webhook,
+        SinkKind::Syslog,
+        SinkKind::Nats,
+        SinkKind::Email,
+    ]
+    .map(SinkKind::as_str);
     PossibleValuesParser::new(names).try_map(|name| serde_json::from_value::<SinkKind>(name.into()))
 }
 
@@ -109,12 +119,21 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
             .with_context(|| format!("{} is not valid UTF-8", path.display()))?;
         Ok(text.trim().to_owned())
     };
-    let headers = args.header_file.as_ref().map(read).transpose()?.unwrap_or_default();
+    let headers = args
+        .header_file
+        .as_ref()
+        .map(read)
+        .transpose()?
+        .unwrap_or_default();
     let sink = SinkConfig {
         kind: args.kind,
         url: args.url,
         tlp: args.tlp,
-        secrets: args.secret_file.iter().map(read).collect::<anyhow::Result<_>>()?,
+        secrets: args
+            .secret_file
+            .iter()
+            .map(read)
+            .collect::<anyhow::Result<_>>()?,
         allow_private: args.allow_private,
         whole: args.whole,
         binary: args.binary,
@@ -125,7 +144,11 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
         to: args.to,
         audit: args.audit,
         pin: args.pin,
-        headers: headers.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect(),
+        headers: headers
+            .lines()
+            .filter(|line| !line.trim().is_empty())
+            .map(str::to_owned)
+            .collect(),
         proxy: args.proxy,
         template: args.template_file.as_ref().map(read).transpose()?,
         preset: args.preset,

@@ -91,14 +91,21 @@ pub(crate) struct AddArgs {
 
 fn kind_parser() -> impl TypedValueParser<Value = SourceKind> {
     let names = SourceKind::ALL.iter().map(|kind| kind.as_str());
-    PossibleValuesParser::new(names).try_map(|name| serde_json::from_value::<SourceKind>(name.into()))
+    PossibleValuesParser::new(names)
+        .try_map(|name| serde_json::from_value::<SourceKind>(name.into()))
 }
 
 pub(crate) fn run(command: SourceCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         SourceCommand::Add(args) => {
             let added = api.call(request(*args)?)?;
-            out.json_or_line(&added, &format!("{} is added; `vatra source list` shows its progress", added.name))?;
+            out.json_or_line(
+                &added,
+                &format!(
+                    "{} is added; `vatra source list` shows its progress",
+                    added.name
+                ),
+            )?;
         }
         SourceCommand::List => match &api.call(ListSources {})?.items[..] {
             items if out.is_json() => out.json(&items)?,
@@ -107,7 +114,9 @@ pub(crate) fn run(command: SourceCommand, api: &Api, out: &mut Printer) -> anyho
         },
         SourceCommand::Run { name, approve } => return poll(name, approve, api, out),
         SourceCommand::Remove { name } => {
-            let removed = api.call(RemoveSource { name: SourceName(name) })?;
+            let removed = api.call(RemoveSource {
+                name: SourceName(name),
+            })?;
             out.json_or_line(&removed, &format!("{} is removed", removed.name))?;
         }
     }
@@ -127,9 +136,15 @@ fn request(args: AddArgs) -> anyhow::Result<PutSource> {
         ca: args.source_ca.map(read).transpose()?,
         certificate: args.certificate.map(read).transpose()?,
         proxy: args.proxy,
-        interval_seconds: args.interval_seconds.map(|every| u32::try_from(every.as_secs()).unwrap_or(u32::MAX)),
+        interval_seconds: args
+            .interval_seconds
+            .map(|every| u32::try_from(every.as_secs()).unwrap_or(u32::MAX)),
         since: args.since,
-        tlp: args.tlp.unwrap_or(if args.to.audience.is_some() { Tlp::AmberStrict } else { Tlp::Green }),
+        tlp: args.tlp.unwrap_or(if args.to.audience.is_some() {
+            Tlp::AmberStrict
+        } else {
+            Tlp::Green
+        }),
         audience: args.to.audience,
         unlabelled_tlp: args.policy.unlabelled_tlp,
         relabel_tlp: args.policy.relabel_tlp,
@@ -139,14 +154,27 @@ fn request(args: AddArgs) -> anyhow::Result<PutSource> {
         class: args.policy.class,
         review: args.review,
     };
-    Ok(PutSource { name: SourceName(args.name), body: SourceRequest { source, replace: args.replace } })
+    Ok(PutSource {
+        name: SourceName(args.name),
+        body: SourceRequest {
+            source,
+            replace: args.replace,
+        },
+    })
 }
 
 fn poll(name: String, approve: bool, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut source = api.call(RunSource { name: SourceName(name.clone()), approve })?;
+    let mut source = api.call(RunSource {
+        name: SourceName(name.clone()),
+        approve,
+    })?;
     while source.pending && source.paused.is_none() && !source.stalled {
         std::thread::sleep(WAIT_INTERVAL);
-        let current = api.call(ListSources {})?.items.into_iter().find(|item| item.name == name);
+        let current = api
+            .call(ListSources {})?
+            .items
+            .into_iter()
+            .find(|item| item.name == name);
         source = current.with_context(|| format!("source {name} was removed during the poll"))?;
     }
     if out.is_json() || !source.pending {
@@ -161,26 +189,52 @@ fn poll(name: String, approve: bool, api: &Api, out: &mut Printer) -> anyhow::Re
     })
 }
 
-fn failure(SourceStatus { name, paused, failing, .. }: &SourceStatus) -> Option<String> {
-    let failing = failing.as_ref().map(|it| format!("{name}: failing since {}: {}", it.since, it.reason));
-    paused.as_ref().map(|reason| format!("{name}: paused: {reason}")).or(failing)
+fn failure(
+    SourceStatus {
+        name,
+        paused,
+        failing,
+        ..
+    }: &SourceStatus,
+) -> Option<String> {
+    let failing = failing
+        .as_ref()
+        .map(|it| format!("{name}: failing since {}: {}", it.since, it.reason));
+    paused
+        .as_ref()
+        .map(|reason| format!("{name}: paused: {reason}"))
+        .or(failing)
 }
 
 fn problems(source: &SourceStatus) -> impl Iterator<Item = String> {
-    let readable = source.problems.iter().filter(|problem| !problem.item.is_empty());
+    let readable = source
+        .problems
+        .iter()
+        .filter(|problem| !problem.item.is_empty());
     readable.map(|problem| format!("{}: {}: {}", source.name, problem.item, problem.reason))
 }
 
 fn table(items: &[SourceStatus], out: &mut Printer) -> anyhow::Result<()> {
     let row = |item: &SourceStatus| {
         let state = match item {
-            SourceStatus { paused: Some(_), .. } => "paused",
-            SourceStatus { failing: Some(_), .. } => "failing",
+            SourceStatus {
+                paused: Some(_), ..
+            } => "paused",
+            SourceStatus {
+                failing: Some(_), ..
+            } => "failing",
             SourceStatus { pending: true, .. } => "polling",
             _ => "ok",
         };
-        let audience = item.audience.iter().map(|members| format!(" to {}", members.join(",")));
-        let review = if item.review == Some(true) { ", review" } else { "" };
+        let audience = item
+            .audience
+            .iter()
+            .map(|members| format!(" to {}", members.join(",")));
+        let review = if item.review == Some(true) {
+            ", review"
+        } else {
+            ""
+        };
         vec![
             item.name.clone(),
             format!("{} {}", item.kind.as_str(), item.origin),
@@ -192,9 +246,19 @@ fn table(items: &[SourceStatus], out: &mut Printer) -> anyhow::Result<()> {
         ]
     };
     out.table(
-        &["name", "source", "policy", "state", "node", "last success", "last poll"],
+        &[
+            "name",
+            "source",
+            "policy",
+            "state",
+            "node",
+            "last success",
+            "last poll",
+        ],
         items.iter().map(row).collect(),
     )?;
-    let mut issues = items.iter().flat_map(|item| failure(item).into_iter().chain(problems(item)));
+    let mut issues = items
+        .iter()
+        .flat_map(|item| failure(item).into_iter().chain(problems(item)));
     Ok(issues.try_for_each(|issue| out.line(&print::sanitize(&issue)))?)
 }

@@ -3,8 +3,8 @@
 use serde_json::json;
 use vatra_api_types::routes::{ListAudiences, ReadStatus};
 use vatra_api_types::{
-    CutStatus, Issue, LinkState, LinkStatus, MemberStatus, Reachability, ReplicationLag, RunState, SiteMember, Status,
-    StoreStatus,
+    CutStatus, Issue, LinkState, LinkStatus, MemberStatus, Reachability, ReplicationLag, RunState,
+    SiteMember, Status, StoreStatus,
 };
 use vatra_model::{MemberCode, WallMs};
 
@@ -23,7 +23,10 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
         return Ok(Exit::Success);
     }
     let status = &response.status;
-    out.line(&health(status.issues.is_empty(), &print::sanitize(&heading(status))))?;
+    out.line(&health(
+        status.issues.is_empty(),
+        &print::sanitize(&heading(status)),
+    ))?;
     for line in status.issues.iter().flat_map(issue_lines) {
         out.line(&line)?;
     }
@@ -32,36 +35,70 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
     }
     if !status.members.is_empty() {
         out.line("")?;
-        let columns = ["member", "state", "since", "behind", "caught up", "forks", "quarantined"];
+        let columns = [
+            "member",
+            "state",
+            "since",
+            "behind",
+            "caught up",
+            "forks",
+            "quarantined",
+        ];
         out.table(&columns, status.members.iter().map(member_row).collect())?;
     }
     out.line("")?;
     for (name, value) in details(status) {
-        out.line(&format!("{} {}", print::bold(&format!("{name:<13}")), print::sanitize(&value)))?;
+        out.line(&format!(
+            "{} {}",
+            print::bold(&format!("{name:<13}")),
+            print::sanitize(&value)
+        ))?;
     }
     let links = &status.links;
     out.line("")?;
     if links.is_empty() {
         out.line("no links")?;
     } else {
-        let up = links.iter().filter(|link| link.state == LinkState::Up).count();
-        out.line(&health(up == links.len(), &format!("{up} of {} links up", links.len())))?;
-        out.table(&["node", "member", "state", "transport", "since", "rtt"], links.iter().map(link_row).collect())?;
+        let up = links
+            .iter()
+            .filter(|link| link.state == LinkState::Up)
+            .count();
+        out.line(&health(
+            up == links.len(),
+            &format!("{up} of {} links up", links.len()),
+        ))?;
+        out.table(
+            &["node", "member", "state", "transport", "since", "rtt"],
+            links.iter().map(link_row).collect(),
+        )?;
     }
     Ok(Exit::Success)
 }
 
 fn heading(status: &Status) -> String {
     let node_name = format!("{} of {}", status.name, status.member);
-    let others = || status.members.iter().filter(|member| member.reachability != Reachability::Own);
-    let reachable = others().filter(|member| member.reachability != Reachability::Unreachable).count();
+    let others = || {
+        status
+            .members
+            .iter()
+            .filter(|member| member.reachability != Reachability::Own)
+    };
+    let reachable = others()
+        .filter(|member| member.reachability != Reachability::Unreachable)
+        .count();
     if !status.issues.is_empty() {
         let issues = pluralize(status.issues.len() as u64, "issue");
         format!("UNHEALTHY  {node_name}: {issues}; run `vatra doctor` for remedies")
     } else if status.state == RunState::Starting {
-        format!("STARTING  {node_name}: not yet linked to any of {} other members", others().count())
+        format!(
+            "STARTING  {node_name}: not yet linked to any of {} other members",
+            others().count()
+        )
     } else {
-        format!("HEALTHY  {node_name}: {reachable} of {} other members reachable, no problems found", others().count())
+        format!(
+            "HEALTHY  {node_name}: {reachable} of {} other members reachable, no problems found",
+            others().count()
+        )
     }
 }
 
@@ -69,20 +106,39 @@ fn heading(status: &Status) -> String {
 fn issue_lines(issue: &Issue) -> Vec<String> {
     let text = print::sanitize(&with_since(&issue.message, issue.since));
     let lines = wrap(&text, ISSUE_WIDTH).into_iter().enumerate();
-    lines.map(|(number, line)| format!("{}{line}", if number == 0 { "  - " } else { "    " })).collect()
+    lines
+        .map(|(number, line)| format!("{}{line}", if number == 0 { "  - " } else { "    " }))
+        .collect()
 }
 
 /// Returns `message`, followed by the time at which the problem began if that is known.
 pub(super) fn with_since(message: &str, since: Option<WallMs>) -> String {
-    since.map_or_else(|| message.to_owned(), |since| format!("{message} (since {})", format_time(since)))
+    since.map_or_else(
+        || message.to_owned(),
+        |since| format!("{message} (since {})", format_time(since)),
+    )
 }
 
 fn member_row(member: &MemberStatus) -> Vec<String> {
-    let MemberStatus { reachability, forks, strays, quarantined, .. } = *member;
-    let ReplicationLag { entries, seconds, eta_seconds } = member.behind;
+    let MemberStatus {
+        reachability,
+        forks,
+        strays,
+        quarantined,
+        ..
+    } = *member;
+    let ReplicationLag {
+        entries,
+        seconds,
+        eta_seconds,
+    } = member.behind;
     let state = match &member.reason {
         Some(reason) if reachability != Reachability::Linked => {
-            format!("{} ({})", reachability.as_str(), print::truncate(reason, 30))
+            format!(
+                "{} ({})",
+                reachability.as_str(),
+                print::truncate(reason, 30)
+            )
         }
         _ => reachability.as_str().to_owned(),
     };
@@ -99,7 +155,11 @@ fn member_row(member: &MemberStatus) -> Vec<String> {
 }
 
 fn pluralize(count: u64, noun: &str) -> String {
-    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+    if count == 1 {
+        format!("1 {noun}")
+    } else {
+        format!("{count} {noun}s")
+    }
 }
 
 /// Formats an optional table cell.
@@ -125,7 +185,13 @@ fn duration(seconds: u64) -> String {
 /// Prints the node's digest, followed by one line per audience, in a format that scripts can compare.
 pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let Status { digest, alerts, contacts, node, .. } = api.call(ReadStatus {})?.status;
+    let Status {
+        digest,
+        alerts,
+        contacts,
+        node,
+        ..
+    } = api.call(ReadStatus {})?.status;
     let audiences = api.call(ListAudiences {})?.items;
     if out.is_json() {
         out.json(
@@ -142,8 +208,17 @@ pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
 
 /// Returns the node's details as name-value pairs.
 fn details(status: &Status) -> Vec<(&'static str, String)> {
-    let StoreStatus { state, engine, format, reason, damaged } = &status.store;
-    let reason = reason.as_ref().map(|reason| format!("reason {reason}, ")).unwrap_or_default();
+    let StoreStatus {
+        state,
+        engine,
+        format,
+        reason,
+        damaged,
+    } = &status.store;
+    let reason = reason
+        .as_ref()
+        .map(|reason| format!("reason {reason}, "))
+        .unwrap_or_default();
     let mut details = vec![
         ("name", status.name.clone()),
         ("node", status.node.to_string()),
@@ -158,7 +233,13 @@ fn details(status: &Status) -> Vec<(&'static str, String)> {
         ("alerts", status.alerts.to_string()),
         ("contacts", status.contacts.to_string()),
         ("digest", status.digest.to_string()),
-        ("store", format!("damaged {damaged}, engine {engine}, format {format}, {reason}state {}", state.as_str())),
+        (
+            "store",
+            format!(
+                "damaged {damaged}, engine {engine}, format {format}, {reason}state {}",
+                state.as_str()
+            ),
+        ),
     ];
     if let nodes @ [_, _, ..] = &status.site_group.members[..] {
         let describe = |node: &SiteMember| match (node.leads, node.votes) {
@@ -166,13 +247,24 @@ fn details(status: &Status) -> Vec<(&'static str, String)> {
             (false, true) => format!("{} voter", node.name),
             (false, false) => format!("{} learner", node.name),
         };
-        details.push(("site_group", Vec::from_iter(nodes.iter().map(describe)).join(", ")));
+        details.push((
+            "site_group",
+            Vec::from_iter(nodes.iter().map(describe)).join(", "),
+        ));
     }
     details
 }
 
 /// Describes an active link cut. An empty member list means all members.
-fn describe_drill(CutStatus { members, until, reason, by, .. }: &CutStatus) -> String {
+fn describe_drill(
+    CutStatus {
+        members,
+        until,
+        reason,
+        by,
+        ..
+    }: &CutStatus,
+) -> String {
     let members = match &members[..] {
         [] => "all members".to_owned(),
         members => Vec::from_iter(members.iter().map(MemberCode::as_str)).join(", "),
@@ -181,15 +273,28 @@ fn describe_drill(CutStatus { members, until, reason, by, .. }: &CutStatus) -> S
 }
 
 fn link_row(link: &LinkStatus) -> Vec<String> {
-    let node = link.name.clone().unwrap_or_else(|| print::truncate(&link.node.to_string(), 16));
+    let node = link
+        .name
+        .clone()
+        .unwrap_or_else(|| print::truncate(&link.node.to_string(), 16));
     let state = match &link.reason {
         Some(reason) => format!("{} ({})", link.state.as_str(), print::truncate(reason, 40)),
         None => link.state.as_str().to_owned(),
     };
     let route = if link.proxied { " via proxy" } else { "" };
-    let transport = or_dash(link.transport.map(|transport| format!("{}{route}", transport.as_str())));
+    let transport = or_dash(
+        link.transport
+            .map(|transport| format!("{}{route}", transport.as_str())),
+    );
     let rtt = or_dash(link.rtt_ms.map(|rtt| format!("{rtt:.1} ms")));
-    vec![node, link.member.to_string(), state, transport, or_dash(link.since), rtt]
+    vec![
+        node,
+        link.member.to_string(),
+        state,
+        transport,
+        or_dash(link.since),
+        rtt,
+    ]
 }
 
 #[cfg(test)]
@@ -225,7 +330,12 @@ mod tests {
     }
 
     fn issue(message: &str, since: Option<WallMs>) -> Issue {
-        Issue { severity: IssueSeverity::Warning, code: "link-down".into(), message: message.to_owned(), since }
+        Issue {
+            severity: IssueSeverity::Warning,
+            code: "link-down".into(),
+            message: message.to_owned(),
+            since,
+        }
     }
 
     #[test]
@@ -233,28 +343,59 @@ mod tests {
         let status = example();
         let details = details(&status);
         assert_eq!(details.first(), Some(&("name", "kyiv-1".to_owned())));
-        assert_eq!(details.last(), Some(&("store", "damaged 0, engine journal, format 1, state ok".to_owned())));
-        assert_eq!(link_row(&status.links[0]), ["abababababababa…", "LT", "up", "-", TIME, "1.2 ms"]);
+        assert_eq!(
+            details.last(),
+            Some(&(
+                "store",
+                "damaged 0, engine journal, format 1, state ok".to_owned()
+            ))
+        );
+        assert_eq!(
+            link_row(&status.links[0]),
+            ["abababababababa…", "LT", "up", "-", TIME, "1.2 ms"]
+        );
     }
 
     #[test]
     fn drill_description_lists_members() {
         let until = WallMs::parse(TIME).unwrap();
-        let mut cut = CutStatus { members: Vec::new(), since: until, until, reason: "r".into(), by: "admin".into() };
-        assert_eq!(describe_drill(&cut), format!("drill: cut from all members until {TIME}: r (by admin)"));
+        let mut cut = CutStatus {
+            members: Vec::new(),
+            since: until,
+            until,
+            reason: "r".into(),
+            by: "admin".into(),
+        };
+        assert_eq!(
+            describe_drill(&cut),
+            format!("drill: cut from all members until {TIME}: r (by admin)")
+        );
         cut.members = ["LT", "PL"].map(|code| code.parse().unwrap()).to_vec();
-        assert_eq!(describe_drill(&cut), format!("drill: cut from LT, PL until {TIME}: r (by admin)"));
+        assert_eq!(
+            describe_drill(&cut),
+            format!("drill: cut from LT, PL until {TIME}: r (by admin)")
+        );
     }
 
     #[test]
     fn member_row_shows_reachability_lag_and_forks() {
         let row = |member: &MemberStatus| member_row(member).join(" | ");
         let linked = example().members.remove(1);
-        assert_eq!(row(&linked), "LT | linked | 2026-11-24 02:30:05 | - | - | - | -");
-        let unreachable = MemberStatus { reachability: Reachability::Unreachable, ..linked };
+        assert_eq!(
+            row(&linked),
+            "LT | linked | 2026-11-24 02:30:05 | - | - | - | -"
+        );
+        let unreachable = MemberStatus {
+            reachability: Reachability::Unreachable,
+            ..linked
+        };
         let worst = MemberStatus {
             reason: Some("silent for 3 s".to_owned()),
-            behind: ReplicationLag { entries: 1200, seconds: 185, eta_seconds: Some(7_500) },
+            behind: ReplicationLag {
+                entries: 1200,
+                seconds: 185,
+                eta_seconds: Some(7_500),
+            },
             forks: 1,
             strays: 3,
             quarantined: 2,
@@ -265,33 +406,77 @@ mod tests {
             "LT | unreachable (silent for 3 s) | 2026-11-24 02:30:05 | 1200 entries, 3 min 5 s | in 2 h 5 min | \
              1 (3 strays) | 2"
         );
-        assert_eq!(row(&MemberStatus { since: None, ..unreachable }), "LT | unreachable | - | - | - | - | -");
+        assert_eq!(
+            row(&MemberStatus {
+                since: None,
+                ..unreachable
+            }),
+            "LT | unreachable | - | - | - | - | -"
+        );
     }
 
     #[test]
     fn heading_distinguishes_healthy_starting_and_unhealthy() {
         let mut status = example();
         status.members[1].reachability = Reachability::Unreachable;
-        assert_eq!(heading(&status), "HEALTHY  kyiv-1 of UA: 0 of 1 other members reachable, no problems found");
+        assert_eq!(
+            heading(&status),
+            "HEALTHY  kyiv-1 of UA: 0 of 1 other members reachable, no problems found"
+        );
         status.state = RunState::Starting;
-        assert_eq!(heading(&status), "STARTING  kyiv-1 of UA: not yet linked to any of 1 other members");
-        status.issues = vec![issue("the disk is full", None), issue("a link is down", WallMs::parse(TIME))];
-        assert_eq!(heading(&status), "UNHEALTHY  kyiv-1 of UA: 2 issues; run `vatra doctor` for remedies");
+        assert_eq!(
+            heading(&status),
+            "STARTING  kyiv-1 of UA: not yet linked to any of 1 other members"
+        );
+        status.issues = vec![
+            issue("the disk is full", None),
+            issue("a link is down", WallMs::parse(TIME)),
+        ];
+        assert_eq!(
+            heading(&status),
+            "UNHEALTHY  kyiv-1 of UA: 2 issues; run `vatra doctor` for remedies"
+        );
         let lines = Vec::from_iter(status.issues.iter().flat_map(issue_lines));
-        assert_eq!(lines, ["  - the disk is full", "  - a link is down (since 2026-11-24 02:30:05)"]);
+        assert_eq!(
+            lines,
+            [
+                "  - the disk is full",
+                "  - a link is down (since 2026-11-24 02:30:05)"
+            ]
+        );
     }
 
     #[test]
     fn issue_is_wrapped_to_100_columns() {
-        let lines = issue_lines(&issue(&format!("{}\u{1b}[2J end", "word ".repeat(50)), None));
-        assert!(lines.len() > 2 && lines.iter().all(|line| line.chars().count() <= 100), "{lines:?}");
-        assert!(lines[0].starts_with("  - word") && lines[1].starts_with("    word"), "{lines:?}");
+        let lines = issue_lines(&issue(
+            &format!("{}\u{1b}[2J end", "word ".repeat(50)),
+            None,
+        ));
+        assert!(
+            lines.len() > 2 && lines.iter().all(|line| line.chars().count() <= 100),
+            "{lines:?}"
+        );
+        assert!(
+            lines[0].starts_with("  - word") && lines[1].starts_with("    word"),
+            "{lines:?}"
+        );
         assert!(!lines.concat().contains('\u{1b}'), "{lines:?}");
     }
 
     #[test]
     fn durations_use_at_most_two_units() {
         let all = [59, 60, 3_599, 3_600, 86_399, 86_400, 999_999].map(duration);
-        assert_eq!(all, ["59 s", "1 min 0 s", "59 min 59 s", "1 h 0 min", "23 h 59 min", "1 d 0 h", "11 d 13 h"]);
+        assert_eq!(
+            all,
+            [
+                "59 s",
+                "1 min 0 s",
+                "59 min 59 s",
+                "1 h 0 min",
+                "23 h 59 min",
+                "1 d 0 h",
+                "11 d 13 h"
+            ]
+        );
     }
 }

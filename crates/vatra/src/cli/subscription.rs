@@ -2,10 +2,12 @@
 
 use clap::{Args, Subcommand};
 use vatra_api_types::routes::{
-    DiscardDeadLetters, ListSubscriptions, PauseSubscription, PutSubscription, RemoveSubscription, ReplaySubscription,
-    ResumeSubscription,
+    DiscardDeadLetters, ListSubscriptions, PauseSubscription, PutSubscription, RemoveSubscription,
+    ReplaySubscription, ResumeSubscription,
 };
-use vatra_api_types::{DiscardBody, Failure, NamedSubscription, ReplayBody, SinkConfig, SubscriptionRequest};
+use vatra_api_types::{
+    DiscardBody, Failure, NamedSubscription, ReplayBody, SinkConfig, SubscriptionRequest,
+};
 use vatra_model::WallMs;
 
 use super::api::Api;
@@ -91,7 +93,11 @@ pub(crate) enum ManageCommand {
     Remove(SubscriptionName),
 }
 
-pub(crate) fn run(command: SubscriptionCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: SubscriptionCommand,
+    api: &Api,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     match command {
         SubscriptionCommand::Add { new, program } => add(new, Some(program), None, api, out),
         SubscriptionCommand::Manage(command) => manage(command, api, out),
@@ -100,14 +106,28 @@ pub(crate) fn run(command: SubscriptionCommand, api: &Api, out: &mut Printer) ->
 
 /// Creates a subscription that is read with the API token named `token`, or is delivered to `sink`.
 pub(super) fn add(
-    NewSubscription { name, filters, from_start, replace }: NewSubscription,
+    NewSubscription {
+        name,
+        filters,
+        from_start,
+        replace,
+    }: NewSubscription,
     token: Option<String>,
     sink: Option<SinkConfig>,
     api: &Api,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let body = SubscriptionRequest { filter: filters, token, sink, from_start, replace };
-    let added = api.call(PutSubscription { name: vatra_api_types::SubscriptionName(name), body })?;
+    let body = SubscriptionRequest {
+        filter: filters,
+        token,
+        sink,
+        from_start,
+        replace,
+    };
+    let added = api.call(PutSubscription {
+        name: vatra_api_types::SubscriptionName(name),
+        body,
+    })?;
     if out.is_json() {
         out.json(&added)?;
     } else {
@@ -127,24 +147,51 @@ pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> an
             }
             return Ok(Exit::Success);
         }
-        ManageCommand::Pause(which) => (api.call(PauseSubscription { name: which.into_parameter() })?, "is paused"),
-        ManageCommand::Resume(which) => (api.call(ResumeSubscription { name: which.into_parameter() })?, "is resumed"),
-        ManageCommand::Replay { which, since, .. } => {
-            (api.call(ReplaySubscription { name: which.into_parameter(), body: ReplayBody { since } })?, "is rewound")
-        }
+        ManageCommand::Pause(which) => (
+            api.call(PauseSubscription {
+                name: which.into_parameter(),
+            })?,
+            "is paused",
+        ),
+        ManageCommand::Resume(which) => (
+            api.call(ResumeSubscription {
+                name: which.into_parameter(),
+            })?,
+            "is resumed",
+        ),
+        ManageCommand::Replay { which, since, .. } => (
+            api.call(ReplaySubscription {
+                name: which.into_parameter(),
+                body: ReplayBody { since },
+            })?,
+            "is rewound",
+        ),
         ManageCommand::Discard { which, withdrawals } => {
-            let request = DiscardDeadLetters { name: which.into_parameter(), body: DiscardBody { withdrawals } };
+            let request = DiscardDeadLetters {
+                name: which.into_parameter(),
+                body: DiscardBody { withdrawals },
+            };
             (api.call(request)?, "has discarded its dead letters")
         }
-        ManageCommand::Remove(which) => (api.call(RemoveSubscription { name: which.into_parameter() })?, "is removed"),
+        ManageCommand::Remove(which) => (
+            api.call(RemoveSubscription {
+                name: which.into_parameter(),
+            })?,
+            "is removed",
+        ),
     };
     if out.is_json() {
         out.json(&subscription)?;
     } else {
-        out.line(&print::sanitize(&format!("{} {summary}", subscription.name)))?;
+        out.line(&print::sanitize(&format!(
+            "{} {summary}",
+            subscription.name
+        )))?;
         let kept = subscription.sink.map_or(0, |sink| sink.dead_letters.len());
         if is_discard && kept > 0 {
-            print::hint(&format!("kept {kept} cancellations and erasures; use --withdrawals to discard them too"));
+            print::hint(&format!(
+                "kept {kept} cancellations and erasures; use --withdrawals to discard them too"
+            ));
         }
     }
     Ok(Exit::Success)
@@ -157,7 +204,11 @@ fn table(items: &[NamedSubscription], out: &mut Printer) -> anyhow::Result<()> {
         let failure = |failure: &Failure| format!("since {}: {}", failure.since, failure.reason);
         let mut state = "ok";
         for (record, cause) in sink.iter().flat_map(|sink| &sink.dead_letters) {
-            issues.push(format!("{name}: dead letter {:.8} {}", record.to_string(), failure(cause)));
+            issues.push(format!(
+                "{name}: dead letter {:.8} {}",
+                record.to_string(),
+                failure(cause)
+            ));
             state = "dead letters";
         }
         if let Some(cause) = &item.paused {
@@ -168,7 +219,9 @@ fn table(items: &[NamedSubscription], out: &mut Printer) -> anyhow::Result<()> {
             state = "failing";
         }
         if sink.is_some_and(|sink| !sink.sealed && !sink.audit) {
-            issues.push(format!("{name}: created on a relay-only node, so it receives no sealed records"));
+            issues.push(format!(
+                "{name}: created on a relay-only node, so it receives no sealed records"
+            ));
         }
         let receiver = match sink {
             Some(sink) => format!("{} {}", sink.kind.as_str(), sink.receiver),
@@ -182,9 +235,20 @@ fn table(items: &[NamedSubscription], out: &mut Printer) -> anyhow::Result<()> {
             or_dash(item.behind),
             or_dash(sink.and_then(|sink| sink.delivered_by.as_ref())),
             or_dash(sink.map(|sink| format!("{}@{}", sink.created_by.token, sink.created_by.node))),
-            if sink.is_some_and(|sink| sink.audit) { "(audit log)".to_owned() } else { item.filter.join(" ") },
+            if sink.is_some_and(|sink| sink.audit) {
+                "(audit log)".to_owned()
+            } else {
+                item.filter.join(" ")
+            },
         ]
     });
-    out.table(&["name", "receiver", "tlp", "state", "behind", "node", "creator", "filter"], rows.collect())?;
-    Ok(issues.iter().try_for_each(|issue| out.line(&print::sanitize(issue)))?)
+    out.table(
+        &[
+            "name", "receiver", "tlp", "state", "behind", "node", "creator", "filter",
+        ],
+        rows.collect(),
+    )?;
+    Ok(issues
+        .iter()
+        .try_for_each(|issue| out.line(&print::sanitize(issue)))?)
 }

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use vatra_api_types::routes::{AcknowledgeStream, FollowStreamLines};
 use vatra_api_types::{
-    AcknowledgeBody, CursorText, Event, EventData, Filters, StreamParameters, StreamStart, SubscriptionName,
+    AcknowledgeBody, CursorText, Event, EventData, Filters, StreamParameters, StreamStart,
+    SubscriptionName,
 };
 use vatra_client::blocking::wait;
 use vatra_client::{Error, LineStream};
@@ -24,7 +25,10 @@ use super::target::Target;
 use super::tlp::labelled_record;
 
 /// Delay before reconnecting.
-const BACKOFF: Backoff = Backoff { min_ms: 250, max_ms: 10_000 };
+const BACKOFF: Backoff = Backoff {
+    min_ms: 250,
+    max_ms: 10_000,
+};
 /// Interval between acknowledgements of a named subscription.
 const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum length of a title in characters.
@@ -56,8 +60,14 @@ pub(crate) struct TailArgs {
 /// Follows the stream until `--count` is reached, a permanent error occurs, or the process is terminated.
 pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let mut tail =
-        Tail { args, out, cursor: args.cursor.clone().map(CursorText), printed: 0, events: 0, last_ack: None };
+    let mut tail = Tail {
+        args,
+        out,
+        cursor: args.cursor.clone().map(CursorText),
+        printed: 0,
+        events: 0,
+        last_ack: None,
+    };
     let mut retries = 0;
     let mut was_connected = false;
     loop {
@@ -70,15 +80,27 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
                 end
             }
             // Retry only after a successful connection, so that a wrong address fails immediately.
-            Err(error) if was_connected && error.is_transient() => StreamEnd::Broken(error.to_string()),
+            Err(error) if was_connected && error.is_transient() => {
+                StreamEnd::Broken(error.to_string())
+            }
             Err(error) => return Err(error.into()),
         };
-        let StreamEnd::Broken(reason) = end else { return Ok(Exit::Success) };
+        let StreamEnd::Broken(reason) = end else {
+            return Ok(Exit::Success);
+        };
         if tail.events > seen {
             retries = 0;
         }
-        let resume_from = tail.cursor.as_ref().map_or("now; events during the interruption may be missed", |at| &at.0);
-        print::note(&format!("stream from {} ended ({reason}); resuming from {resume_from}", api.url()));
+        let resume_from = tail
+            .cursor
+            .as_ref()
+            .map_or("now; events during the interruption may be missed", |at| {
+                &at.0
+            });
+        print::note(&format!(
+            "stream from {} ended ({reason}); resuming from {resume_from}",
+            api.url()
+        ));
         std::thread::sleep(BACKOFF.delay(retries));
         retries += 1;
     }
@@ -104,7 +126,11 @@ struct Tail<'a> {
 
 impl Tail<'_> {
     fn request(&self) -> FollowStreamLines {
-        let start = if self.args.from_start { StreamStart::Beginning } else { StreamStart::Now };
+        let start = if self.args.from_start {
+            StreamStart::Beginning
+        } else {
+            StreamStart::Now
+        };
         let query = StreamParameters {
             cursor: self.cursor.clone(),
             from: self.cursor.is_none().then_some(start),
@@ -117,14 +143,27 @@ impl Tail<'_> {
 
     /// Acknowledges the current cursor, so that a named subscription resumes after the printed events.
     fn acknowledge(&mut self, api: &Api) {
-        let (Some(name), Some(cursor)) = (&self.args.name, &self.cursor) else { return };
-        if self.last_ack.as_ref().is_some_and(|(acknowledged, _)| acknowledged == cursor) {
+        let (Some(name), Some(cursor)) = (&self.args.name, &self.cursor) else {
+            return;
+        };
+        if self
+            .last_ack
+            .as_ref()
+            .is_some_and(|(acknowledged, _)| acknowledged == cursor)
+        {
             return;
         }
-        let body = AcknowledgeBody { cursor: cursor.clone() };
+        let body = AcknowledgeBody {
+            cursor: cursor.clone(),
+        };
         // A failure is harmless: unacknowledged events are redelivered, and the next acknowledgement covers them.
-        if let Err(error) = api.call(AcknowledgeStream { name: SubscriptionName(name.clone()), body }) {
-            print::note(&format!("failed to save the cursor of subscription {name}: {error}"));
+        if let Err(error) = api.call(AcknowledgeStream {
+            name: SubscriptionName(name.clone()),
+            body,
+        }) {
+            print::note(&format!(
+                "failed to save the cursor of subscription {name}: {error}"
+            ));
         }
         self.last_ack = Some((cursor.clone(), Instant::now()));
     }
@@ -138,7 +177,11 @@ impl Tail<'_> {
                 Err(error @ Error::Tls { .. }) => return Ok(StreamEnd::Broken(error.to_string())),
                 Err(error) => return Err(error.into()),
             }
-            if self.last_ack.as_ref().is_none_or(|(_, at)| at.elapsed() >= ACKNOWLEDGE_INTERVAL) {
+            if self
+                .last_ack
+                .as_ref()
+                .is_none_or(|(_, at)| at.elapsed() >= ACKNOWLEDGE_INTERVAL)
+            {
                 self.acknowledge(api);
             }
             if self.args.count.is_some_and(|count| self.printed >= count) {
@@ -153,10 +196,14 @@ impl Tail<'_> {
         match &event.data {
             EventData::Checkpoint { .. } if self.args.checkpoints => self.print(event, line)?,
             EventData::Checkpoint { .. } => {}
-            EventData::Gap { .. } => print::warning("this client fell behind; the node is resuming from its cursor"),
+            EventData::Gap { .. } => {
+                print::warning("this client fell behind; the node is resuming from its cursor")
+            }
             EventData::Incomplete { reason } => print::warning(reason),
             EventData::Reset { reason, .. } => {
-                print::warning(&format!("stream was reset to the oldest stored event: {reason}"));
+                print::warning(&format!(
+                    "stream was reset to the oldest stored event: {reason}"
+                ));
             }
             _ => {
                 self.print(event, line)?;
@@ -169,24 +216,40 @@ impl Tail<'_> {
 
     /// Prints `event`, or with `--json` the line that it was parsed from.
     fn print(&mut self, event: &Event, line: &[u8]) -> std::io::Result<()> {
-        if self.out.is_json() { self.out.raw(line) } else { self.out.line(&format_event(event)) }
+        if self.out.is_json() {
+            self.out.raw(line)
+        } else {
+            self.out.line(&format_event(event))
+        }
     }
 }
 
 fn format_event(event: &Event) -> String {
     // Show why the record no longer matches the filter, such as a cancellation.
-    let cause = event.cause.as_deref().and_then(|cause| cause.rsplit('.').next());
+    let cause = event
+        .cause
+        .as_deref()
+        .and_then(|cause| cause.rsplit('.').next());
     let cause = cause.map_or_else(String::new, |cause| format!("({cause}) "));
     let (severity, owner, title) = match &event.data {
         EventData::Record(View::Alert(alert)) => {
-            let title = labelled_record(alert.tlp, alert.audience.as_ref(), &(cause + &alert.title));
+            let title =
+                labelled_record(alert.tlp, alert.audience.as_ref(), &(cause + &alert.title));
             (Some(alert.severity), alert.owner.as_str(), title)
         }
         EventData::Record(View::Contact(contact)) => {
-            let name = labelled_record(contact.tlp, contact.audience.as_ref(), &(cause + &contact.name));
+            let name = labelled_record(
+                contact.tlp,
+                contact.audience.as_ref(),
+                &(cause + &contact.name),
+            );
             (None, contact.owner.as_str(), name)
         }
-        EventData::Other(_) => (None, "-", cause + "cannot be displayed by this version; use --json"),
+        EventData::Other(_) => (
+            None,
+            "-",
+            cause + "cannot be displayed by this version; use --json",
+        ),
         // An event for a record that the reader can no longer see contains only the ID.
         _ => (None, "-", cause + "no longer visible"),
     };
@@ -195,7 +258,9 @@ fn format_event(event: &Event) -> String {
         event.time.to_string().get(11..19).unwrap_or("-"),
         event.r#type.strip_prefix("vatra.").unwrap_or(&event.r#type),
         severity.map_or("-", |severity| severity.as_str()),
-        event.subject.map_or_else(|| "-".to_owned(), |id| id.to_string()),
+        event
+            .subject
+            .map_or_else(|| "-".to_owned(), |id| id.to_string()),
         print::truncate(&title, TITLE_CHARS_MAX),
     ));
     severity.map_or_else(|| line.clone(), |severity| print::severity(severity, &line))
@@ -209,7 +274,14 @@ mod tests {
     use super::*;
 
     fn args() -> TailArgs {
-        TailArgs { from_start: false, cursor: None, name: None, filters: Vec::new(), checkpoints: false, count: None }
+        TailArgs {
+            from_start: false,
+            cursor: None,
+            name: None,
+            filters: Vec::new(),
+            checkpoints: false,
+            count: None,
+        }
     }
 
     const ID: &str = "0123456789abcdef0123456789abcdef";
@@ -225,12 +297,30 @@ mod tests {
 
     #[test]
     fn stream_resumes_from_last_cursor() {
-        let args = TailArgs { from_start: true, filters: vec![("owner".into(), "LT".into())], ..args() };
+        let args = TailArgs {
+            from_start: true,
+            filters: vec![("owner".into(), "LT".into())],
+            ..args()
+        };
         let mut out = Printer::new(true);
-        let mut tail = Tail { args: &args, out: &mut out, cursor: None, printed: 0, events: 0, last_ack: None };
-        assert_eq!(tail.request().encode().unwrap().target(), "/api/v1/stream.ndjson?from=start&owner=LT");
-        tail.handle_event(&event("vatra.checkpoint", &json!({"position": 7})), b"").unwrap();
-        assert_eq!(tail.request().encode().unwrap().target(), "/api/v1/stream.ndjson?cursor=ab.7&owner=LT");
+        let mut tail = Tail {
+            args: &args,
+            out: &mut out,
+            cursor: None,
+            printed: 0,
+            events: 0,
+            last_ack: None,
+        };
+        assert_eq!(
+            tail.request().encode().unwrap().target(),
+            "/api/v1/stream.ndjson?from=start&owner=LT"
+        );
+        tail.handle_event(&event("vatra.checkpoint", &json!({"position": 7})), b"")
+            .unwrap();
+        assert_eq!(
+            tail.request().encode().unwrap().target(),
+            "/api/v1/stream.ndjson?cursor=ab.7&owner=LT"
+        );
         assert_eq!((tail.printed, tail.events), (0, 1));
     }
 
@@ -242,17 +332,32 @@ mod tests {
             "tlp": "green", "sectors": ["energy"], "issued_at": TIME, "modified_at": TIME, "version": [],
             "newer_than_node": false,
         });
-        let left = Event { cause: Some("vatra.alert.cancelled".to_owned()), ..event("vatra.alert.left", &alert) };
+        let left = Event {
+            cause: Some("vatra.alert.cancelled".to_owned()),
+            ..event("vatra.alert.left", &alert)
+        };
         let line = format_event(&left);
-        assert!(line.contains("02:30:00 alert.left") && line.contains("(cancelled) Grid down"), "{line}");
-        let line = format_event(&event("vatra.alert.left", &json!({"id": ID, "kind": "alert"})));
+        assert!(
+            line.contains("02:30:00 alert.left") && line.contains("(cancelled) Grid down"),
+            "{line}"
+        );
+        let line = format_event(&event(
+            "vatra.alert.left",
+            &json!({"id": ID, "kind": "alert"}),
+        ));
         assert!(line.contains("01234567 no longer visible"), "{line}");
     }
 
     #[test]
     fn only_transient_errors_are_retried() {
         let is_transient = |status: u16| {
-            Error::Rejected(Problem::new(status.try_into().unwrap(), "kind", "Title", "detail")).is_transient()
+            Error::Rejected(Problem::new(
+                status.try_into().unwrap(),
+                "kind",
+                "Title",
+                "detail",
+            ))
+            .is_transient()
         };
         assert!(is_transient(503) && is_transient(429));
         assert!(!is_transient(401) && !is_transient(400));

@@ -50,15 +50,17 @@ impl Target {
     /// Like `connect`, but with the given timeout for each read.
     pub(crate) fn connect_with_timeout(&self, io_timeout: Duration) -> anyhow::Result<Api> {
         let url = self.url()?;
-        self.tls.check(&url, self.api.is_none() && self.dir.is_some())?;
+        self.tls
+            .check(&url, self.api.is_none() && self.dir.is_some())?;
         let token = match (&self.token, &self.dir) {
             (Some(token), _) => Some(token.trim().to_owned()),
             (None, Some(dir)) => match read_token(&dir.join(ADMIN_TOKEN_FILE)) {
                 Ok(token) => Some(token),
                 // Operators are expected to delete `admin.token` once the token is stored elsewhere.
                 Err(error) => {
-                    let is_deleted =
-                        error.downcast_ref().is_some_and(|io: &io::Error| io.kind() == ErrorKind::NotFound);
+                    let is_deleted = error
+                        .downcast_ref()
+                        .is_some_and(|io: &io::Error| io.kind() == ErrorKind::NotFound);
                     let helper = || self.helper_token().filter(|_| is_deleted);
                     Some(env_var("VATRA_TOKEN")?.or_else(helper).ok_or(error)?)
                 }
@@ -70,11 +72,17 @@ impl Target {
 
     /// Sends a maintenance request with `api`. If the node rejects its token, for example because the site has revoked
     /// it, repeats the request with the node's helper token, unless `--token` was given.
-    pub(crate) fn maintain<T>(&self, api: &Api, send: impl Fn(&Api) -> Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn maintain<T>(
+        &self,
+        api: &Api,
+        send: impl Fn(&Api) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let result = send(api);
-        let is_denied =
-            matches!(&result, Err(Error::Rejected(problem)) if matches!(problem.status.as_u16(), 401 | 403));
-        match self.helper_token().filter(|_| is_denied && self.token.is_none()) {
+        let is_denied = matches!(&result, Err(Error::Rejected(problem)) if matches!(problem.status.as_u16(), 401 | 403));
+        match self
+            .helper_token()
+            .filter(|_| is_denied && self.token.is_none())
+        {
             Some(token) => send(&api.with_other_token(&token)?),
             None => result,
         }
@@ -82,7 +90,14 @@ impl Target {
 
     /// Returns the token that the running node has written for health checks and maintenance.
     fn helper_token(&self) -> Option<String> {
-        read_token(&self.dir.as_ref().filter(|_| self.api.is_none())?.join(HELPER_TOKEN_FILE)).ok()
+        read_token(
+            &self
+                .dir
+                .as_ref()
+                .filter(|_| self.api.is_none())?
+                .join(HELPER_TOKEN_FILE),
+        )
+        .ok()
     }
 
     /// Returns an unauthenticated client for the selected node.
@@ -95,14 +110,17 @@ impl Target {
         match (&self.api, &self.dir) {
             (Some(url), _) => Ok(url.clone()),
             (None, Some(dir)) => api_url_of(dir),
-            (None, None) => env_var("VATRA_API")?
-                .ok_or_else(|| usage("no node selected; use --dir DIR, or --api URL --token TOKEN")),
+            (None, None) => env_var("VATRA_API")?.ok_or_else(|| {
+                usage("no node selected; use --dir DIR, or --api URL --token TOKEN")
+            }),
         }
     }
 
     /// Returns `--dir`, for commands that need the node's files. Returns a usage error if the option is not set.
     pub(crate) fn directory(&self) -> anyhow::Result<&Path> {
-        self.dir.as_deref().ok_or_else(|| usage("this command requires a node directory; specify it with --dir DIR"))
+        self.dir.as_deref().ok_or_else(|| {
+            usage("this command requires a node directory; specify it with --dir DIR")
+        })
     }
 }
 
@@ -133,7 +151,10 @@ fn connect_address(listen: SocketAddr) -> SocketAddr {
 
 fn read_token(path: &Path) -> anyhow::Result<String> {
     let size = fs::metadata(path).with_context(|| {
-        format!("no API token for this node: {} is missing or inaccessible; set VATRA_TOKEN", path.display())
+        format!(
+            "no API token for this node: {} is missing or inaccessible; set VATRA_TOKEN",
+            path.display()
+        )
     })?;
     let size = size.len();
     anyhow::ensure!(
@@ -141,7 +162,8 @@ fn read_token(path: &Path) -> anyhow::Result<String> {
         "token file {} is {size} bytes, which exceeds the limit of {TOKEN_BYTES_MAX}",
         path.display()
     );
-    let text = fs::read_to_string(path).with_context(|| format!("failed to read token file {}", path.display()))?;
+    let text = fs::read_to_string(path)
+        .with_context(|| format!("failed to read token file {}", path.display()))?;
     Ok(text.trim().to_owned())
 }
 
@@ -151,10 +173,16 @@ mod tests {
 
     #[test]
     fn wildcard_address_maps_to_loopback() {
-        let cases =
-            [("0.0.0.0:4101", "127.0.0.1:4101"), ("[::]:4101", "[::1]:4101"), ("10.0.0.1:4101", "10.0.0.1:4101")];
+        let cases = [
+            ("0.0.0.0:4101", "127.0.0.1:4101"),
+            ("[::]:4101", "[::1]:4101"),
+            ("10.0.0.1:4101", "10.0.0.1:4101"),
+        ];
         for (listen, expected) in cases {
-            assert_eq!(connect_address(listen.parse().unwrap()).to_string(), expected);
+            assert_eq!(
+                connect_address(listen.parse().unwrap()).to_string(),
+                expected
+            );
         }
     }
 }

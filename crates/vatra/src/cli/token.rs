@@ -14,7 +14,8 @@ use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, WallMs};
 use vatra_node::config::directory::{lock_files, random_token};
 use vatra_node::config::{
-    ACCESS_FILE, CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile, check_token_name,
+    ACCESS_FILE, CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile,
+    check_token_name,
 };
 
 use super::exit::Exit;
@@ -68,7 +69,8 @@ pub(crate) struct RemoveArgs {
 }
 
 fn roles() -> impl TypedValueParser<Value = TokenRole> {
-    PossibleValuesParser::new(TokenRole::NAMES).try_map(|word| TokenRole::parse(&word).ok_or("invalid role"))
+    PossibleValuesParser::new(TokenRole::NAMES)
+        .try_map(|word| TokenRole::parse(&word).ok_or("invalid role"))
 }
 
 fn labels() -> impl TypedValueParser<Value = Tlp> {
@@ -77,7 +79,11 @@ fn labels() -> impl TypedValueParser<Value = Tlp> {
 }
 
 /// Runs a `vatra token` subcommand.
-pub(crate) fn run(command: TokenCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    command: TokenCommand,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     match command {
         TokenCommand::Add(args) => add(args, target, out),
         TokenCommand::List => list(target, out),
@@ -92,15 +98,26 @@ fn read_tokens(target: &Target) -> anyhow::Result<(Vec<TokenConfig>, TokensFile)
 }
 
 fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let AddArgs { name, role, tlp, may_address, exercises, expires_in } = args;
+    let AddArgs {
+        name,
+        role,
+        tlp,
+        may_address,
+        exercises,
+        expires_in,
+    } = args;
     let now = input::now();
-    let expires = expires_in.map(|duration| now.plus(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)));
+    let expires = expires_in
+        .map(|duration| now.plus(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)));
     anyhow::ensure!(
         expires.is_none_or(|at| at > now && WallMs::parse(&at.to_string()) == Some(at)),
         "--expires-in: expected a positive duration that ends before the year 9999"
     );
     // A token must be newer than an earlier revocation of its name, even if a clock was wrong.
-    let revoked = access_state(target)?.revoked.get(&name).map(|at| at.plus(1));
+    let revoked = access_state(target)?
+        .revoked
+        .get(&name)
+        .map(|at| at.plus(1));
     let token = random_token()?;
     let lock = lock_files(target.directory()?)?;
     let (mut tokens, file) = read_tokens(target)?;
@@ -151,16 +168,33 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
             "expires": token.expires, "last_used": last_used(&hex::encode(token.sha256)),
         })
     };
-    let people = access.sessions.iter().filter(|(_, it)| it.name.starts_with(SSO_PREFIX) && it.expires > now);
+    let people = access
+        .sessions
+        .iter()
+        .filter(|(_, it)| it.name.starts_with(SSO_PREFIX) && it.expires > now);
     let people = people.map(|(hash, it)| {
         json!({"name": it.name, "state": "session", "created": it.created, "expires": it.expires, "last_used": last_used(hash)})
     });
-    let rows: Vec<Value> = tokens.iter().zip(files).map(token_row).chain(people).collect();
+    let rows: Vec<Value> = tokens
+        .iter()
+        .zip(files)
+        .map(token_row)
+        .chain(people)
+        .collect();
     if out.is_json() {
         out.json(&rows)?;
         return Ok(Exit::Success);
     }
-    let columns = ["name", "role", "tlp", "exercises", "file", "state", "expires", "last used"];
+    let columns = [
+        "name",
+        "role",
+        "tlp",
+        "exercises",
+        "file",
+        "state",
+        "expires",
+        "last used",
+    ];
     let cell = |row: &Value, column: &str| match &row[column.replace(' ', "_")] {
         Value::Bool(is_set) => (if *is_set { "yes" } else { "no" }).to_owned(),
         Value::String(time) if matches!(column, "expires" | "last used") => {
@@ -168,7 +202,12 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
         }
         value => value.as_str().unwrap_or("-").to_owned(),
     };
-    out.table(&columns, rows.iter().map(|row| columns.map(|column| cell(row, column)).to_vec()).collect())?;
+    out.table(
+        &columns,
+        rows.iter()
+            .map(|row| columns.map(|column| cell(row, column)).to_vec())
+            .collect(),
+    )?;
     Ok(Exit::Success)
 }
 
@@ -179,16 +218,20 @@ fn access_state(target: &Target) -> anyhow::Result<AccessState> {
 }
 
 fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let request = || RevokeToken { body: RevokeTokenBody { name: name.to_owned() } };
+    let request = || RevokeToken {
+        body: RevokeTokenBody {
+            name: name.to_owned(),
+        },
+    };
     let revocation = target.maintain(&target.connect()?, |api| api.call(request()))?;
     if target.dir.is_some() {
         let _lock = lock_files(target.directory()?)?;
         let (configured, file) = read_tokens(target)?;
         match file.without(name) {
             Some(file) => save(&file?, target)?,
-            None if name.starts_with(SSO_PREFIX) => {
-                print::hint("to prevent a new sign-in, disable the account at the identity provider")
-            }
+            None if name.starts_with(SSO_PREFIX) => print::hint(
+                "to prevent a new sign-in, disable the account at the identity provider",
+            ),
             None if configured.iter().any(|token| token.name == name) => {}
             None => print::warning(
                 "this node has no token of that name; check the spelling with `vatra token list` on the other nodes",
@@ -199,7 +242,9 @@ fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Res
         out.json(&revocation)?;
     } else {
         out.line(&format!("revoked {} for this site", print::sanitize(name)))?;
-        print::note("the other nodes apply the revocation as soon as they and this node are in a majority of the site");
+        print::note(
+            "the other nodes apply the revocation as soon as they and this node are in a majority of the site",
+        );
     }
     Ok(Exit::Success)
 }
@@ -217,9 +262,9 @@ fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
                  node reload`"
         );
     }
-    let file = file
-        .without(name)
-        .with_context(|| format!("no token named {name:?} in {TOKENS_FILE}; see `vatra token list`"))??;
+    let file = file.without(name).with_context(|| {
+        format!("no token named {name:?} in {TOKENS_FILE}; see `vatra token list`")
+    })??;
     save(&file, target)?;
     drop(lock);
     let exit = reload::apply(target)?;

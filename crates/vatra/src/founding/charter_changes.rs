@@ -4,7 +4,9 @@
 //! is quoted. Structs are destructured exhaustively, so that a new signed field cannot be left out.
 
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{CharterEpoch, CharterMember, Cut, MemberCut, Quota, Retention, Revocation, format_bytes};
+use vatra_model::charter::{
+    CharterEpoch, CharterMember, Cut, MemberCut, Quota, Retention, Revocation, format_bytes,
+};
 
 use super::fingerprint_of;
 
@@ -34,7 +36,10 @@ pub(crate) fn changes(
     } = after;
     let mut changes = Vec::new();
     if let Some(before) = before.filter(|before| before.federation != *federation) {
-        changes.push(format!("the federation is renamed from {:?} to {federation:?}", before.federation));
+        changes.push(format!(
+            "the federation is renamed from {:?} to {federation:?}",
+            before.federation
+        ));
     }
     for member in members {
         match before.and_then(|before| before.member(member.code)) {
@@ -43,16 +48,27 @@ pub(crate) fn changes(
         }
     }
     if let Some(before) = before {
-        for member in before.members.iter().filter(|member| after.member(member.code).is_none()) {
+        for member in before
+            .members
+            .iter()
+            .filter(|member| after.member(member.code).is_none())
+        {
             changes.push(format!(
                 "{} leaves: {:?}; its active alerts and contacts end, unless they have another writer",
                 member.code, member.name
             ));
         }
         if threshold(before) != threshold(after) {
-            changes.push(format!("later epochs need {} instead of {}", threshold(after), threshold(before)));
+            changes.push(format!(
+                "later epochs need {} instead of {}",
+                threshold(after),
+                threshold(before)
+            ));
         }
-        let removed = before.groups.keys().filter(|name| !groups.contains_key(*name));
+        let removed = before
+            .groups
+            .keys()
+            .filter(|name| !groups.contains_key(*name));
         changes.extend(removed.map(|name| format!("group @{} is removed", name.escape_debug())));
     }
     for (name, members) in groups {
@@ -60,24 +76,45 @@ pub(crate) fn changes(
         match before.and_then(|before| before.groups.get(name)) {
             None => changes.push(format!("group @{shown} is set to {members}")),
             Some(previous) if previous == members => {}
-            Some(previous) => changes.push(format!("group @{shown} is set to {members} (was {previous})")),
+            Some(previous) => changes.push(format!(
+                "group @{shown} is set to {members} (was {previous})"
+            )),
         }
     }
     let previous = before.and_then(|before| before.retention.as_ref());
     if previous != retention.as_ref() {
-        let (new, old) = (describe_retention(retention.as_ref()), describe_retention(previous));
+        let (new, old) = (
+            describe_retention(retention.as_ref()),
+            describe_retention(previous),
+        );
         changes.push(format!("{new} (until now, {old})"));
     }
     let previous = before.and_then(|before| before.grace_seconds);
     if previous != *grace_seconds {
-        changes.push(format!("{} (until now, {})", describe_grace(*grace_seconds), describe_grace(previous)));
+        changes.push(format!(
+            "{} (until now, {})",
+            describe_grace(*grace_seconds),
+            describe_grace(previous)
+        ));
     }
     let previous = before.map_or(Quota::DEFAULT, |before| before.quota);
     if previous != *quota {
-        changes.push(format!("{} (until now, {})", describe_quota(quota), describe_quota(&previous)));
+        changes.push(format!(
+            "{} (until now, {})",
+            describe_quota(quota),
+            describe_quota(&previous)
+        ));
     }
-    changes.extend(revocations.iter().map(|revocation| describe_revocation(revocation, certificates)));
-    changes.extend(before.iter().flat_map(|before| describe_cuts(before, after)));
+    changes.extend(
+        revocations
+            .iter()
+            .map(|revocation| describe_revocation(revocation, certificates)),
+    );
+    changes.extend(
+        before
+            .iter()
+            .flat_map(|before| describe_cuts(before, after)),
+    );
     changes
 }
 
@@ -89,17 +126,41 @@ fn threshold(epoch: &CharterEpoch) -> String {
 
 fn describe_new_member(member: &CharterMember) -> String {
     // The fingerprint covers both keys.
-    let CharterMember { code, name, role, root: _, sealing: _, addresses } = member;
+    let CharterMember {
+        code,
+        name,
+        role,
+        root: _,
+        sealing: _,
+        addresses,
+    } = member;
     let (role, fingerprint) = (role.as_str(), fingerprint_of(member));
-    format!("{code} joins as {role}: {name:?}; fingerprint {fingerprint}; initial addresses {addresses:?}")
+    format!(
+        "{code} joins as {role}: {name:?}; fingerprint {fingerprint}; initial addresses {addresses:?}"
+    )
 }
 
 fn member_changes(before: &CharterMember, after: &CharterMember) -> Vec<String> {
-    let CharterMember { code, name, role, root, sealing, addresses } = after;
-    let fingerprints = format!("fingerprint {} (was {})", fingerprint_of(after), fingerprint_of(before));
+    let CharterMember {
+        code,
+        name,
+        role,
+        root,
+        sealing,
+        addresses,
+    } = after;
+    let fingerprints = format!(
+        "fingerprint {} (was {})",
+        fingerprint_of(after),
+        fingerprint_of(before)
+    );
     let mut changes = Vec::new();
     if before.role != *role {
-        changes.push(format!("{code} becomes {} instead of {}", role.as_str(), before.role.as_str()));
+        changes.push(format!(
+            "{code} becomes {} instead of {}",
+            role.as_str(),
+            before.role.as_str()
+        ));
     }
     if before.root != *root {
         changes.push(format!(
@@ -112,10 +173,16 @@ fn member_changes(before: &CharterMember, after: &CharterMember) -> Vec<String> 
         ));
     }
     if before.name != *name {
-        changes.push(format!("{code} is renamed to {name:?} (was {:?})", before.name));
+        changes.push(format!(
+            "{code} is renamed to {name:?} (was {:?})",
+            before.name
+        ));
     }
     if before.addresses != *addresses {
-        changes.push(format!("{code} has new initial addresses: {addresses:?} (were {:?})", before.addresses));
+        changes.push(format!(
+            "{code} has new initial addresses: {addresses:?} (were {:?})",
+            before.addresses
+        ));
     }
     changes
 }
@@ -123,27 +190,50 @@ fn member_changes(before: &CharterMember, after: &CharterMember) -> Vec<String> 
 /// Returns the names, such as `lt-2 of LT`, of the nodes in `certificates` to which `revocation` applies.
 ///
 /// There can be several, because nothing prevents a member from certifying the key of another member's node.
-pub(crate) fn revoked_nodes(revocation: &Revocation, certificates: &[NodeCertificate]) -> Vec<String> {
+pub(crate) fn revoked_nodes(
+    revocation: &Revocation,
+    certificates: &[NodeCertificate],
+) -> Vec<String> {
     let applies = |node: &&NodeCertificate| {
-        node.key == revocation.key && revocation.only_of.is_none_or(|member| member == node.member)
+        node.key == revocation.key
+            && revocation
+                .only_of
+                .is_none_or(|member| member == node.member)
     };
-    let mut names: Vec<String> =
-        certificates.iter().filter(applies).map(|node| format!("{} of {}", node.node, node.member)).collect();
+    let mut names: Vec<String> = certificates
+        .iter()
+        .filter(applies)
+        .map(|node| format!("{} of {}", node.node, node.member))
+        .collect();
     names.sort();
     names.dedup();
     names
 }
 
 /// Describes whose key is revoked and which entries are exempt. `certificates` must have been verified.
-pub(crate) fn describe_revocation(revocation: &Revocation, certificates: &[NodeCertificate]) -> String {
+pub(crate) fn describe_revocation(
+    revocation: &Revocation,
+    certificates: &[NodeCertificate],
+) -> String {
     // The name has no effect, and the drafter can put any text in it.
-    let Revocation { key, name: _, only_of, cut } = revocation;
+    let Revocation {
+        key,
+        name: _,
+        only_of,
+        cut,
+    } = revocation;
     let nodes = revoked_nodes(revocation, certificates).join(" and ");
     let subject = match (only_of, nodes.is_empty()) {
         (Some(_), false) => format!("{nodes} (key {key}) is revoked"),
-        (Some(member), true) => format!("a node of {member} whose name is unknown (key {key}) is revoked"),
-        (None, false) => format!("{nodes} (key {key}) is revoked, and so is ANY OTHER MEMBER'S node with this key"),
-        (None, true) => format!("an UNKNOWN node, which may belong to ANY MEMBER (key {key}), is revoked"),
+        (Some(member), true) => {
+            format!("a node of {member} whose name is unknown (key {key}) is revoked")
+        }
+        (None, false) => format!(
+            "{nodes} (key {key}) is revoked, and so is ANY OTHER MEMBER'S node with this key"
+        ),
+        (None, true) => {
+            format!("an UNKNOWN node, which may belong to ANY MEMBER (key {key}), is revoked")
+        }
     };
     format!("{subject}: {}", describe_cut("its entries", cut))
 }
@@ -155,7 +245,11 @@ pub(crate) fn describe_cuts(before: &CharterEpoch, after: &CharterEpoch) -> Vec<
         if ended.contains(&cut.member) {
             return describe_member_cut(cut);
         }
-        vec![format!("THE CUT OF {} IS EXTENDED: {}", cut.member, describe_cut("its entries", &cut.cut))]
+        vec![format!(
+            "THE CUT OF {} IS EXTENDED: {}",
+            cut.member,
+            describe_cut("its entries", &cut.cut)
+        )]
     };
     after.cuts.iter().flat_map(describe).collect()
 }
@@ -163,26 +257,50 @@ pub(crate) fn describe_cuts(before: &CharterEpoch, after: &CharterEpoch) -> Vec<
 /// Describes which nodes of a member remain trusted, and what remains valid of its other nodes.
 ///
 /// The certificates of the trusted nodes must have been verified.
-fn describe_member_cut(MemberCut { member, trusted, cut }: &MemberCut) -> Vec<String> {
+fn describe_member_cut(
+    MemberCut {
+        member,
+        trusted,
+        cut,
+    }: &MemberCut,
+) -> Vec<String> {
     let nodes = trusted.iter().map(|signed| signed.certificate());
     let mut lines: Vec<String> = nodes
         .map(|node| {
-            format!("{} of {member} (key {}) REMAINS TRUSTED; confirm this key with {member}", node.node, node.key)
+            format!(
+                "{} of {member} (key {}) REMAINS TRUSTED; confirm this key with {member}",
+                node.node, node.key
+            )
         })
         .collect();
-    let subject = if trusted.is_empty() { "every node" } else { "every other node" };
-    lines.push(format!("{subject} of {member} loses its right to write: {}", describe_cut("their entries", cut)));
+    let subject = if trusted.is_empty() {
+        "every node"
+    } else {
+        "every other node"
+    };
+    lines.push(format!(
+        "{subject} of {member} loses its right to write: {}",
+        describe_cut("their entries", cut)
+    ));
     lines
 }
 
 fn describe_cut(entries: &str, Cut { logs, statements }: &Cut) -> String {
     let mut text = format!("all of {entries} are retracted");
     if !logs.is_empty() {
-        let kept = abbreviate(logs.iter().map(|(log, (seq, _))| format!("0 to {seq} of log {log}")));
-        text.push_str(&format!(", except entries {kept}; all erasures and checkpoints in them are void"));
+        let kept = abbreviate(
+            logs.iter()
+                .map(|(log, (seq, _))| format!("0 to {seq} of log {log}")),
+        );
+        text.push_str(&format!(
+            ", except entries {kept}; all erasures and checkpoints in them are void"
+        ));
     }
     if !statements.is_empty() {
-        text.push_str(&format!(", except {}", abbreviate(statements.iter().map(ToString::to_string))));
+        text.push_str(&format!(
+            ", except {}",
+            abbreviate(statements.iter().map(ToString::to_string))
+        ));
     }
     text
 }
@@ -191,14 +309,22 @@ fn describe_cut(entries: &str, Cut { logs, statements }: &Cut) -> String {
 pub(crate) fn abbreviate(items: impl ExactSizeIterator<Item = String>) -> String {
     let hidden = items.len().saturating_sub(ITEMS_SHOWN_MAX);
     let shown = Vec::from_iter(items.take(ITEMS_SHOWN_MAX)).join(", ");
-    if hidden == 0 { shown } else { format!("{shown} and {hidden} more") }
+    if hidden == 0 {
+        shown
+    } else {
+        format!("{shown} and {hidden} more")
+    }
 }
 
 /// Describes a grace period.
 pub(crate) fn describe_grace(seconds: Option<u32>) -> String {
     let time = format_period(seconds.unwrap_or(vatra_model::charter::GRACE_SECONDS_DEFAULT));
     let is_short = seconds.is_some_and(|seconds| seconds < 86_400);
-    let warning = if is_short { "; this is TOO SHORT to undo the erasures of a stolen key" } else { "" };
+    let warning = if is_short {
+        "; this is TOO SHORT to undo the erasures of a stolen key"
+    } else {
+        ""
+    };
     format!("erased and pruned records are deleted after a grace period of {time}{warning}")
 }
 
@@ -211,7 +337,10 @@ fn format_period(seconds: u32) -> String {
 
 /// Describes a storage quota.
 pub(crate) fn describe_quota(quota: &Quota) -> String {
-    let (member, node) = (format_bytes(quota.member_bytes), format_bytes(quota.node_bytes));
+    let (member, node) = (
+        format_bytes(quota.member_bytes),
+        format_bytes(quota.node_bytes),
+    );
     format!("the storage quota is {member} per member and {node} per node key")
 }
 
@@ -221,6 +350,10 @@ pub(crate) fn describe_retention(retention: Option<&Retention>) -> String {
         return "closed and expired alerts are kept indefinitely".to_owned();
     };
     let time = format_period(*seconds);
-    let waived = String::from_iter(waived.iter().map(|member| format!("; pruning does not wait for {member}")));
+    let waived = String::from_iter(
+        waived
+            .iter()
+            .map(|member| format!("; pruning does not wait for {member}")),
+    );
     format!("closed and expired alerts are deleted on all nodes after {time}{waived}")
 }

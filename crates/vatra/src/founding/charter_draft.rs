@@ -13,8 +13,8 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{
-    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberCut, MemberRole, Quota, Retention, Revocation,
-    SignedEpoch,
+    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberCut, MemberRole, Quota,
+    Retention, Revocation, SignedEpoch,
 };
 use vatra_model::{Audience, MemberCode, NodeKey};
 use vatra_node::config::{FileKind, decode_certificate};
@@ -134,7 +134,9 @@ impl CharterDraft {
 
     /// Returns the epoch number, starting from 1.
     pub(crate) fn epoch_number(&self) -> u64 {
-        self.previous.as_ref().map_or(1, |charter| charter.current().epoch.saturating_add(1))
+        self.previous
+            .as_ref()
+            .map_or(1, |charter| charter.current().epoch.saturating_add(1))
     }
 
     /// Returns the charter that the draft extends. Its signatures are valid, but the drafter chose which charter it is.
@@ -156,7 +158,9 @@ impl CharterDraft {
     pub(crate) fn add(&mut self, member: &PublicMember, role: MemberRole) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
         self.members.retain(|other| other.code != member.code);
-        let index = self.members.partition_point(|other| other.code < member.code);
+        let index = self
+            .members
+            .partition_point(|other| other.code < member.code);
         self.members.insert(index, member.to_charter(role));
         Ok(())
     }
@@ -167,9 +171,17 @@ impl CharterDraft {
         let count = self.members.len();
         self.members.retain(|member| member.code != code);
         anyhow::ensure!(self.members.len() < count, "{code} is not in the draft");
-        self.retention.iter_mut().for_each(|retention| retention.waived.retain(|waived| *waived != code));
+        self.retention
+            .iter_mut()
+            .for_each(|retention| retention.waived.retain(|waived| *waived != code));
         let others = |group: Audience| {
-            Audience::try_from(Vec::from_iter(group.members().iter().copied().filter(|other| *other != code)))
+            Audience::try_from(Vec::from_iter(
+                group
+                    .members()
+                    .iter()
+                    .copied()
+                    .filter(|other| *other != code),
+            ))
         };
         self.groups = std::mem::take(&mut self.groups)
             .into_iter()
@@ -179,7 +191,11 @@ impl CharterDraft {
     }
 
     /// Adds or replaces a group, or removes it if `members` is `None`.
-    pub(crate) fn set_group(&mut self, name: &str, members: Option<Audience>) -> anyhow::Result<()> {
+    pub(crate) fn set_group(
+        &mut self,
+        name: &str,
+        members: Option<Audience>,
+    ) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
         match members {
             Some(members) => drop(self.groups.insert(name.to_owned(), members)),
@@ -225,7 +241,10 @@ impl CharterDraft {
         self.extensions.retain(|other| other.member != cut.member);
         self.extensions.push(cut);
         let next = self.to_sign()?;
-        Ok(self.previous.iter().try_for_each(|previous| previous.preview(next.clone()).map(drop))?)
+        Ok(self
+            .previous
+            .iter()
+            .try_for_each(|previous| previous.preview(next.clone()).map(drop))?)
     }
 
     /// Sets the storage quota.
@@ -249,9 +268,18 @@ impl CharterDraft {
         certificates: &[SignedCertificate],
     ) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
-        let earlier = self.previous.as_ref().map(Charter::revocations).unwrap_or_default();
+        let earlier = self
+            .previous
+            .as_ref()
+            .map(Charter::revocations)
+            .unwrap_or_default();
         let is_same_key = |existing: &&Revocation| existing.scope() == revocation.scope();
-        if let Some(before) = self.revocations.iter().find(is_same_key).or_else(|| earlier.iter().find(is_same_key)) {
+        if let Some(before) = self
+            .revocations
+            .iter()
+            .find(is_same_key)
+            .or_else(|| earlier.iter().find(is_same_key))
+        {
             // Intersect with the earlier revocation, so that entries already invalidated cannot become valid again.
             revocation.cut.intersect(&before.cut);
             anyhow::ensure!(
@@ -260,9 +288,15 @@ impl CharterDraft {
                 revocation.key
             );
         }
-        self.revocations.retain(|existing| existing.scope() != revocation.scope());
-        let index = self.revocations.partition_point(|existing| existing.scope() < revocation.scope());
-        for signed in certificates.iter().filter(|signed| signed.certificate().key == revocation.key) {
+        self.revocations
+            .retain(|existing| existing.scope() != revocation.scope());
+        let index = self
+            .revocations
+            .partition_point(|existing| existing.scope() < revocation.scope());
+        for signed in certificates
+            .iter()
+            .filter(|signed| signed.certificate().key == revocation.key)
+        {
             if self.is_certified(signed) && !self.certificates.contains(signed) {
                 self.certificates.push(signed.clone());
             }
@@ -276,7 +310,10 @@ impl CharterDraft {
     pub(crate) fn sign(&mut self, member: &MemberKeys) -> anyhow::Result<Votes> {
         let mut signed = self.signed_or_unsigned()?;
         let root = member.public.root;
-        let has_vote = self.voters(signed.epoch()).full_members().any(|voter| voter.root == root);
+        let has_vote = self
+            .voters(signed.epoch())
+            .full_members()
+            .any(|voter| voter.root == root);
         anyhow::ensure!(
             has_vote,
             "the root key of {} is not eligible to sign epoch {}",
@@ -290,9 +327,13 @@ impl CharterDraft {
 
     /// Merges the signatures from a copy of this draft. Fails if the copy has different contents.
     pub(crate) fn merge(&mut self, copy: &CharterDraft) -> anyhow::Result<()> {
-        let Some(theirs) = &copy.signed else { return Ok(()) };
+        let Some(theirs) = &copy.signed else {
+            return Ok(());
+        };
         let mut signed = self.signed_or_unsigned()?;
-        signed.merge(theirs).context("the signed copy differs from this draft")?;
+        signed
+            .merge(theirs)
+            .context("the signed copy differs from this draft")?;
         self.signed = Some(signed);
         Ok(())
     }
@@ -306,16 +347,37 @@ impl CharterDraft {
 
     /// Describes the changes from the previous epoch, naming revoked nodes after the verified `certificates`.
     pub(crate) fn changes(&self, certificates: &[NodeCertificate]) -> Vec<String> {
-        changes(self.previous.as_ref().map(Charter::current), &self.epoch(), certificates)
+        changes(
+            self.previous.as_ref().map(Charter::current),
+            &self.epoch(),
+            certificates,
+        )
     }
 
     /// Returns the certificates in the draft, and those of `others` that are valid and are for a revoked key.
-    pub(crate) fn verified_certificates(&self, others: &[SignedCertificate]) -> Vec<NodeCertificate> {
-        let is_revoked = |key| self.revocations.iter().any(|revocation| revocation.key == key);
-        let others = others.iter().filter(|signed| is_revoked(signed.certificate().key) && self.is_certified(signed));
-        let recorded =
-            self.nodes.iter().map(|node| &node.certificate).filter(|signed| is_revoked(signed.certificate().key));
-        self.certificates.iter().chain(others).chain(recorded).map(|signed| signed.certificate().clone()).collect()
+    pub(crate) fn verified_certificates(
+        &self,
+        others: &[SignedCertificate],
+    ) -> Vec<NodeCertificate> {
+        let is_revoked = |key| {
+            self.revocations
+                .iter()
+                .any(|revocation| revocation.key == key)
+        };
+        let others = others
+            .iter()
+            .filter(|signed| is_revoked(signed.certificate().key) && self.is_certified(signed));
+        let recorded = self
+            .nodes
+            .iter()
+            .map(|node| &node.certificate)
+            .filter(|signed| is_revoked(signed.certificate().key));
+        self.certificates
+            .iter()
+            .chain(others)
+            .chain(recorded)
+            .map(|signed| signed.certificate().clone())
+            .collect()
     }
 
     /// Returns the epoch in the form that is hashed and signed, with any signatures collected so far.
@@ -326,14 +388,20 @@ impl CharterDraft {
     /// Returns the codes of the eligible signers, more than half of whom must sign.
     pub(crate) fn voter_codes(&self) -> Vec<MemberCode> {
         let own = self.epoch();
-        self.voters(&own).full_members().map(|member| member.code).collect()
+        self.voters(&own)
+            .full_members()
+            .map(|member| member.code)
+            .collect()
     }
 
     /// Returns the codes of the eligible signers that have signed.
     pub(crate) fn signers(&self) -> anyhow::Result<Vec<MemberCode>> {
         let signed = self.signed_or_unsigned()?;
         let voters = self.voters(signed.epoch()).full_members();
-        Ok(voters.filter(|voter| signed.signers().any(|root| *root == voter.root)).map(|voter| voter.code).collect())
+        Ok(voters
+            .filter(|voter| signed.signers().any(|root| *root == voter.root))
+            .map(|voter| voter.code)
+            .collect())
     }
 
     /// Returns the charter extended with this epoch. Fails if there are not enough signatures.
@@ -353,15 +421,22 @@ impl CharterDraft {
     /// Reads a draft file, verifying the previous charter and the signatures in it.
     pub(crate) fn read(path: &Path) -> anyhow::Result<CharterDraft> {
         let file_name = || path.display().to_string();
-        let bytes = read_named(path, DRAFT_BYTES_MAX).with_context(|| match as_owner(path, || path.try_exists()) {
-            Ok(false) => format!("{}: draft not found; create it with `vatra charter new --out {0}`", file_name()),
-            _ => file_name(),
+        let bytes = read_named(path, DRAFT_BYTES_MAX).with_context(|| {
+            match as_owner(path, || path.try_exists()) {
+                Ok(false) => format!(
+                    "{}: draft not found; create it with `vatra charter new --out {0}`",
+                    file_name()
+                ),
+                _ => file_name(),
+            }
         })?;
         if let Some(error) = FileKind::Draft.mismatch_error(path, &bytes) {
             return Err(error.into());
         }
-        let text = String::from_utf8(bytes).with_context(|| format!("{}: not a charter draft", file_name()))?;
-        let file: DraftFile = toml::from_str(&text).with_context(|| format!("{}: not a charter draft", file_name()))?;
+        let text = String::from_utf8(bytes)
+            .with_context(|| format!("{}: not a charter draft", file_name()))?;
+        let file: DraftFile = toml::from_str(&text)
+            .with_context(|| format!("{}: not a charter draft", file_name()))?;
         CharterDraft::from_file(file).with_context(file_name)
     }
 
@@ -373,15 +448,18 @@ impl CharterDraft {
     /// Atomically replaces an existing draft file.
     pub(crate) fn replace(&self, path: &Path) -> anyhow::Result<()> {
         let text = self.to_text()?;
-        as_owner(path, || replace_file(path, text.as_bytes()).with_context(|| path.display().to_string()))
+        as_owner(path, || {
+            replace_file(path, text.as_bytes()).with_context(|| path.display().to_string())
+        })
     }
 
     /// Returns whether a root key of the member named in a certificate has signed it.
     ///
     /// Root keys that the draft introduces do not count, because the drafter chose them, except in the first epoch.
     fn is_certified(&self, signed: &SignedCertificate) -> bool {
-        let is_signer =
-            |member: &CharterMember| member.code == signed.certificate().member && signed.verify(&member.root).is_ok();
+        let is_signer = |member: &CharterMember| {
+            member.code == signed.certificate().member && signed.verify(&member.root).is_ok()
+        };
         match &self.previous {
             Some(previous) => previous.admit_log(signed).is_ok(),
             None => self.members.iter().any(is_signer),
@@ -392,7 +470,10 @@ impl CharterDraft {
     fn add_certificate(&mut self, key: NodeKey, text: &str) -> anyhow::Result<()> {
         let signed = decode_certificate(text).map_err(|problem| anyhow::anyhow!("{problem}"))?;
         anyhow::ensure!(signed.certificate().key == key, "it is for another key");
-        anyhow::ensure!(self.is_certified(&signed), "it is not signed by a root key of the member that it names");
+        anyhow::ensure!(
+            self.is_certified(&signed),
+            "it is not signed by a root key of the member that it names"
+        );
         if !self.certificates.contains(&signed) {
             self.certificates.push(signed);
         }
@@ -433,41 +514,84 @@ impl CharterDraft {
             grace_seconds: self.grace_seconds,
             quota: self.quota,
         };
-        epoch.cuts = self.previous.iter().flat_map(|previous| member_cuts(previous, &epoch, &self.nodes)).collect();
+        epoch.cuts = self
+            .previous
+            .iter()
+            .flat_map(|previous| member_cuts(previous, &epoch, &self.nodes))
+            .collect();
         epoch.cuts.extend(self.extensions.iter().cloned());
         epoch.cuts.sort_by_key(|cut| cut.member);
         epoch
     }
 
     fn from_file(file: DraftFile) -> anyhow::Result<CharterDraft> {
-        let decode = |field: &'static str, text: &String| BASE64_STANDARD.decode(text).with_context(|| field);
-        let previous = file.previous.as_ref().map(|text| decode("previous", text)).transpose()?;
-        let previous = previous.map(|bytes| Charter::decode(&bytes)).transpose().context("previous")?;
-        let signed = file.signed.as_ref().map(|text| decode("signed", text)).transpose()?;
-        let signed = signed.map(|bytes| SignedEpoch::decode(&bytes)).transpose().context("signed")?;
-        let members = file.members.into_iter().map(DraftMember::into_charter).collect();
-        let revocations = file.revocations.iter().map(DraftRevocation::to_charter).collect();
+        let decode = |field: &'static str, text: &String| {
+            BASE64_STANDARD.decode(text).with_context(|| field)
+        };
+        let previous = file
+            .previous
+            .as_ref()
+            .map(|text| decode("previous", text))
+            .transpose()?;
+        let previous = previous
+            .map(|bytes| Charter::decode(&bytes))
+            .transpose()
+            .context("previous")?;
+        let signed = file
+            .signed
+            .as_ref()
+            .map(|text| decode("signed", text))
+            .transpose()?;
+        let signed = signed
+            .map(|bytes| SignedEpoch::decode(&bytes))
+            .transpose()
+            .context("signed")?;
+        let members = file
+            .members
+            .into_iter()
+            .map(DraftMember::into_charter)
+            .collect();
+        let revocations = file
+            .revocations
+            .iter()
+            .map(DraftRevocation::to_charter)
+            .collect();
         let mut draft = CharterDraft {
             previous,
             federation: file.federation,
             members,
             revocations,
             certificates: Vec::new(),
-            nodes: file.nodes.iter().map(NodeHeads::from_file).collect::<anyhow::Result<_>>().context("node")?,
-            extensions: file.extensions.iter().map(DraftExtension::to_charter).collect(),
+            nodes: file
+                .nodes
+                .iter()
+                .map(NodeHeads::from_file)
+                .collect::<anyhow::Result<_>>()
+                .context("node")?,
+            extensions: file
+                .extensions
+                .iter()
+                .map(DraftExtension::to_charter)
+                .collect(),
             groups: file.groups,
             retention: file.retention,
             grace_seconds: file.grace_seconds,
             quota: file.quota,
             signed,
         };
-        for DraftRevocation { key, certificates, .. } in &file.revocations {
+        for DraftRevocation {
+            key, certificates, ..
+        } in &file.revocations
+        {
             certificates.iter().try_for_each(|text| draft.add_certificate(*key, text)).with_context(|| {
                 format!("do not sign this draft, and ask for a new one: invalid certificate for revoked key {key}")
             })?;
         }
         anyhow::ensure!(
-            draft.nodes.iter().all(|node| draft.is_certified(&node.certificate)),
+            draft
+                .nodes
+                .iter()
+                .all(|node| draft.is_certified(&node.certificate)),
             "node: do not sign this draft, and ask for a new one: a certificate is not signed by the member that it names"
         );
         let number = draft.epoch_number();
@@ -494,8 +618,14 @@ impl CharterDraft {
             quota: self.quota,
             federation: self.federation.clone(),
             epoch: self.epoch_number(),
-            previous: self.previous.as_ref().map(|charter| BASE64_STANDARD.encode(charter.encode())),
-            signed: self.signed.as_ref().map(|signed| BASE64_STANDARD.encode(signed.encode())),
+            previous: self
+                .previous
+                .as_ref()
+                .map(|charter| BASE64_STANDARD.encode(charter.encode())),
+            signed: self
+                .signed
+                .as_ref()
+                .map(|signed| BASE64_STANDARD.encode(signed.encode())),
             members: self.members.iter().map(DraftMember::from_charter).collect(),
             extensions: self.extensions.iter().map(DraftExtension::new).collect(),
             nodes: self.nodes.iter().map(NodeHeads::to_file).collect(),
@@ -506,8 +636,13 @@ impl CharterDraft {
                 .collect(),
         };
         let fields = toml::to_string(&file).context("failed to serialise draft as TOML")?;
-        let fingerprints =
-            self.members.iter().map(|member| format!("#   {:<8} {}\n", member.code.as_str(), fingerprint_of(member)));
+        let fingerprints = self.members.iter().map(|member| {
+            format!(
+                "#   {:<8} {}\n",
+                member.code.as_str(),
+                fingerprint_of(member)
+            )
+        });
         Ok(format!(
             "# Vatra charter draft, epoch {} of {:?}. Contains no secrets. Review it, sign it and return it.\n\
              # Member fingerprints (confirm them by telephone):\n{}{fields}",

@@ -24,7 +24,8 @@ pub(crate) fn current_charter(dir: &Path) -> anyhow::Result<Charter> {
 /// Fails if `charter` does not admit the node, belongs to another federation, or has diverged from the node's charter.
 pub(crate) fn install_charter(dir: &Path, charter: &Charter) -> anyhow::Result<bool> {
     let certificate = charter_path_and_certificate(dir)?.1;
-    NotAdmitted::check(charter, &certificate).map_err(|error| anyhow::anyhow!("{error}; {}", error.remedy()))?;
+    NotAdmitted::check(charter, &certificate)
+        .map_err(|error| anyhow::anyhow!("{error}; {}", error.remedy()))?;
     write_charter(dir, charter)
 }
 
@@ -57,10 +58,13 @@ pub(crate) fn write_charter(dir: &Path, charter: &Charter) -> anyhow::Result<boo
                 dir.display()
             );
         }
-        let Some(merged) = merged.charter else { return Ok(false) };
+        let Some(merged) = merged.charter else {
+            return Ok(false);
+        };
         newer = merged;
     }
-    replace_file(&path, &encode_within_limit(&newer)?).with_context(|| path.display().to_string())?;
+    replace_file(&path, &encode_within_limit(&newer)?)
+        .with_context(|| path.display().to_string())?;
     Ok(true)
 }
 

@@ -43,12 +43,25 @@ pub(super) struct DraftEntry {
 
 impl DraftEntry {
     pub(super) fn list(cut: &Cut) -> Vec<DraftEntry> {
-        cut.logs.iter().map(|(log, (seq, hash))| DraftEntry { log: *log, seq: *seq, hash: *hash }).collect()
+        cut.logs
+            .iter()
+            .map(|(log, (seq, hash))| DraftEntry {
+                log: *log,
+                seq: *seq,
+                hash: *hash,
+            })
+            .collect()
     }
 
     pub(super) fn to_cut(entries: &[DraftEntry], statements: &BTreeSet<ChangeId>) -> Cut {
-        let logs = entries.iter().map(|last| (last.log, (last.seq, last.hash))).collect();
-        Cut { logs, statements: statements.clone() }
+        let logs = entries
+            .iter()
+            .map(|last| (last.log, (last.seq, last.hash)))
+            .collect();
+        Cut {
+            logs,
+            statements: statements.clone(),
+        }
     }
 }
 
@@ -56,23 +69,51 @@ impl NodeHeads {
     /// Groups `heads` by node, and adds the nodes in `certificates` that have no logs.
     ///
     /// Omits nodes that `charter` has never admitted, and logs that one of its member cuts has already ended.
-    pub(super) fn group(charter: &Charter, certificates: &[SignedCertificate], heads: &[StoredHead]) -> Vec<NodeHeads> {
+    pub(super) fn group(
+        charter: &Charter,
+        certificates: &[SignedCertificate],
+        heads: &[StoredHead],
+    ) -> Vec<NodeHeads> {
         let mut nodes = BTreeMap::new();
         let is_open = |head: &&StoredHead| {
-            charter.member_cut(Writer::new(head.certificate.certificate(), head.incarnation)).is_none()
+            charter
+                .member_cut(Writer::new(
+                    head.certificate.certificate(),
+                    head.incarnation,
+                ))
+                .is_none()
         };
         let (nothing, open) = (Cut::default(), heads.iter().filter(is_open));
-        let without_logs = certificates.iter().map(|certificate| (certificate, &nothing));
-        for (certificate, cut) in open.map(|head| (&head.certificate, &head.cut)).chain(without_logs) {
-            let node = || NodeHeads { certificate: certificate.clone(), cut: Cut::default() };
-            nodes.entry(certificate.encode()).or_insert_with(node).cut.append(cut);
+        let without_logs = certificates
+            .iter()
+            .map(|certificate| (certificate, &nothing));
+        for (certificate, cut) in open
+            .map(|head| (&head.certificate, &head.cut))
+            .chain(without_logs)
+        {
+            let node = || NodeHeads {
+                certificate: certificate.clone(),
+                cut: Cut::default(),
+            };
+            nodes
+                .entry(certificate.encode())
+                .or_insert_with(node)
+                .cut
+                .append(cut);
         }
-        nodes.into_values().filter(|node| charter.admit_log(&node.certificate).is_ok()).collect()
+        nodes
+            .into_values()
+            .filter(|node| charter.admit_log(&node.certificate).is_ok())
+            .collect()
     }
 
     pub(super) fn from_file(node: &DraftNode) -> anyhow::Result<NodeHeads> {
-        let certificate = decode_certificate(&node.certificate).map_err(|problem| anyhow::anyhow!("{problem}"))?;
-        Ok(NodeHeads { certificate, cut: DraftEntry::to_cut(&node.last_valid, &node.statements) })
+        let certificate = decode_certificate(&node.certificate)
+            .map_err(|problem| anyhow::anyhow!("{problem}"))?;
+        Ok(NodeHeads {
+            certificate,
+            cut: DraftEntry::to_cut(&node.last_valid, &node.statements),
+        })
     }
 
     pub(super) fn to_file(&self) -> DraftNode {
@@ -88,11 +129,20 @@ impl NodeHeads {
 ///
 /// If only a member's root key is replaced, its certified nodes remain trusted, unless an epoch or `next` revokes them.
 /// Unilateral revocations that `next` omits are ignored, because they lapse with the root key.
-pub(super) fn member_cuts(previous: &Charter, next: &CharterEpoch, nodes: &[NodeHeads]) -> Vec<MemberCut> {
-    let earlier = previous.epochs().iter().flat_map(|signed| &signed.epoch().revocations);
+pub(super) fn member_cuts(
+    previous: &Charter,
+    next: &CharterEpoch,
+    nodes: &[NodeHeads],
+) -> Vec<MemberCut> {
+    let earlier = previous
+        .epochs()
+        .iter()
+        .flat_map(|signed| &signed.epoch().revocations);
     let revocations: Vec<&Revocation> = earlier.chain(&next.revocations).collect();
     let cut_of = |member| {
-        let nodes = nodes.iter().filter(|node| node.certificate.certificate().member == member);
+        let nodes = nodes
+            .iter()
+            .filter(|node| node.certificate.certificate().member == member);
         let cuts_of = |signed: &SignedCertificate| {
             let scopes = [None, Some(member)].map(|only_of| (signed.certificate().key, only_of));
             revocations
@@ -103,19 +153,38 @@ pub(super) fn member_cuts(previous: &Charter, next: &CharterEpoch, nodes: &[Node
         };
         let is_trusted = |signed: &&SignedCertificate| {
             next.may_trust_nodes(previous.current(), member)
-                && previous.admit_in_term(signed, previous.term(member)).is_ok()
+                && previous
+                    .admit_in_term(signed, previous.term(member))
+                    .is_ok()
                 && cuts_of(signed).is_empty()
         };
-        let trusted: Vec<_> = nodes.clone().map(|node| &node.certificate).filter(is_trusted).cloned().collect();
+        let trusted: Vec<_> = nodes
+            .clone()
+            .map(|node| &node.certificate)
+            .filter(is_trusted)
+            .cloned()
+            .collect();
         let mut cut = Cut::default();
         for node in nodes {
-            if trusted.iter().all(|signed| signed.certificate().key != node.certificate.certificate().key) {
+            if trusted
+                .iter()
+                .all(|signed| signed.certificate().key != node.certificate.certificate().key)
+            {
                 let mut kept = node.cut.clone();
-                cuts_of(&node.certificate).into_iter().for_each(|revoked| kept.intersect(revoked));
+                cuts_of(&node.certificate)
+                    .into_iter()
+                    .for_each(|revoked| kept.intersect(revoked));
                 cut.append(&kept);
             }
         }
-        MemberCut { member, trusted, cut }
+        MemberCut {
+            member,
+            trusted,
+            cut,
+        }
     };
-    next.members_to_cut(previous.current()).into_iter().map(cut_of).collect()
+    next.members_to_cut(previous.current())
+        .into_iter()
+        .map(cut_of)
+        .collect()
 }

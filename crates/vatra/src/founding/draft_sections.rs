@@ -60,19 +60,34 @@ enum DraftRole {
 
 impl DraftExtension {
     pub(super) fn new(MemberCut { member, cut, .. }: &MemberCut) -> DraftExtension {
-        DraftExtension { member: *member, statements: cut.statements.clone(), last_valid: DraftEntry::list(cut) }
+        DraftExtension {
+            member: *member,
+            statements: cut.statements.clone(),
+            last_valid: DraftEntry::list(cut),
+        }
     }
 
     pub(super) fn to_charter(&self) -> MemberCut {
         let cut = DraftEntry::to_cut(&self.last_valid, &self.statements);
-        MemberCut { member: self.member, trusted: Vec::new(), cut }
+        MemberCut {
+            member: self.member,
+            trusted: Vec::new(),
+            cut,
+        }
     }
 }
 
 impl DraftRevocation {
-    pub(crate) fn new(revocation: &Revocation, certificates: &[SignedCertificate]) -> DraftRevocation {
-        let of_key = certificates.iter().filter(|signed| signed.certificate().key == revocation.key);
-        let certificates = of_key.map(|signed| BASE64_STANDARD.encode(signed.encode())).collect();
+    pub(crate) fn new(
+        revocation: &Revocation,
+        certificates: &[SignedCertificate],
+    ) -> DraftRevocation {
+        let of_key = certificates
+            .iter()
+            .filter(|signed| signed.certificate().key == revocation.key);
+        let certificates = of_key
+            .map(|signed| BASE64_STANDARD.encode(signed.encode()))
+            .collect();
         DraftRevocation {
             key: revocation.key,
             node: revocation.name.clone(),
@@ -85,7 +100,12 @@ impl DraftRevocation {
 
     pub(crate) fn to_charter(&self) -> Revocation {
         let cut = DraftEntry::to_cut(&self.last_valid, &self.statements);
-        Revocation { key: self.key, name: self.node.clone(), only_of: self.only_of, cut }
+        Revocation {
+            key: self.key,
+            name: self.node.clone(),
+            only_of: self.only_of,
+            cut,
+        }
     }
 }
 
@@ -110,7 +130,21 @@ impl DraftMember {
             DraftRole::Member => MemberRole::Member,
             DraftRole::Observer => MemberRole::Observer,
         };
-        let DraftMember { code, name, root, sealing, addresses, .. } = self;
-        CharterMember { code, name, role, root, sealing, addresses }
+        let DraftMember {
+            code,
+            name,
+            root,
+            sealing,
+            addresses,
+            ..
+        } = self;
+        CharterMember {
+            code,
+            name,
+            role,
+            root,
+            sealing,
+            addresses,
+        }
     }
 }

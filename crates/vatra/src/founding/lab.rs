@@ -42,7 +42,9 @@ impl Topology {
             Topology::Ring => index.abs_diff(other) == 1 || index.abs_diff(other) + 1 == count,
             Topology::Star => index == 0 || other == 0,
         };
-        (0..count).filter(|&other| other != index && is_linked(other)).collect()
+        (0..count)
+            .filter(|&other| other != index && is_linked(other))
+            .collect()
     }
 }
 
@@ -88,16 +90,32 @@ impl LabPlan {
     pub(crate) fn create(&self, dir: &Path, now: WallMs) -> anyhow::Result<Lab> {
         let nodes = self.nodes(dir)?;
         create_private_dir(dir)?;
-        let is_empty = fs::read_dir(dir).with_context(|| dir.display().to_string())?.next().is_none();
-        anyhow::ensure!(is_empty, "{} is not empty; nothing was written", dir.display());
+        let is_empty = fs::read_dir(dir)
+            .with_context(|| dir.display().to_string())?
+            .next()
+            .is_none();
+        anyhow::ensure!(
+            is_empty,
+            "{} is not empty; nothing was written",
+            dir.display()
+        );
 
         let mut members = Vec::new();
         let mut draft = CharterDraft::first("lab");
         for &code in &self.members {
             let home = dir.join("members").join(code.as_str().to_lowercase());
-            let own = nodes.iter().filter(|node| node.member == code).take(MEMBER_ADDRESSES_MAX);
+            let own = nodes
+                .iter()
+                .filter(|node| node.member == code)
+                .take(MEMBER_ADDRESSES_MAX);
             let addresses: Vec<DialAddress> = own.map(|node| node.mesh.into()).collect();
-            let keys = MemberKeys::create(&home, code, &format!("{code} (lab)"), &addresses, Purpose::Lab)?;
+            let keys = MemberKeys::create(
+                &home,
+                code,
+                &format!("{code} (lab)"),
+                &addresses,
+                Purpose::Lab,
+            )?;
             draft.add(&keys.public, MemberRole::Member)?;
             members.push(keys);
         }
@@ -109,14 +127,21 @@ impl LabPlan {
 
         let mut certificates = Vec::new();
         for node in &nodes {
-            let keys = members.iter().find(|keys| keys.public.code == node.member).context("node has no member")?;
+            let keys = members
+                .iter()
+                .find(|keys| keys.public.code == node.member)
+                .context("node has no member")?;
             let plan = NodePlan {
                 relay_only: false,
                 site: node.member.as_str().to_lowercase(),
                 node: node.name.clone(),
                 mesh: node.mesh,
                 api: node.api,
-                peers: if self.topology == Topology::Full { PeerSource::Charter } else { PeerSource::Listed },
+                peers: if self.topology == Topology::Full {
+                    PeerSource::Charter
+                } else {
+                    PeerSource::Listed
+                },
                 charter: Some(charter.clone()),
                 purpose: Purpose::Lab,
                 engine: EngineKind::Redb,
@@ -133,7 +158,11 @@ impl LabPlan {
     }
 
     /// Adds each node's neighbours to its peer list. Both ends of a link dial.
-    fn configure_peers(&self, nodes: &[LabNode], certificates: &[SignedCertificate]) -> anyhow::Result<()> {
+    fn configure_peers(
+        &self,
+        nodes: &[LabNode],
+        certificates: &[SignedCertificate],
+    ) -> anyhow::Result<()> {
         for (index, node) in nodes.iter().enumerate() {
             let neighbours = self.topology.neighbours(index, nodes.len());
             let peers: Vec<PeerAddition> = neighbours
@@ -157,7 +186,10 @@ impl LabPlan {
             "--members: expected 1 to {MEMBERS_MAX} members, got {members}"
         );
         for (index, code) in self.members.iter().enumerate() {
-            anyhow::ensure!(!self.members[..index].contains(code), "--members: {code} is listed twice");
+            anyhow::ensure!(
+                !self.members[..index].contains(code),
+                "--members: {code} is listed twice"
+            );
         }
         let count = members.saturating_mul(self.nodes_per_site);
         anyhow::ensure!(
@@ -171,15 +203,27 @@ impl LabPlan {
             self.base_port,
             self.base_port
         );
-        let names =
-            self.members.iter().flat_map(|&member| (1..=self.nodes_per_site).map(move |number| (member, number)));
-        names.enumerate().map(|(index, (member, number))| self.node(dir, index, member, number)).collect()
+        let names = self
+            .members
+            .iter()
+            .flat_map(|&member| (1..=self.nodes_per_site).map(move |number| (member, number)));
+        names
+            .enumerate()
+            .map(|(index, (member, number))| self.node(dir, index, member, number))
+            .collect()
     }
 
-    fn node(&self, dir: &Path, index: usize, member: MemberCode, number: usize) -> anyhow::Result<LabNode> {
+    fn node(
+        &self,
+        dir: &Path,
+        index: usize,
+        member: MemberCode,
+        number: usize,
+    ) -> anyhow::Result<LabNode> {
         let host = self.host.replace("{}", &(index + 1).to_string());
-        let ip: IpAddr =
-            host.parse().map_err(|_| anyhow::anyhow!("--host {:?}: {host:?} is not an IP address", self.host))?;
+        let ip: IpAddr = host.parse().map_err(|_| {
+            anyhow::anyhow!("--host {:?}: {host:?} is not an IP address", self.host)
+        })?;
         let port = |offset: usize| u16::try_from(usize::from(self.base_port) + 2 * index + offset);
         let name = format!("{}-{number}", member.as_str().to_lowercase());
         Ok(LabNode {

@@ -7,7 +7,8 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use vatra_model::charter::{
-    CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterMember, MEMBER_ADDRESSES_MAX, MemberRole, SealingPublicKey,
+    CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterMember, MEMBER_ADDRESSES_MAX, MemberRole,
+    SealingPublicKey,
 };
 use vatra_model::{MemberCode, Public, RootKey};
 use vatra_node::config::keys::{Key, KeyError, KeyKind, Purpose, ROOT_FILE, write_new};
@@ -73,8 +74,14 @@ impl MemberKeys {
             "too many addresses: got {}, but a member can have at most {MEMBER_ADDRESSES_MAX}",
             addresses.len()
         );
-        let passphrase = if purpose == Purpose::Real { passphrase::read_optional()? } else { None };
-        as_owner(dir, || MemberKeys::generate(dir, code, name, addresses, purpose, passphrase.as_deref()))
+        let passphrase = if purpose == Purpose::Real {
+            passphrase::read_optional()?
+        } else {
+            None
+        };
+        as_owner(dir, || {
+            MemberKeys::generate(dir, code, name, addresses, purpose, passphrase.as_deref())
+        })
     }
 
     fn generate(
@@ -85,10 +92,18 @@ impl MemberKeys {
         purpose: Purpose,
         passphrase: Option<&str>,
     ) -> anyhow::Result<MemberKeys> {
-        ensure_absent(&[dir.join(ROOT_FILE), dir.join(SEALING_FILE), dir.join(PUBLIC_FILE)])?;
+        ensure_absent(&[
+            dir.join(ROOT_FILE),
+            dir.join(SEALING_FILE),
+            dir.join(PUBLIC_FILE),
+        ])?;
         create_private_dir(dir)?;
         let root = Key::random(KeyKind::Root, purpose)?;
-        write_new(&dir.join(ROOT_FILE), root.to_text(KeyKind::Root, passphrase)?.as_bytes(), 0o600)?;
+        write_new(
+            &dir.join(ROOT_FILE),
+            root.to_text(KeyKind::Root, passphrase)?.as_bytes(),
+            0o600,
+        )?;
         let sealing = Key::create(&dir.join(SEALING_FILE), KeyKind::Sealing, purpose)?;
         let public = PublicMember {
             code,
@@ -98,14 +113,21 @@ impl MemberKeys {
             addresses: addresses.iter().map(ToString::to_string).collect(),
         };
         write_new(&dir.join(PUBLIC_FILE), public.to_text()?.as_bytes(), 0o644)?;
-        Ok(MemberKeys { root, public, dir: dir.to_owned() })
+        Ok(MemberKeys {
+            root,
+            public,
+            dir: dir.to_owned(),
+        })
     }
 
     /// Returns a warning for the operator if the root key has no passphrase.
     pub(crate) fn passphrase_warning(&self) -> Option<String> {
         let path = self.dir.join(ROOT_FILE);
         as_owner(&path, || Key::load(&path, KeyKind::Root)).ok()?;
-        Some(format!("{} has no passphrase; set one with `vatra member passphrase`", path.display()))
+        Some(format!(
+            "{} has no passphrase; set one with `vatra member passphrase`",
+            path.display()
+        ))
     }
 
     /// Copies the member's sealing keys to a node directory, so that the node can decrypt sealed records.
@@ -117,7 +139,9 @@ impl MemberKeys {
     pub(crate) fn set_passphrase(&self, passphrase: Option<&str>) -> anyhow::Result<()> {
         let path = self.dir.join(ROOT_FILE);
         let text = self.root.to_text(KeyKind::Root, passphrase)?;
-        as_owner(&path, || replace_file(&path, text.as_bytes()).with_context(|| path.display().to_string()))
+        as_owner(&path, || {
+            replace_file(&path, text.as_bytes()).with_context(|| path.display().to_string())
+        })
     }
 
     /// Loads a key directory, requesting the passphrase if the root key is encrypted.
@@ -125,25 +149,33 @@ impl MemberKeys {
     /// Fails if the root key does not match the public member file.
     pub(crate) fn load(dir: &Path) -> anyhow::Result<MemberKeys> {
         let public = PublicMember::read(&dir.join(PUBLIC_FILE))?;
-        let root = as_owner(dir, || match Key::load(&dir.join(ROOT_FILE), KeyKind::Root) {
-            Err(KeyError::Passphrase { path }) => {
-                anyhow::Ok(Key::unlock(&path, KeyKind::Root, &passphrase::read_existing(&path)?)?)
+        let root = as_owner(dir, || {
+            match Key::load(&dir.join(ROOT_FILE), KeyKind::Root) {
+                Err(KeyError::Passphrase { path }) => anyhow::Ok(Key::unlock(
+                    &path,
+                    KeyKind::Root,
+                    &passphrase::read_existing(&path)?,
+                )?),
+                root => Ok(root?),
             }
-            root => Ok(root?),
         })?;
         anyhow::ensure!(
             root.public() == public.root.0,
             "{}: `root` does not match the key in {ROOT_FILE}",
             dir.join(PUBLIC_FILE).display()
         );
-        Ok(MemberKeys { root, public, dir: dir.to_owned() })
+        Ok(MemberKeys {
+            root,
+            public,
+            dir: dir.to_owned(),
+        })
     }
 }
 
 /// Returns whether a file is a join request or a public member file, which share one format.
 pub(crate) fn is_request(path: &Path) -> anyhow::Result<bool> {
-    let bytes =
-        read_named(path, PUBLIC_BYTES_MAX.max(CHARTER_BYTES_MAX * 4)).with_context(|| path.display().to_string())?;
+    let bytes = read_named(path, PUBLIC_BYTES_MAX.max(CHARTER_BYTES_MAX * 4))
+        .with_context(|| path.display().to_string())?;
     Ok(FileKind::detect(&bytes) == Some(FileKind::Request))
 }
 
@@ -164,17 +196,21 @@ impl PublicMember {
         } else {
             path.to_owned()
         };
-        let bytes = read_file(&path, PUBLIC_BYTES_MAX).with_context(|| path.display().to_string())?;
+        let bytes =
+            read_file(&path, PUBLIC_BYTES_MAX).with_context(|| path.display().to_string())?;
         if let Some(error) = FileKind::Request.mismatch_error(&path, &bytes) {
             return Err(error.into());
         }
         let text = String::from_utf8(bytes).with_context(|| path.display().to_string())?;
-        let member: PublicMember =
-            toml::from_str(&text).with_context(|| format!("{}: not a join request", path.display()))?;
+        let member: PublicMember = toml::from_str(&text)
+            .with_context(|| format!("{}: not a join request", path.display()))?;
         member.check().with_context(|| path.display().to_string())?;
         let fingerprint = member.fingerprint();
         // An operator may have read the fingerprint from the comment, so it must match the keys.
-        let stated = text.lines().filter(|line| line.starts_with('#')).find_map(fingerprint_in);
+        let stated = text
+            .lines()
+            .filter(|line| line.starts_with('#'))
+            .find_map(fingerprint_in);
         if let Some(stated) = stated.filter(|stated| *stated != fingerprint) {
             anyhow::bail!(
                 "{}: the keys have fingerprint {fingerprint}, but the comment states {stated}; the file has \
@@ -188,8 +224,21 @@ impl PublicMember {
 
     /// Converts the member to a charter entry with the given role.
     pub(crate) fn to_charter(&self, role: MemberRole) -> CharterMember {
-        let PublicMember { code, name, root, sealing, addresses } = self.clone();
-        CharterMember { code, name, role, root, sealing, addresses }
+        let PublicMember {
+            code,
+            name,
+            root,
+            sealing,
+            addresses,
+        } = self.clone();
+        CharterMember {
+            code,
+            name,
+            role,
+            root,
+            sealing,
+            addresses,
+        }
     }
 
     /// Returns the fingerprint that operators compare by telephone before trusting the file.
@@ -211,7 +260,9 @@ impl PublicMember {
     fn check(&self) -> anyhow::Result<()> {
         Public::new(&self.root.0).context("root")?;
         for address in &self.addresses {
-            address.parse::<DialAddress>().with_context(|| format!("addresses: {address:?}"))?;
+            address
+                .parse::<DialAddress>()
+                .with_context(|| format!("addresses: {address:?}"))?;
         }
         Ok(())
     }
@@ -220,7 +271,8 @@ impl PublicMember {
 /// Extracts a fingerprint (five groups of four hexadecimal digits) from the end of a comment line.
 fn fingerprint_in(comment: &str) -> Option<String> {
     let (_, text) = comment.rsplit_once(": ")?;
-    let is_group = |group: &str| group.len() == 4 && group.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_group =
+        |group: &str| group.len() == 4 && group.bytes().all(|byte| byte.is_ascii_hexdigit());
     (text.split(' ').count() == 5 && text.split(' ').all(is_group)).then(|| text.to_owned())
 }
 
@@ -237,6 +289,9 @@ fn fingerprint(code: MemberCode, root: &RootKey, sealing: &SealingPublicKey) -> 
 pub(super) fn short_hash(text: &str) -> String {
     let digest = Sha256::digest(text);
     let text = hex::encode(&digest[..10]);
-    let groups: Vec<&str> = (0..text.len()).step_by(4).map(|start| &text[start..start + 4]).collect();
+    let groups: Vec<&str> = (0..text.len())
+        .step_by(4)
+        .map(|start| &text[start..start + 4])
+        .collect();
     groups.join(" ")
 }

@@ -16,7 +16,8 @@ use vatra_transport::DialAddress;
 use super::{read_named, replace_file};
 
 const FILE: &str = "nodes.toml";
-const HEADER: &str = "# Nodes created with these keys. `vatra node init` reads this file. It contains no secrets.\n";
+const HEADER: &str =
+    "# Nodes created with these keys. `vatra node init` reads this file. It contains no secrets.\n";
 /// Maximum size of the file, in bytes.
 const BYTES_MAX: usize = 1 << 20;
 /// Site of a member's first node, unless another is specified.
@@ -51,14 +52,23 @@ impl NodeRegister {
         let path = keys.join(FILE);
         let parse = |node: RegisteredNode| {
             let certificate = decode_certificate(&node.certificate).map_err(anyhow::Error::msg)?;
-            anyhow::Ok((certificate, node.address.map(|address| address.parse()).transpose()?))
+            anyhow::Ok((
+                certificate,
+                node.address.map(|address| address.parse()).transpose()?,
+            ))
         };
         let read = || {
             if !as_owner(&path, || anyhow::Ok(path.try_exists()?))? {
                 return Ok(NodeRegister::default());
             }
             let file: RegisterFile = toml::from_slice(&read_named(&path, BYTES_MAX)?)?;
-            anyhow::Ok(NodeRegister { nodes: file.node.into_iter().map(parse).collect::<anyhow::Result<_>>()? })
+            anyhow::Ok(NodeRegister {
+                nodes: file
+                    .node
+                    .into_iter()
+                    .map(parse)
+                    .collect::<anyhow::Result<_>>()?,
+            })
         };
         read().with_context(|| format!("{}: correct or delete this file", path.display()))
     }
@@ -77,29 +87,53 @@ impl NodeRegister {
             address: address.as_ref().map(ToString::to_string),
             certificate: BASE64_STANDARD.encode(certificate.encode()),
         });
-        let (path, text) = (keys.join(FILE), toml::to_string(&RegisterFile { node: node.collect() })?);
-        as_owner(&path, || replace_file(&path, [HEADER, &text].concat().as_bytes()).context(path.display().to_string()))
+        let (path, text) = (
+            keys.join(FILE),
+            toml::to_string(&RegisterFile {
+                node: node.collect(),
+            })?,
+        );
+        as_owner(&path, || {
+            replace_file(&path, [HEADER, &text].concat().as_bytes())
+                .context(path.display().to_string())
+        })
     }
 
     /// Returns the site of a new node for which none is specified. Fails if the member has several.
     pub(crate) fn default_site(&self) -> anyhow::Result<String> {
-        let sites = BTreeSet::from_iter(self.nodes.iter().map(|(signed, _)| signed.certificate().site.as_str()));
+        let sites = BTreeSet::from_iter(
+            self.nodes
+                .iter()
+                .map(|(signed, _)| signed.certificate().site.as_str()),
+        );
         match Vec::from_iter(sites)[..] {
             [] => Ok(DEFAULT_SITE.to_owned()),
             [site] => Ok(site.to_owned()),
-            ref sites => anyhow::bail!("the member has the sites {}; select one with --site", sites.join(", ")),
+            ref sites => anyhow::bail!(
+                "the member has the sites {}; select one with --site",
+                sites.join(", ")
+            ),
         }
     }
 
     /// Returns the other nodes of `site`, for a new node with the name `node` that listens on `listen`.
-    pub(crate) fn siblings(&self, site: &str, node: &str, listen: &DialAddress) -> Vec<PeerAddition> {
-        let of_site = self.nodes.iter().filter(|(signed, _)| signed.certificate().site == site);
+    pub(crate) fn siblings(
+        &self,
+        site: &str,
+        node: &str,
+        listen: &DialAddress,
+    ) -> Vec<PeerAddition> {
+        let of_site = self
+            .nodes
+            .iter()
+            .filter(|(signed, _)| signed.certificate().site == site);
         let others = of_site.filter(|old| !is_succeeded_by(old, site, node, Some(listen)));
-        let peer = |(certificate, address): &(SignedCertificate, Option<DialAddress>)| PeerAddition {
-            certificate: certificate.clone(),
-            address: address.clone(),
-            dial: true,
-        };
+        let peer =
+            |(certificate, address): &(SignedCertificate, Option<DialAddress>)| PeerAddition {
+                certificate: certificate.clone(),
+                address: address.clone(),
+                dial: true,
+            };
         others.map(peer).collect()
     }
 }
@@ -112,5 +146,6 @@ fn is_succeeded_by(
     address: Option<&DialAddress>,
 ) -> bool {
     let (certificate, old_address) = (old.0.certificate(), old.1.as_ref());
-    certificate.site == site && (certificate.node == node || (address.is_some() && old_address == address))
+    certificate.site == site
+        && (certificate.node == node || (address.is_some() && old_address == address))
 }

@@ -13,7 +13,10 @@ const CHARS_MIN: usize = 12;
 
 /// Reads the passphrase of the encrypted key file `key`.
 pub(crate) fn read_existing(key: &Path) -> anyhow::Result<String> {
-    read("VATRA_PASSPHRASE_FILE", &format!("Passphrase for {}", key.display()))
+    read(
+        "VATRA_PASSPHRASE_FILE",
+        &format!("Passphrase for {}", key.display()),
+    )
 }
 
 const NEW_VARIABLE: &str = "VATRA_NEW_PASSPHRASE_FILE";
@@ -27,8 +30,14 @@ pub(crate) fn read_optional() -> anyhow::Result<Option<String>> {
     if !Term::stderr().is_term() || !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
         return Ok(None);
     }
-    let passphrase = read(NEW_VARIABLE, "Passphrase for the new root key (leave empty for none)")?;
-    Some(passphrase).filter(|passphrase| !passphrase.is_empty()).map(check_new).transpose()
+    let passphrase = read(
+        NEW_VARIABLE,
+        "Passphrase for the new root key (leave empty for none)",
+    )?;
+    Some(passphrase)
+        .filter(|passphrase| !passphrase.is_empty())
+        .map(check_new)
+        .transpose()
 }
 
 /// Reads a new passphrase of at least `CHARS_MIN` characters. At a terminal, it must be typed twice.
@@ -51,7 +60,8 @@ fn check_new(passphrase: String) -> anyhow::Result<String> {
 
 fn read(variable: &'static str, prompt: &str) -> anyhow::Result<String> {
     if let Some(file) = std::env::var_os(variable) {
-        let text = String::from_utf8(read_named(file.as_ref(), 4096).context(variable)?).context(variable)?;
+        let text = String::from_utf8(read_named(file.as_ref(), 4096).context(variable)?)
+            .context(variable)?;
         return Ok(text.lines().next().unwrap_or_default().to_owned());
     }
     let terminal = Term::stderr();

@@ -41,7 +41,11 @@ struct SigningRecord {
 ///
 /// Fails if the member has already signed a different draft with the same number and predecessor, unless `is_forced` is
 /// set.
-pub(crate) fn record_signature(member: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<()> {
+pub(crate) fn record_signature(
+    member: &Path,
+    epoch: &SignedEpoch,
+    is_forced: bool,
+) -> anyhow::Result<()> {
     let path = member.join(SIGNED_FILE);
     as_owner(&path, || append(&path, epoch, is_forced))
 }
@@ -49,7 +53,8 @@ pub(crate) fn record_signature(member: &Path, epoch: &SignedEpoch, is_forced: bo
 fn append(path: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<()> {
     let file_name = || path.display().to_string();
     let mut signed = match read_file(path, SIGNED_BYTES_MAX) {
-        Ok(bytes) => toml::from_str(&String::from_utf8(bytes).with_context(file_name)?).with_context(file_name)?,
+        Ok(bytes) => toml::from_str(&String::from_utf8(bytes).with_context(file_name)?)
+            .with_context(file_name)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => SigningLog::default(),
         Err(error) => return Err(error).with_context(file_name),
     };
@@ -67,7 +72,9 @@ fn append(path: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<(
     // their federation by the predecessor's hash.
     let conflicts = |earlier: &SigningRecord| {
         let is_first = draft.epoch == 1 && earlier.federation == record.federation;
-        earlier.number == record.number && earlier.previous == record.previous && (is_first || draft.epoch > 1)
+        earlier.number == record.number
+            && earlier.previous == record.previous
+            && (is_first || draft.epoch > 1)
     };
     anyhow::ensure!(
         is_forced || !signed.epoch.iter().any(conflicts),

@@ -90,7 +90,9 @@ impl TryFrom<String> for EncodedCharter {
     type Error = anyhow::Error;
 
     fn try_from(text: String) -> anyhow::Result<EncodedCharter> {
-        Ok(EncodedCharter(Charter::decode(&BASE64_STANDARD.decode(text)?)?))
+        Ok(EncodedCharter(Charter::decode(
+            &BASE64_STANDARD.decode(text)?,
+        )?))
     }
 }
 
@@ -102,15 +104,27 @@ impl From<EncodedCharter> for String {
 
 impl SigningRequest {
     pub(crate) fn new(member: MemberCode, charter: Charter) -> SigningRequest {
-        SigningRequest { member, rekey: false, charter: EncodedCharter(charter), certify: None, revoke: None }
+        SigningRequest {
+            member,
+            rekey: false,
+            charter: EncodedCharter(charter),
+            certify: None,
+            revoke: None,
+        }
     }
 
     pub(crate) fn read(path: &Path) -> anyhow::Result<SigningRequest> {
-        read(path, "a signing request (written by a command with --request)")
+        read(
+            path,
+            "a signing request (written by a command with --request)",
+        )
     }
 
     pub(crate) fn to_text(&self) -> anyhow::Result<String> {
-        Ok(format!("# Signing request for `vatra member sign`. Contains no secrets.\n{}", toml::to_string(self)?))
+        Ok(format!(
+            "# Signing request for `vatra member sign`. Contains no secrets.\n{}",
+            toml::to_string(self)?
+        ))
     }
 
     /// Returns the fingerprint that the operator compares on both machines.
@@ -125,16 +139,20 @@ impl SigningResponse {
     }
 
     pub(crate) fn to_text(&self) -> anyhow::Result<String> {
-        Ok(format!("# Signed request for `vatra node accept`. Contains no secrets.\n{}", toml::to_string(self)?))
+        Ok(format!(
+            "# Signed request for `vatra node accept`. Contains no secrets.\n{}",
+            toml::to_string(self)?
+        ))
     }
 }
 
 fn read<T: DeserializeOwned>(path: &Path, expected: &str) -> anyhow::Result<T> {
     let bytes = read_named(path, BYTES_MAX).with_context(|| path.display().to_string())?;
     // The parser's full message quotes the file, which may be a key if the operator has confused the files.
-    let parsed = toml::from_slice(&bytes).map_err(|error: toml::de::Error| match FileKind::detect(&bytes) {
-        Some(_) => anyhow::anyhow!("it is another kind of file"),
-        None => anyhow::anyhow!("{}", error.message()),
-    });
+    let parsed =
+        toml::from_slice(&bytes).map_err(|error: toml::de::Error| match FileKind::detect(&bytes) {
+            Some(_) => anyhow::anyhow!("it is another kind of file"),
+            None => anyhow::anyhow!("{}", error.message()),
+        });
     parsed.with_context(|| format!("{} is not {expected}", path.display()))
 }

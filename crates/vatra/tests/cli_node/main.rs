@@ -15,7 +15,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn vatra(home: &Path, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
-    command.args(line.split_whitespace()).current_dir(home).stdin(Stdio::null());
+    command
+        .args(line.split_whitespace())
+        .current_dir(home)
+        .stdin(Stdio::null());
     command.output().expect("failed to run vatra")
 }
 
@@ -36,18 +39,33 @@ fn succeed(home: &Path, line: &str) -> String {
 /// Runs a command that must exit with code 1 and returns its standard error.
 fn fail(home: &Path, line: &str) -> String {
     let output = vatra(home, line);
-    assert_eq!(output.status.code(), Some(1), "{line}: {}{}", stdout(&output), stderr(&output));
+    assert_eq!(
+        output.status.code(),
+        Some(1),
+        "{line}: {}{}",
+        stdout(&output),
+        stderr(&output)
+    );
     stderr(&output)
 }
 
 /// Creates a lab of two members, peered with each other, on free ports.
 fn lab(home: &Path) {
-    let is_free =
-        |port: u16| UdpSocket::bind(("127.0.0.1", port)).is_ok() && TcpListener::bind(("127.0.0.1", port + 1)).is_ok();
+    let is_free = |port: u16| {
+        UdpSocket::bind(("127.0.0.1", port)).is_ok()
+            && TcpListener::bind(("127.0.0.1", port + 1)).is_ok()
+    };
     // Each test process has its own four ports, below those of the lab tests and below the ephemeral range.
-    let first = 4_000 + 4 * u16::try_from(std::process::id() % 1_400).expect("value is below 1,400");
-    let port = (first..10_000).step_by(4).find(|port| is_free(*port) && is_free(port + 2)).expect("no free port");
-    succeed(home, &format!("lab new --members UA,LT --topology line --dir lab --base-port {port}"));
+    let first =
+        4_000 + 4 * u16::try_from(std::process::id() % 1_400).expect("value is below 1,400");
+    let port = (first..10_000)
+        .step_by(4)
+        .find(|port| is_free(*port) && is_free(port + 2))
+        .expect("no free port");
+    succeed(
+        home,
+        &format!("lab new --members UA,LT --topology line --dir lab --base-port {port}"),
+    );
 }
 
 /// Node process that is shut down gracefully when dropped.
@@ -63,8 +81,14 @@ impl RunningNode {
     fn start_in(home: &Path, dir: &str) -> RunningNode {
         let log = File::create(home.join("log")).expect("failed to create log file");
         let mut command = Command::new(env!("CARGO_BIN_EXE_vatra"));
-        command.args(["node", "run", "--dir", dir]).current_dir(home).stdin(Stdio::null()).stderr(log);
-        let node = RunningNode { process: command.spawn().expect("failed to run vatra") };
+        command
+            .args(["node", "run", "--dir", dir])
+            .current_dir(home)
+            .stdin(Stdio::null())
+            .stderr(log);
+        let node = RunningNode {
+            process: command.spawn().expect("failed to run vatra"),
+        };
         let deadline = Instant::now() + START_TIMEOUT;
         while vatra(home, &format!("status --dir {dir}")).status.code() != Some(0) {
             let log = || fs::read_to_string(home.join("log")).unwrap_or_default();
@@ -91,8 +115,7 @@ impl Drop for RunningNode {
     }
 }
 
-const PUBLISH: &str =
-    "alert publish --kind outage --severity minor --sector energy --tlp clear --title one --dir lab/ua-1";
+const PUBLISH: &str = "alert publish --kind outage --severity minor --sector energy --tlp clear --title one --dir lab/ua-1";
 
 #[test]
 fn bundle_status_and_doctor_report_consistent_results() {
@@ -109,7 +132,10 @@ fn bundle_status_and_doctor_report_consistent_results() {
     // The node rejects an oversized bundle based on its declared length.
     fs::write(home.join("large.bundle"), vec![0; 24 << 20]).unwrap();
     let error = fail(home, "bundle import large.bundle --dir lab/ua-1");
-    assert!(error.contains("limits.bundle_mib") && error.contains("--since"), "{error}");
+    assert!(
+        error.contains("limits.bundle_mib") && error.contains("--since"),
+        "{error}"
+    );
     assert!(error.contains("1048576 bytes"), "{error}");
     succeed(home, "bundle export good.bundle --dir lab/ua-1");
     assert!(succeed(home, "bundle import good.bundle --dir lab/ua-1").contains("0 rejected"));
@@ -122,46 +148,105 @@ fn bundle_status_and_doctor_report_consistent_results() {
     for (options, expected) in [
         ("", "receipt file good.bundle.receipt already exists"),
         ("--receipt note", "receipt file note already exists"),
-        ("--receipt good.bundle --force", "would overwrite the bundle"),
-        ("--receipt ./lab/../good.bundle --force", "would overwrite the bundle"),
+        (
+            "--receipt good.bundle --force",
+            "would overwrite the bundle",
+        ),
+        (
+            "--receipt ./lab/../good.bundle --force",
+            "would overwrite the bundle",
+        ),
         ("--receipt link --force", "would overwrite the bundle"),
         ("--receipt r --force", "would overwrite the bundle"),
     ] {
-        let output = vatra(home, &format!("bundle import good.bundle --dir lab/ua-1 {options}"));
-        assert_eq!(output.status.code(), Some(2), "{options}: {}", stderr(&output));
-        assert!(stderr(&output).contains(expected), "{options}: {}", stderr(&output));
+        let output = vatra(
+            home,
+            &format!("bundle import good.bundle --dir lab/ua-1 {options}"),
+        );
+        assert_eq!(
+            output.status.code(),
+            Some(2),
+            "{options}: {}",
+            stderr(&output)
+        );
+        assert!(
+            stderr(&output).contains(expected),
+            "{options}: {}",
+            stderr(&output)
+        );
     }
     assert_eq!(fs::read(home.join("good.bundle")).unwrap(), good);
-    assert_eq!(fs::read(home.join("note")).unwrap(), b"a list of telephone numbers");
-    succeed(home, "bundle import good.bundle --dir lab/ua-1 --force --receipt note");
+    assert_eq!(
+        fs::read(home.join("note")).unwrap(),
+        b"a list of telephone numbers"
+    );
+    succeed(
+        home,
+        "bundle import good.bundle --dir lab/ua-1 --force --receipt note",
+    );
     assert!(succeed(home, "bundle inspect note").starts_with("receipt"));
     // A frontier file is identified as such, and `--json` prints its contents.
     let frontier = vatra(home, "bundle frontier --dir lab/ua-1");
     fs::write(home.join("ua.frontier"), &frontier.stdout).unwrap();
-    let report: Value = serde_json::from_str(&succeed(home, "bundle frontier --json --dir lab/ua-1")).unwrap();
-    assert_eq!((&report["kind"], &report["frontier"][0]["height"]), (&"frontier".into(), &2.into()), "{report}");
-    succeed(home, "lab new --members EE,LV --dir foreign --base-port 60100");
-    let error = fail(home, "bundle inspect ua.frontier --charter foreign/ee-1/charter.vatra");
-    assert!(error.contains("the frontier file belongs to another federation"), "{error}");
+    let report: Value =
+        serde_json::from_str(&succeed(home, "bundle frontier --json --dir lab/ua-1")).unwrap();
+    assert_eq!(
+        (&report["kind"], &report["frontier"][0]["height"]),
+        (&"frontier".into(), &2.into()),
+        "{report}"
+    );
+    succeed(
+        home,
+        "lab new --members EE,LV --dir foreign --base-port 60100",
+    );
+    let error = fail(
+        home,
+        "bundle inspect ua.frontier --charter foreign/ee-1/charter.vatra",
+    );
+    assert!(
+        error.contains("the frontier file belongs to another federation"),
+        "{error}"
+    );
     let error = fail(home, "bundle import lab --dir lab/ua-1");
     assert!(error.contains("lab is a directory"), "{error}");
     let error = fail(home, "bundle import /dev/null --dir lab/ua-1");
     assert!(error.contains("/dev/null is not a regular file"), "{error}");
-    let error = fail(home, "bundle export all.bundle --since /dev/null --dir lab/ua-1");
-    assert!(error.contains("--since /dev/null: the file is not a receipt or frontier file"), "{error}");
+    let error = fail(
+        home,
+        "bundle export all.bundle --since /dev/null --dir lab/ua-1",
+    );
+    assert!(
+        error.contains("--since /dev/null: the file is not a receipt or frontier file"),
+        "{error}"
+    );
     assert!(!home.join("all.bundle").exists());
 
     let stopped = vatra(home, "doctor --stopped --dir lab/ua-1");
     let report = stdout(&stopped);
     assert_eq!(stopped.status.code(), Some(1), "{report}");
-    assert!(report.contains("UA, running:") && report.contains("omit --stopped"), "{report}");
+    assert!(
+        report.contains("UA, running:") && report.contains("omit --stopped"),
+        "{report}"
+    );
     assert!(!report.contains("CRITICAL"), "{report}");
 
     // A drill does not make the node unhealthy, but both commands show it.
-    succeed(home, "link cut all --for 600s --reason practice --dir lab/ua-1");
-    let (status, doctor) = (succeed(home, "status --dir lab/ua-1"), succeed(home, "doctor --dir lab/ua-1"));
-    assert!(status.starts_with("HEALTHY") && status.contains("practice"), "{status}");
-    assert!(doctor.starts_with("HEALTHY") && doctor.contains("practice"), "{doctor}");
+    succeed(
+        home,
+        "link cut all --for 600s --reason practice --dir lab/ua-1",
+    );
+    let (status, doctor) = (
+        succeed(home, "status --dir lab/ua-1"),
+        succeed(home, "doctor --dir lab/ua-1"),
+    );
+    assert!(
+        status.starts_with("HEALTHY") && status.contains("practice"),
+        "{status}"
+    );
+    assert!(
+        doctor.starts_with("HEALTHY") && doctor.contains("practice"),
+        "{doctor}"
+    );
     node.stop();
 }
 
@@ -175,21 +260,37 @@ fn node_is_not_healthy_while_starting_or_stopped() {
     assert!(succeed(home, "status --dir lab/ua-1").starts_with("STARTING"));
     let doctor = vatra(home, "doctor --dir lab/ua-1");
     assert_eq!(doctor.status.code(), Some(1));
-    assert!(stdout(&doctor).starts_with("STARTING"), "{}", stdout(&doctor));
+    assert!(
+        stdout(&doctor).starts_with("STARTING"),
+        "{}",
+        stdout(&doctor)
+    );
     succeed(home, PUBLISH);
 
     // At any point during shutdown, doctor must report the node as unhealthy without reporting a store problem.
-    let _ = Command::new("kill").args(["-TERM", &node.process.id().to_string()]).status();
+    let _ = Command::new("kill")
+        .args(["-TERM", &node.process.id().to_string()])
+        .status();
     let stopped = vatra(home, "doctor --json --dir lab/ua-1");
     let diagnosis: Value = serde_json::from_str(&stdout(&stopped)).unwrap();
     assert_eq!(diagnosis["healthy"], false, "{diagnosis}");
-    assert!(!diagnosis["findings"].to_string().contains("\"store-"), "{diagnosis}");
+    assert!(
+        !diagnosis["findings"].to_string().contains("\"store-"),
+        "{diagnosis}"
+    );
     node.stop();
     let stopped = vatra(home, "doctor --dir lab/ua-1");
     assert_eq!(stopped.status.code(), Some(1));
-    assert!(stdout(&stopped).contains("CRITICAL node-stopped"), "{}", stdout(&stopped));
+    assert!(
+        stdout(&stopped).contains("CRITICAL node-stopped"),
+        "{}",
+        stdout(&stopped)
+    );
     let on_purpose = succeed(home, "doctor --stopped --dir lab/ua-1");
-    assert!(on_purpose.starts_with("STOPPED") && !on_purpose.contains("CRITICAL"), "{on_purpose}");
+    assert!(
+        on_purpose.starts_with("STOPPED") && !on_purpose.contains("CRITICAL"),
+        "{on_purpose}"
+    );
 }
 
 /// Service managers abort a hung process. The node must then exit and leave a marker for its next start.
@@ -201,9 +302,17 @@ fn sigabrt_leaves_crash_marker_and_sigkill_does_not() {
     lab(home);
     for (signal, number, marks) in [("-ABRT", 6, 1), ("-KILL", 9, 0)] {
         let mut node = RunningNode::start(home);
-        let _ = Command::new("kill").args([signal, &node.process.id().to_string()]).status();
+        let _ = Command::new("kill")
+            .args([signal, &node.process.id().to_string()])
+            .status();
         assert_eq!(node.process.wait().unwrap().signal(), Some(number));
-        assert_eq!(fs::metadata(home.join("lab/ua-1/crash-marker.aborted")).unwrap().len(), marks, "{signal}");
+        assert_eq!(
+            fs::metadata(home.join("lab/ua-1/crash-marker.aborted"))
+                .unwrap()
+                .len(),
+            marks,
+            "{signal}"
+        );
     }
 }
 
@@ -220,13 +329,18 @@ fn corrupt_store_fails_backup_and_restore() {
 
     // The log, the status and doctor all show the same ID for the new incarnation.
     let node = RunningNode::start(home);
-    let status: Value = serde_json::from_str(&succeed(home, "status --json --dir lab/ua-1")).unwrap();
+    let status: Value =
+        serde_json::from_str(&succeed(home, "status --json --dir lab/ua-1")).unwrap();
     let incarnation = status["incarnation"].as_str().unwrap().to_owned();
     let doctor = stdout(&vatra(home, "doctor --dir lab/ua-1"));
     node.stop();
     let log = fs::read_to_string(home.join("log")).unwrap();
     assert!(doctor.contains(&incarnation), "{incarnation} in {doctor}");
-    assert!(log.lines().any(|line| line.contains("opened new incarnation") && line.contains(&incarnation)), "{log}");
+    assert!(
+        log.lines()
+            .any(|line| line.contains("opened new incarnation") && line.contains(&incarnation)),
+        "{log}"
+    );
 
     let data = home.join("lab/ua-1/store/store.redb");
     let mut bytes = fs::read(&data).unwrap();
@@ -234,22 +348,39 @@ fn corrupt_store_fails_backup_and_restore() {
     bytes[320..].fill(0xff);
     fs::write(&data, bytes).unwrap();
     let error = fail(home, "node backup --dir lab/ua-1 --to bad");
-    assert!(error.contains("the store at ") && error.contains("cannot be restored"), "{error}");
+    assert!(
+        error.contains("the store at ") && error.contains("cannot be restored"),
+        "{error}"
+    );
     assert!(!error.contains("panicked"), "{error}");
     assert!(!home.join("bad").exists());
 
     // Simulate a backup that was copied manually or corrupted at rest.
     fs::create_dir_all(home.join("copied")).unwrap();
     for name in ["FORMAT", "store.redb"] {
-        fs::copy(home.join("lab/ua-1/store").join(name), home.join("copied").join(name)).unwrap();
+        fs::copy(
+            home.join("lab/ua-1/store").join(name),
+            home.join("copied").join(name),
+        )
+        .unwrap();
     }
     let error = fail(home, "node restore --dir lab/ua-1 --from copied");
-    assert!(error.contains("failed to restore the backup copied") && error.contains("use another backup"), "{error}");
-    assert!(!error.contains("restoring") && !error.contains("panicked"), "{error}");
+    assert!(
+        error.contains("failed to restore the backup copied")
+            && error.contains("use another backup"),
+        "{error}"
+    );
+    assert!(
+        !error.contains("restoring") && !error.contains("panicked"),
+        "{error}"
+    );
     for command in ["fsck", "doctor"] {
         let output = vatra(home, &format!("{command} --dir lab/ua-1"));
         let printed = format!("{}{}", stdout(&output), stderr(&output));
-        assert!(!printed.contains("panicked") && printed.contains("failed to open store"), "{command}: {printed}");
+        assert!(
+            !printed.contains("panicked") && printed.contains("failed to open store"),
+            "{command}: {printed}"
+        );
     }
 }
 
@@ -259,13 +390,19 @@ fn clone_rejects_source_mesh_address() {
     let home = home.path();
     lab(home);
     RunningNode::start(home).stop();
-    let check: Value = serde_json::from_str(&succeed(home, "node check --json --dir lab/ua-1")).unwrap();
+    let check: Value =
+        serde_json::from_str(&succeed(home, "node check --json --dir lab/ua-1")).unwrap();
     let mesh = check["mesh"].as_str().unwrap();
     let line = format!(
         "node clone --from lab/ua-1 --to two --member lab/members/ua --node ua-2 --mesh {mesh} --api 127.0.0.1:9"
     );
     let error = fail(home, &line);
-    assert!(error.contains(&format!("--mesh {mesh}: the source node listens on this address")), "{error}");
+    assert!(
+        error.contains(&format!(
+            "--mesh {mesh}: the source node listens on this address"
+        )),
+        "{error}"
+    );
     assert!(!home.join("two").exists());
 }
 
@@ -306,8 +443,14 @@ fn commands_run_as_root_preserve_ownership() {
     );
     RunningNode::start(home).stop();
 
-    succeed(home, "peer set lt-1 --address 192.0.2.7:4100 --dir lab/ua-1");
-    succeed(home, "token add --name siem --role subscriber --dir lab/ua-1");
+    succeed(
+        home,
+        "peer set lt-1 --address 192.0.2.7:4100 --dir lab/ua-1",
+    );
+    succeed(
+        home,
+        "token add --name siem --role subscriber --dir lab/ua-1",
+    );
     succeed(home, "node backup --dir lab/ua-1 --to lab/backup");
     fs::remove_file(home.join("lab/ua-1/store/LOCK")).unwrap();
     succeed(home, "node check --dir lab/ua-1");
@@ -317,7 +460,10 @@ fn commands_run_as_root_preserve_ownership() {
         "node clone --from lab/ua-1 --to lab/ua-2 --member lab/members/ua --node ua-2 --mesh 127.0.0.1:9 --api 127.0.0.1:9",
     );
     succeed(home, "doctor --stopped --dir lab/ua-1");
-    assert_eq!(paths_not_owned_by(&home.join("lab"), USER), Vec::<PathBuf>::new());
+    assert_eq!(
+        paths_not_owned_by(&home.join("lab"), USER),
+        Vec::<PathBuf>::new()
+    );
 }
 
 #[test]
@@ -335,7 +481,9 @@ fn node_check_rejects_unassigned_listen_address() {
         let moved = good.replace(&format!("{listen}127.0.0.1"), &format!("{listen}192.0.2.7"));
         fs::write(&file, moved).unwrap();
         let error = fail(home, "node check --dir lab/ua-1");
-        let expected = format!("{section}.listen: address 192.0.2.7 is not assigned to this host; use {alternative}");
+        let expected = format!(
+            "{section}.listen: address 192.0.2.7 is not assigned to this host; use {alternative}"
+        );
         assert!(error.contains(&expected), "{error}");
     }
 }
@@ -364,13 +512,22 @@ fn lost_store_is_distinguished_from_new_node() {
         let output = vatra(home, "doctor --dir lab/ua-1");
         let report = stdout(&output).replace("\n         ", " ");
         assert_eq!(output.status.code(), Some(1), "{report}");
-        assert!(report.starts_with("UNHEALTHY") && report.contains("CRITICAL store-lost"), "{report}");
-        assert!(report.contains("mount the store's disk") && report.contains("vatra node restore"), "{report}");
+        assert!(
+            report.starts_with("UNHEALTHY") && report.contains("CRITICAL store-lost"),
+            "{report}"
+        );
+        assert!(
+            report.contains("mount the store's disk") && report.contains("vatra node restore"),
+            "{report}"
+        );
         let _ = fs::create_dir(home.join("lab/ua-1/store"));
     }
     RunningNode::start(home).stop();
     let report = succeed(home, "doctor --stopped --dir lab/ua-1").replace("\n         ", " ");
-    assert!(report.contains("store was lost or deleted") && !report.contains("store-lost"), "{report}");
+    assert!(
+        report.contains("store was lost or deleted") && !report.contains("store-lost"),
+        "{report}"
+    );
 }
 
 #[test]
@@ -389,16 +546,29 @@ fn revoked_node_reports_revocation_and_remedy() {
     let ua = RunningNode::start(home);
     succeed(home, PUBLISH);
     succeed(home, "bundle export ua.bundle --dir lab/ua-1");
-    succeed(home, "charter new --from lab/ua-1/charter.vatra --out draft-2");
+    succeed(
+        home,
+        "charter new --from lab/ua-1/charter.vatra --out draft-2",
+    );
     succeed(home, "charter revoke draft-2 ua-1 --dir lab/ua-1");
     for member in ["ua", "lt"] {
-        succeed(home, &format!("charter sign draft-2 --member lab/members/{member}"));
+        succeed(
+            home,
+            &format!("charter sign draft-2 --member lab/members/{member}"),
+        );
     }
     succeed(home, "charter verify draft-2 --out charter-2.vatra");
-    fs::copy(home.join("charter-2.vatra"), home.join("lab/lt-1/charter.vatra")).unwrap();
+    fs::copy(
+        home.join("charter-2.vatra"),
+        home.join("lab/lt-1/charter.vatra"),
+    )
+    .unwrap();
     let lt = RunningNode::start_in(home, "lab/lt-1");
     let error = fail(home, "bundle import ua.bundle --dir lab/lt-1");
-    assert!(error.contains("is revoked") && !error.contains("joined recently"), "{error}");
+    assert!(
+        error.contains("is revoked") && !error.contains("joined recently"),
+        "{error}"
+    );
     succeed(home, "bundle export lt.bundle --dir lab/lt-1");
     lt.stop();
 
@@ -406,15 +576,28 @@ fn revoked_node_reports_revocation_and_remedy() {
     succeed(home, "bundle import lt.bundle --dir lab/ua-1");
     assert_eq!(assert_reports_revocation(PUBLISH), Some(1));
     assert_eq!(assert_reports_revocation("doctor --dir lab/ua-1"), Some(1));
-    let status: Value = serde_json::from_str(&succeed(home, "status --json --dir lab/ua-1")).unwrap();
+    let status: Value =
+        serde_json::from_str(&succeed(home, "status --json --dir lab/ua-1")).unwrap();
     assert_eq!(status["issues"][0]["code"], "key-revoked", "{status}");
     ua.stop();
     for command in ["doctor", "node check", "node run"] {
-        assert_eq!(assert_reports_revocation(&format!("{command} --dir lab/ua-1")), Some(1), "{command}");
+        assert_eq!(
+            assert_reports_revocation(&format!("{command} --dir lab/ua-1")),
+            Some(1),
+            "{command}"
+        );
     }
     // The result is the same when the new charter is in the node directory.
-    fs::copy(home.join("charter-2.vatra"), home.join("lab/ua-1/charter.vatra")).unwrap();
+    fs::copy(
+        home.join("charter-2.vatra"),
+        home.join("lab/ua-1/charter.vatra"),
+    )
+    .unwrap();
     for command in ["doctor", "node check", "node run"] {
-        assert_eq!(assert_reports_revocation(&format!("{command} --dir lab/ua-1")), Some(1), "{command}");
+        assert_eq!(
+            assert_reports_revocation(&format!("{command} --dir lab/ua-1")),
+            Some(1),
+            "{command}"
+        );
     }
 }

@@ -21,18 +21,26 @@ struct Authority {
 
 impl Authority {
     fn new() -> Authority {
-        let mut params = CertificateParams::new(Vec::new()).expect("failed to create CA parameters");
+        let mut params =
+            CertificateParams::new(Vec::new()).expect("failed to create CA parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("failed to generate key");
-        Authority { certificate: params.self_signed(&key).expect("failed to sign certificate"), key }
+        Authority {
+            certificate: params
+                .self_signed(&key)
+                .expect("failed to sign certificate"),
+            key,
+        }
     }
 
     /// Issues a certificate for `localhost`. Writes `NAME.pem`, `NAME.key`, and both concatenated as `NAME.both`.
     fn issue(&self, home: &Path, name: &str) {
         let key = KeyPair::generate().expect("failed to generate key");
         let params = CertificateParams::new(vec!["localhost".to_owned()]).expect("valid host name");
-        let certificate =
-            params.signed_by(&key, &self.certificate, &self.key).expect("failed to sign certificate").pem();
+        let certificate = params
+            .signed_by(&key, &self.certificate, &self.key)
+            .expect("failed to sign certificate")
+            .pem();
         let key = key.serialize_pem();
         let write = |extension: &str, text: &str| {
             fs::write(home.join(format!("{name}.{extension}")), text).expect("failed to write file")
@@ -54,34 +62,66 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
     site.issue(home, "node");
     site.issue(home, "desk");
     other_ca.issue(home, "thief");
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port();
     let file = home.join("lab/ua-1/node.toml");
     let section = format!(
         "[api.tls]\nlisten = \"127.0.0.1:{port}\"\ncertificate_file = \"../../node.pem\"\n\
          key_file = \"../../node.key\"\nclient_ca_file = \"../../ca.pem\"\n"
     );
-    fs::write(&file, format!("{}\n{section}", fs::read_to_string(&file).unwrap())).unwrap();
+    fs::write(
+        &file,
+        format!("{}\n{section}", fs::read_to_string(&file).unwrap()),
+    )
+    .unwrap();
     assert!(succeed(home, "node check --dir lab/ua-1").contains("TLS API on 127.0.0.1:"));
     let node = RunningNode::start(home);
 
-    let command = |options: &str| format!("contact list --dir lab/ua-1 --api https://localhost:{port} {options}");
+    let command = |options: &str| {
+        format!("contact list --dir lab/ua-1 --api https://localhost:{port} {options}")
+    };
     succeed(home, &command("--ca ca.pem --cert desk.both"));
     let token = fs::read_to_string(home.join("lab/ua-1/admin.token")).unwrap();
     for (options, expected) in [
-        ("--ca stranger.pem --cert desk.both", "pass the CA certificate that signed the node's certificate with --ca"),
+        (
+            "--ca stranger.pem --cert desk.both",
+            "pass the CA certificate that signed the node's certificate with --ca",
+        ),
         ("--ca ca.pem", "pass it with --cert FILE"),
-        ("--ca ca.pem --cert thief.both", "TLS handshake with the node"),
+        (
+            "--ca ca.pem --cert thief.both",
+            "TLS handshake with the node",
+        ),
     ] {
         let error = fail(home, &command(options));
-        assert!(error.contains(expected) && !error.contains(token.trim()), "{options}: {error}");
+        assert!(
+            error.contains(expected) && !error.contains(token.trim()),
+            "{options}: {error}"
+        );
     }
     // Use the wrong scheme on each of the two ports.
     let error = fail(home, &command("").replace("https", "http"));
-    assert!(error.contains("this port requires TLS: use https://"), "{error}");
+    assert!(
+        error.contains("this port requires TLS: use https://"),
+        "{error}"
+    );
     let plain = fs::read_to_string(&file).unwrap();
-    let plain = plain.split("[api]\nlisten = \"127.0.0.1:").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
-    let error = fail(home, &command("--ca ca.pem").replace(&port.to_string(), plain));
-    assert!(error.contains("this port does not use TLS; connect with http://"), "{error}");
+    let plain = plain
+        .split("[api]\nlisten = \"127.0.0.1:")
+        .nth(1)
+        .and_then(|rest| rest.split('"').next())
+        .unwrap();
+    let error = fail(
+        home,
+        &command("--ca ca.pem").replace(&port.to_string(), plain),
+    );
+    assert!(
+        error.contains("this port does not use TLS; connect with http://"),
+        "{error}"
+    );
 
     // Renew the node's certificate with another CA.
     other_ca.issue(home, "node");
@@ -91,10 +131,16 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
     // A half-finished renewal is reported, but affects neither existing clients nor other reloads.
     fs::copy(home.join("desk.key"), home.join("node.key")).unwrap();
     succeed(home, "node reload --dir lab/ua-1");
-    succeed(home, "token add --name siem --role subscriber --dir lab/ua-1");
+    succeed(
+        home,
+        "token add --name siem --role subscriber --dir lab/ua-1",
+    );
     succeed(home, "token remove siem --dir lab/ua-1");
     succeed(home, &command("--ca stranger.pem --cert desk.both"));
-    assert!(fail(home, "node check --dir lab/ua-1").contains("private key does not match the certificate"));
+    assert!(
+        fail(home, "node check --dir lab/ua-1")
+            .contains("private key does not match the certificate")
+    );
     assert!(stdout(&vatra(home, "doctor --dir lab/ua-1")).contains("api-certificate"));
     node.stop();
     // The node starts even with an invalid certificate, and serves TLS again once the certificate is fixed.
@@ -104,6 +150,11 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
     succeed(home, "node reload --dir lab/ua-1");
     succeed(home, &command("--ca stranger.pem --cert desk.both"));
     node.stop();
-    let error = String::from_utf8(vatra(home, "status --api http://192.0.2.7:4101 --token secret").stderr).unwrap();
-    assert!(error.contains("the token would be sent unencrypted"), "{error}");
+    let error =
+        String::from_utf8(vatra(home, "status --api http://192.0.2.7:4101 --token secret").stderr)
+            .unwrap();
+    assert!(
+        error.contains("the token would be sent unencrypted"),
+        "{error}"
+    );
 }

@@ -55,14 +55,24 @@ impl Session {
                 .find(|token| token.name == self.name && hex::encode(token.sha256) == *hash)?
                 .clone(),
             Credential::Provider { issuer, groups } => {
-                let is_revoked = config.revoked.get(&self.name).is_some_and(|at| self.created <= *at);
-                let rule =
-                    config.oidc.as_ref().filter(|oidc| oidc.issuer == *issuer && !is_revoked)?.rule_for(groups)?;
+                let is_revoked = config
+                    .revoked
+                    .get(&self.name)
+                    .is_some_and(|at| self.created <= *at);
+                let rule = config
+                    .oidc
+                    .as_ref()
+                    .filter(|oidc| oidc.issuer == *issuer && !is_revoked)?
+                    .rule_for(groups)?;
                 Token::new(&self.name, sha256, rule.role, rule.clearance)
             }
         };
         let expires = self.expires.min(self.created.plus(config.session_ms));
-        Some(Token { sha256, expires: Some(token.expires.map_or(expires, |own| own.min(expires))), ..token })
+        Some(Token {
+            sha256,
+            expires: Some(token.expires.map_or(expires, |own| own.min(expires))),
+            ..token
+        })
     }
 }
 
@@ -85,10 +95,18 @@ pub(super) fn evict(sessions: &mut BTreeMap<String, Session>) {
         return;
     }
     let mut counts = BTreeMap::<&str, usize>::new();
-    sessions.values().for_each(|session| *counts.entry(&session.name).or_default() += 1);
-    let victim = sessions.iter().max_by_key(|(_, it)| (counts[&*it.name], std::cmp::Reverse(it.created)));
+    sessions
+        .values()
+        .for_each(|session| *counts.entry(&session.name).or_default() += 1);
+    let victim = sessions
+        .iter()
+        .max_by_key(|(_, it)| (counts[&*it.name], std::cmp::Reverse(it.created)));
     if let Some((hash, name)) = victim.map(|(hash, session)| (hash.clone(), session.name.clone())) {
-        tracing::warn!(name, limit = SESSIONS_MAX, "ended the oldest session because the session limit was reached");
+        tracing::warn!(
+            name,
+            limit = SESSIONS_MAX,
+            "ended the oldest session because the session limit was reached"
+        );
         sessions.remove(&hash);
     }
 }

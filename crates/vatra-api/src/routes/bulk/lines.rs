@@ -66,7 +66,9 @@ impl LineSplitter {
 
     /// Returns the next line and its number, or `None` if no complete line is buffered.
     pub(super) fn next_line(&mut self) -> Option<(u64, Line)> {
-        let end = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n');
+        let end = self.buffer[self.searched..]
+            .iter()
+            .position(|byte| *byte == b'\n');
         let line = match end {
             Some(end) => {
                 let length = self.searched + end;
@@ -99,7 +101,11 @@ impl LineSplitter {
     fn finish(&mut self, bytes: Bytes) -> Line {
         self.searched = 0;
         let was_skipping = std::mem::take(&mut self.is_skipping);
-        if was_skipping || bytes.len() > self.line_bytes_max { Line::TooLong } else { Line::Complete(bytes) }
+        if was_skipping || bytes.len() > self.line_bytes_max {
+            Line::TooLong
+        } else {
+            Line::Complete(bytes)
+        }
     }
 }
 
@@ -129,7 +135,10 @@ mod tests {
 
     #[test]
     fn lines_are_numbered_and_final_newline_is_optional() {
-        assert_eq!(split(&[b"ab\n\ncd"]), [(1, whole("ab")), (2, whole("")), (3, whole("cd"))]);
+        assert_eq!(
+            split(&[b"ab\n\ncd"]),
+            [(1, whole("ab")), (2, whole("")), (3, whole("cd"))]
+        );
         assert_eq!(split(&[b"ab\n"]), [(1, whole("ab"))]);
         assert_eq!(split(&[b""]), []);
     }
@@ -138,7 +147,10 @@ mod tests {
     fn overlong_line_does_not_affect_neighbours() {
         let expected = [(1, whole("a")), (2, Line::TooLong), (3, whole("b"))];
         assert_eq!(split(&[b"a\n123456789\nb"]), expected);
-        assert_eq!(split(&[b"a\n1234", b"56789", b"0000000000", b"000\nb"]), expected);
+        assert_eq!(
+            split(&[b"a\n1234", b"56789", b"0000000000", b"000\nb"]),
+            expected
+        );
         assert_eq!(split(&[b"12345678"]), [(1, whole("12345678"))]);
         assert_eq!(split(&[b"123456789"]), [(1, Line::TooLong)]);
         assert_eq!(split(&[b"123456789", b"0"]), [(1, Line::TooLong)]);

@@ -38,7 +38,14 @@ pub(super) fn result_queue(
         let chunk: Bytes = receiver.recv().await?;
         Some((Ok(chunk), receiver))
     });
-    (ResultSender { chunks, memory, caller }, stream)
+    (
+        ResultSender {
+            chunks,
+            memory,
+            caller,
+        },
+        stream,
+    )
 }
 
 impl ResultSender {
@@ -54,16 +61,25 @@ impl ResultSender {
         };
         if self.chunks.try_send(chunk).is_err() {
             let detail = "client disconnected; this line and all following lines were ignored";
-            return Err(Problem::new(StatusCode::BAD_REQUEST, "gone", "Client disconnected", detail));
+            return Err(Problem::new(
+                StatusCode::BAD_REQUEST,
+                "gone",
+                "Client disconnected",
+                detail,
+            ));
         }
         outcome
     }
 
     fn backlog_problem(&self) -> Problem {
-        let detail =
-            "too many unread results are buffered for this client; this line and all following lines were ignored";
-        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too many unread results", detail)
-            .with_remedy("read the response while sending, or send fewer lines per request")
+        let detail = "too many unread results are buffered for this client; this line and all following lines were ignored";
+        Problem::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "too-large",
+            "Too many unread results",
+            detail,
+        )
+        .with_remedy("read the response while sending, or send fewer lines per request")
     }
 
     /// Queues the final chunk, without charging it to the memory share.
@@ -84,20 +100,32 @@ mod tests {
     const MIB: usize = 1024 * 1024;
 
     fn queue(mib: usize) -> (ResultSender, impl Stream<Item = Result<Bytes, Infallible>>) {
-        result_queue(Pool::new("bytes", mib * MIB), Caller::new("a", Role::Contributor, Tlp::Clear))
+        result_queue(
+            Pool::new("bytes", mib * MIB),
+            Caller::new("a", Role::Contributor, Tlp::Clear),
+        )
     }
 
     #[tokio::test]
     async fn one_client_buffers_at_most_half_of_result_memory() {
         let (sender, queue) = queue(48);
         let chunk = Bytes::from(vec![0; MIB]);
-        let accepted = (0..100).take_while(|_| sender.push(chunk.clone()).is_ok()).count();
+        let accepted = (0..100)
+            .take_while(|_| sender.push(chunk.clone()).is_ok())
+            .count();
         assert_eq!(accepted, 24, "one client may use half of the memory");
         sender.push_last(b"why".to_vec());
         drop(sender);
         let chunks: Vec<_> = queue.collect().await;
-        assert_eq!(chunks.len(), accepted + 2, "the chunk that exceeded the limit must be queued too");
-        assert_eq!(chunks.last().unwrap().as_ref().unwrap(), &Bytes::from_static(b"why"));
+        assert_eq!(
+            chunks.len(),
+            accepted + 2,
+            "the chunk that exceeded the limit must be queued too"
+        );
+        assert_eq!(
+            chunks.last().unwrap().as_ref().unwrap(),
+            &Bytes::from_static(b"why")
+        );
     }
 
     #[tokio::test]

@@ -14,7 +14,10 @@ use vatra_api_types::{NamedSubscription, Reachability, ReplicationLag, SourceSta
 pub(crate) fn sink_metrics(subscriptions: Vec<NamedSubscription>) -> Registry {
     let mut registry = Registry::with_prefix("vatra_sink");
     let gauges = [
-        ("failing", "1 if deliveries to the sink's receiver are failing"),
+        (
+            "failing",
+            "1 if deliveries to the sink's receiver are failing",
+        ),
         ("paused", "1 if the sink is paused"),
         ("dead_letters", "Records rejected by the sink's receiver"),
     ];
@@ -23,7 +26,10 @@ pub(crate) fn sink_metrics(subscriptions: Vec<NamedSubscription>) -> Registry {
         registry.register(name, help, family.clone());
         family
     });
-    for NamedSubscription { name, sink, paused, .. } in subscriptions {
+    for NamedSubscription {
+        name, sink, paused, ..
+    } in subscriptions
+    {
         let Some(sink) = sink else { continue };
         let values = [
             sink.failing.is_some().into(),
@@ -43,16 +49,30 @@ pub(crate) fn source_metrics(sources: Vec<SourceStatus>) -> Registry {
     let mut register = |name: &str, help: &str, value: fn(&SourceStatus) -> u64| {
         let family = Family::<[(&str, String); 1], Gauge>::default();
         for source in &sources {
-            family.get_or_create(&[("source", source.name.clone())]).set(value(source).cast_signed());
+            family
+                .get_or_create(&[("source", source.name.clone())])
+                .set(value(source).cast_signed());
         }
         registry.register(name, help, family);
     };
-    register("failing", "1 if the last poll failed or no node can poll the source", |it| it.failing.is_some().into());
-    register("paused", "1 if the source is paused", |it| it.paused.is_some().into());
-    register("problems", "Recent items that were rejected or need a decision", |it| it.problems.len() as u64);
-    register("last_success_timestamp_seconds", "Unix time of the last successful poll", |it| {
-        it.last_success.map_or(0, |at| at.0 / 1000)
+    register(
+        "failing",
+        "1 if the last poll failed or no node can poll the source",
+        |it| it.failing.is_some().into(),
+    );
+    register("paused", "1 if the source is paused", |it| {
+        it.paused.is_some().into()
     });
+    register(
+        "problems",
+        "Recent items that were rejected or need a decision",
+        |it| it.problems.len() as u64,
+    );
+    register(
+        "last_success_timestamp_seconds",
+        "Unix time of the last successful poll",
+        |it| it.last_success.map_or(0, |at| at.0 / 1000),
+    );
     registry
 }
 
@@ -68,20 +88,29 @@ pub(crate) enum Format {
 impl Format {
     /// Returns the format that the `Accept` header prefers. Defaults to the classic format.
     pub(crate) fn negotiate(headers: &HeaderMap) -> Format {
-        let accepted: Vec<&str> = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
+        let accepted: Vec<&str> = headers
+            .get_all(ACCEPT)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .collect();
         let weight = |wanted: &str| {
             let ranges = accepted.iter().flat_map(|value| value.split(','));
             let weights = ranges.filter_map(|range| {
                 let mut parts = range.split(';').map(str::trim);
                 let is_match = parts.next()?.eq_ignore_ascii_case(wanted);
-                let weight =
-                    parts.find_map(|part| part.strip_prefix("q=")).map_or(Some(1.0), |q| q.parse::<f32>().ok());
+                let weight = parts
+                    .find_map(|part| part.strip_prefix("q="))
+                    .map_or(Some(1.0), |q| q.parse::<f32>().ok());
                 weight.filter(|_| is_match)
             });
             weights.fold(0.0, f32::max)
         };
         let open = weight("application/openmetrics-text");
-        if open > 0.0 && open >= weight("text/plain") { Format::OpenMetrics } else { Format::Classic }
+        if open > 0.0 && open >= weight("text/plain") {
+            Format::OpenMetrics
+        } else {
+            Format::Classic
+        }
     }
 
     pub(crate) fn media_type(self) -> &'static str {
@@ -112,7 +141,10 @@ fn to_classic(text: &str) -> String {
     for line in text.lines() {
         if let Some(described) = line.strip_prefix("# HELP ") {
             help = described.split_once(' ');
-        } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|typed| typed.split_once(' ')) {
+        } else if let Some((name, kind)) = line
+            .strip_prefix("# TYPE ")
+            .and_then(|typed| typed.split_once(' '))
+        {
             let (suffix, kind) = match kind {
                 "counter" => ("_total", kind),
                 "info" => ("_info", "gauge"),
@@ -144,26 +176,50 @@ struct FindingLabels {
 /// Builds a registry from the node status. It is rebuilt for every scrape, so that obsolete label sets disappear.
 pub(crate) fn status_metrics(status: &Status) -> Registry {
     let mut registry = Registry::with_prefix("vatra");
-    registry.register("build", "Software version", Info::new([("version", status.version.clone())]));
+    registry.register(
+        "build",
+        "Software version",
+        Info::new([("version", status.version.clone())]),
+    );
     let mut by_member = |name: &str, help: &str, values: Vec<(String, u64)>| {
         let family = Family::<MemberLabels, Gauge>::default();
         for (member, value) in values {
-            family.get_or_create(&MemberLabels { member }).set(i64::try_from(value).unwrap_or(i64::MAX));
+            family
+                .get_or_create(&MemberLabels { member })
+                .set(i64::try_from(value).unwrap_or(i64::MAX));
         }
         registry.register(name, help, family);
     };
     let behind = |amount: fn(&ReplicationLag) -> u64| -> Vec<(String, u64)> {
-        status.behind.iter().map(|(member, behind)| (member.to_string(), amount(behind))).collect()
+        status
+            .behind
+            .iter()
+            .map(|(member, behind)| (member.to_string(), amount(behind)))
+            .collect()
     };
     by_member(
         "behind_seconds",
         "Time for which this node has been missing entries of the member, in seconds",
         behind(|b| b.seconds),
     );
-    by_member("behind_entries", "Entries of the member that this node is missing", behind(|b| b.entries));
+    by_member(
+        "behind_entries",
+        "Entries of the member that this node is missing",
+        behind(|b| b.entries),
+    );
     let reached = |minimum: Reachability| -> Vec<(String, u64)> {
-        let members = status.members.iter().filter(|member| member.reachability != Reachability::Own);
-        members.map(|member| (member.member.to_string(), u64::from(member.reachability >= minimum))).collect()
+        let members = status
+            .members
+            .iter()
+            .filter(|member| member.reachability != Reachability::Own);
+        members
+            .map(|member| {
+                (
+                    member.member.to_string(),
+                    u64::from(member.reachability >= minimum),
+                )
+            })
+            .collect()
     };
     by_member(
         "member_reachable",
@@ -176,17 +232,41 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         reached(Reachability::Linked),
     );
     let links = Family::<Vec<(&str, String)>, Gauge>::default();
-    for (link, transport) in status.links.iter().filter_map(|link| Some((link, link.transport?))) {
-        let (member, node) = (link.member.to_string(), link.name.clone().unwrap_or_else(|| link.node.short()));
-        links.get_or_create(&vec![("member", member), ("node", node), ("transport", transport.as_str().into())]).set(1);
+    for (link, transport) in status
+        .links
+        .iter()
+        .filter_map(|link| Some((link, link.transport?)))
+    {
+        let (member, node) = (
+            link.member.to_string(),
+            link.name.clone().unwrap_or_else(|| link.node.short()),
+        );
+        links
+            .get_or_create(&vec![
+                ("member", member),
+                ("node", node),
+                ("transport", transport.as_str().into()),
+            ])
+            .set(1);
     }
-    registry.register("link_transport", "1 for each established link, with the protocol that carries it", links);
+    registry.register(
+        "link_transport",
+        "1 for each established link, with the protocol that carries it",
+        links,
+    );
     let findings = Family::<FindingLabels, Gauge>::default();
     for issue in &status.issues {
-        let label = FindingLabels { code: issue.code.to_string(), severity: issue.severity.as_str() };
+        let label = FindingLabels {
+            code: issue.code.to_string(),
+            severity: issue.severity.as_str(),
+        };
         findings.get_or_create(&label).inc();
     }
-    registry.register("finding", "Health check findings that require operator action, by code and severity", findings);
+    registry.register(
+        "finding",
+        "Health check findings that require operator action, by code and severity",
+        findings,
+    );
     registry
 }
 
@@ -206,7 +286,12 @@ mod tests {
         assert_eq!(Format::negotiate(&HeaderMap::new()), Format::Classic);
         let prometheus = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2,*/*;q=0.1";
         assert_eq!(format(prometheus), Format::OpenMetrics);
-        for classic in ["*/*", "text/plain;version=0.0.4", "text/plain, application/openmetrics-text;q=0.5", "q=;,,;"] {
+        for classic in [
+            "*/*",
+            "text/plain;version=0.0.4",
+            "text/plain, application/openmetrics-text;q=0.5",
+            "q=;,,;",
+        ] {
             assert_eq!(format(classic), Format::Classic, "{classic}");
         }
     }
@@ -222,6 +307,11 @@ mod tests {
             # HELP open What is open.\n# TYPE open gauge\nopen 0\n\
             # HELP build_info Of what.\n# TYPE build_info gauge\nbuild_info{version=\"1\"} 1\n";
         assert_eq!(text, expected);
-        assert!(Format::OpenMetrics.encode(&[&registry]).unwrap().ends_with("# EOF\n"));
+        assert!(
+            Format::OpenMetrics
+                .encode(&[&registry])
+                .unwrap()
+                .ends_with("# EOF\n")
+        );
     }
 }

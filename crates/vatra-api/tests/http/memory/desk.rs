@@ -40,15 +40,32 @@ pub(super) fn mesh() -> MeshStatus {
         heard_at: Some(WallMs(5)),
         lacks: Some(0),
     };
-    let link = MeshLink { from: origin().node, to: NodeKey([2; 32]), rtt_ms: 31, cost: "wan".into() };
-    MeshStatus { nodes: vec![node], links: vec![link] }
+    let link = MeshLink {
+        from: origin().node,
+        to: NodeKey([2; 32]),
+        rtt_ms: 31,
+        cost: "wan".into(),
+    };
+    MeshStatus {
+        nodes: vec![node],
+        links: vec![link],
+    }
 }
 
 /// Marks every alert as received by LT.
 pub(super) fn with_progress(mut page: Page<ViewJson>) -> Page<ViewJson> {
-    let mark = MemberProgress { mark: AlertProgress::Received, assessment: None, at: None };
+    let mark = MemberProgress {
+        mark: AlertProgress::Received,
+        assessment: None,
+        at: None,
+    };
     for item in &mut page.items {
-        item.json = with_field(item.json.to_vec(), "members", &BTreeMap::from([(member("LT"), mark.clone())])).into();
+        item.json = with_field(
+            item.json.to_vec(),
+            "members",
+            &BTreeMap::from([(member("LT"), mark.clone())]),
+        )
+        .into();
     }
     page
 }
@@ -78,7 +95,11 @@ pub(super) fn duty(since: Option<WallMs>) -> DutyReport {
     }
 }
 
-const LAG: ReplicationLag = ReplicationLag { entries: 4, seconds: 2, eta_seconds: None };
+const LAG: ReplicationLag = ReplicationLag {
+    entries: 4,
+    seconds: 2,
+    eta_seconds: None,
+};
 
 pub(super) fn status(memory: &Memory) -> Status {
     let issues = diagnosis().issues();
@@ -122,18 +143,32 @@ pub(super) fn status(memory: &Memory) -> Status {
             quarantined: 0,
             nodes: Vec::new(),
         }],
-        incarnations: vec![IncarnationStatus { incarnation: Incarnation(0xff), opened: WallMs(1), reason: None }],
+        incarnations: vec![IncarnationStatus {
+            incarnation: Incarnation(0xff),
+            opened: WallMs(1),
+            reason: None,
+        }],
         forks: Vec::new(),
         quarantined: 0,
         quarantine: Vec::new(),
         charter_epoch: 1,
         charter_hash: "ab".repeat(32),
-        store: StoreStatus { state: StoreState::Ok, engine: "memory".to_owned(), format: 1, reason: None, damaged: 0 },
+        store: StoreStatus {
+            state: StoreState::Ok,
+            engine: "memory".to_owned(),
+            format: 1,
+            reason: None,
+            damaged: 0,
+        },
         cuts: Vec::new(),
         state: RunState::Running,
         healthy: false,
         issues,
-        frontier: FrontierStatus { logs: 1, entries: 2, hash: "00".to_owned() },
+        frontier: FrontierStatus {
+            logs: 1,
+            entries: 2,
+            hash: "00".to_owned(),
+        },
     }
 }
 
@@ -147,9 +182,19 @@ pub(super) fn diagnosis() -> Diagnosis {
         since: None,
         records: Vec::new(),
     };
-    let findings = vec![finding(IssueSeverity::Note, "small".into()), finding(IssueSeverity::Critical, "grave".into())];
+    let findings = vec![
+        finding(IssueSeverity::Note, "small".into()),
+        finding(IssueSeverity::Critical, "grave".into()),
+    ];
     let node = (origin().node, "kyiv-1".to_owned(), member("UA"));
-    Diagnosis::new(node.0, node.1, node.2, WallMs(5), RunState::Running, findings)
+    Diagnosis::new(
+        node.0,
+        node.1,
+        node.2,
+        WallMs(5),
+        RunState::Running,
+        findings,
+    )
 }
 
 /// Returns the head of a log with two entries, which reports the entry `seq`.
@@ -162,7 +207,10 @@ pub(super) fn log_head(log: vatra_model::LogId, seq: vatra_model::Seq) -> vatra_
         certificate: String::new(),
         incarnation: Incarnation(255),
         entries: 2,
-        last: Some(vatra_api_types::LogEntry { seq, hash: vatra_model::EntryHash([6; 32]) }),
+        last: Some(vatra_api_types::LogEntry {
+            seq,
+            hash: vatra_model::EntryHash([6; 32]),
+        }),
         ended: None,
         last_stray: None,
         statements: Vec::new(),

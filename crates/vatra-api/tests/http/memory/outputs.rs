@@ -1,7 +1,10 @@
 //! Stub subscription and administration operations. The fake node does not belong to a site.
 
 use vatra_api::*;
-use vatra_api::{AuditEvent, AuditService, ErasureService, ExerciseService, QuarantineService, SubscriptionService};
+use vatra_api::{
+    AuditEvent, AuditService, ErasureService, ExerciseService, QuarantineService,
+    SubscriptionService,
+};
 use vatra_api_types::*;
 use vatra_api_types::{Deletion, Erasure, ExerciseStatus, OpenDeletions};
 use vatra_model::RecordId;
@@ -11,11 +14,20 @@ use vatra_stream::Start;
 
 pub(super) fn view_json(view: &View, json: Vec<u8>) -> ViewJson {
     let (id, summary, version) = (view.id(), Summary::of(view), view.version_tag());
-    ViewJson { id, same_item: Vec::new(), summary, json: json.into(), version }
+    ViewJson {
+        id,
+        same_item: Vec::new(),
+        summary,
+        json: json.into(),
+        version,
+    }
 }
 
 fn no_site<T>() -> Result<T, ServiceError> {
-    Err(ServiceError::new(ServiceErrorKind::Unavailable, "the fake node has no site"))
+    Err(ServiceError::new(
+        ServiceErrorKind::Unavailable,
+        "the fake node has no site",
+    ))
 }
 
 impl SourceService for super::Node {
@@ -23,11 +35,20 @@ impl SourceService for super::Node {
         Vec::new()
     }
 
-    async fn put_source(&self, _: &Caller, _: String, _: SourceRequest) -> Result<SourceStatus, ServiceError> {
+    async fn put_source(
+        &self,
+        _: &Caller,
+        _: String,
+        _: SourceRequest,
+    ) -> Result<SourceStatus, ServiceError> {
         no_site()
     }
 
-    async fn run_source(&self, _: String, _: Option<&Caller>) -> Result<SourceStatus, ServiceError> {
+    async fn run_source(
+        &self,
+        _: String,
+        _: Option<&Caller>,
+    ) -> Result<SourceStatus, ServiceError> {
         no_site()
     }
 
@@ -50,7 +71,12 @@ impl SubscriptionService for super::Node {
         no_site()
     }
 
-    async fn open_subscription(&self, _: &Caller, _: String, _: Start) -> Result<OpenedSubscription, ServiceError> {
+    async fn open_subscription(
+        &self,
+        _: &Caller,
+        _: String,
+        _: Start,
+    ) -> Result<OpenedSubscription, ServiceError> {
         no_site()
     }
 
@@ -144,22 +170,44 @@ impl IncidentService for super::Node {
     }
 
     async fn comments(&self, _: RecordId, tlp: Tlp) -> Result<Comments, ServiceError> {
-        Ok(Comments { tlp, items: Vec::new() })
+        Ok(Comments {
+            tlp,
+            items: Vec::new(),
+        })
     }
 
     async fn related(&self, _: RecordId, _: Tlp) -> Result<RelatedAlerts, ServiceError> {
-        Ok(RelatedAlerts { items: Vec::new(), index_behind: false })
+        Ok(RelatedAlerts {
+            items: Vec::new(),
+            index_behind: false,
+        })
     }
 
     async fn attachments(&self, _: RecordId, tlp: Tlp) -> Result<Attachments, ServiceError> {
-        Ok(Attachments { tlp, items: Vec::new() })
+        Ok(Attachments {
+            tlp,
+            items: Vec::new(),
+        })
     }
 
-    async fn attach(&self, _: &Caller, _: RecordId, _: vatra_api::File) -> Result<Receipt, ServiceError> {
+    async fn attach(
+        &self,
+        _: &Caller,
+        _: RecordId,
+        _: vatra_api::File,
+    ) -> Result<Receipt, ServiceError> {
         no_site()
     }
 
-    async fn download(&self, _: RecordId, _: String, _: Tlp) -> Result<vatra_api::File, ServiceError> {
-        Err(ServiceError::new(ServiceErrorKind::Conflict, "the fake node has no files"))
+    async fn download(
+        &self,
+        _: RecordId,
+        _: String,
+        _: Tlp,
+    ) -> Result<vatra_api::File, ServiceError> {
+        Err(ServiceError::new(
+            ServiceErrorKind::Conflict,
+            "the fake node has no files",
+        ))
     }
 }

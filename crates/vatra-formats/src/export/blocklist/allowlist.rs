@@ -36,7 +36,9 @@ impl Allowlist {
     ///
     /// # Errors
     /// Returns an error for the first entry that is invalid or is an e-mail address.
-    pub fn parse<'a>(entries: impl IntoIterator<Item = &'a str>) -> Result<Allowlist, AllowlistError> {
+    pub fn parse<'a>(
+        entries: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Allowlist, AllowlistError> {
         let mut list = Allowlist::default();
         for entry in entries {
             match Observable::detect(entry) {
@@ -44,10 +46,13 @@ impl Allowlist {
                     list.networks.extend(value.network())
                 }
                 Some(Observable::Domain(name)) => {
-                    list.parents.extend(lineage(&name).skip(1).map(str::to_owned));
+                    list.parents
+                        .extend(lineage(&name).skip(1).map(str::to_owned));
                     list.domains.insert(name);
                 }
-                Some(value @ (Observable::Url(_) | Observable::Hash(..))) => drop(list.exact.insert(value)),
+                Some(value @ (Observable::Url(_) | Observable::Hash(..))) => {
+                    drop(list.exact.insert(value))
+                }
                 _ => return Err(AllowlistError(entry.to_owned())),
             }
         }
@@ -60,8 +65,12 @@ impl Allowlist {
     pub(super) fn protects(&self, value: &Observable) -> bool {
         match value {
             Observable::Domain(name) => self.parents.contains(name) || self.has_host(value),
-            Observable::Url(_) if self.networks.is_empty() && self.domains.is_empty() => self.exact.contains(value),
-            Observable::Url(_) => self.exact.contains(value) || value.host().is_some_and(|host| self.has_host(&host)),
+            Observable::Url(_) if self.networks.is_empty() && self.domains.is_empty() => {
+                self.exact.contains(value)
+            }
+            Observable::Url(_) => {
+                self.exact.contains(value) || value.host().is_some_and(|host| self.has_host(&host))
+            }
             _ => self.exact.contains(value) || self.has_host(value),
         }
     }
@@ -72,8 +81,12 @@ impl Allowlist {
             return lineage(name).any(|name| self.domains.contains(name));
         }
         value.network().is_some_and(|network| {
-            let next = self.networks.partition_point(|listed| listed.broadcast() < network.network());
-            self.networks.get(next).is_some_and(|listed| listed.network() <= network.broadcast())
+            let next = self
+                .networks
+                .partition_point(|listed| listed.broadcast() < network.network());
+            self.networks
+                .get(next)
+                .is_some_and(|listed| listed.network() <= network.broadcast())
         })
     }
 }

@@ -17,18 +17,27 @@ const HASH: u8 = 4;
 /// Appends the key of `value`. E-mail addresses and file names have none.
 pub(super) fn encode(value: &Observable, keys: &mut Vec<u8>) {
     match (value, value.network()) {
-        (_, Some(IpNet::V4(net))) => {
-            keys.extend([IPV4].into_iter().chain(net.addr().octets()).chain([net.prefix_len()]))
-        }
-        (_, Some(IpNet::V6(net))) => {
-            keys.extend([IPV6].into_iter().chain(net.addr().octets()).chain([net.prefix_len()]))
-        }
+        (_, Some(IpNet::V4(net))) => keys.extend(
+            [IPV4]
+                .into_iter()
+                .chain(net.addr().octets())
+                .chain([net.prefix_len()]),
+        ),
+        (_, Some(IpNet::V6(net))) => keys.extend(
+            [IPV6]
+                .into_iter()
+                .chain(net.addr().octets())
+                .chain([net.prefix_len()]),
+        ),
         (Observable::Domain(name), _) => {
             keys.push(DOMAIN);
-            name.rsplit('.').for_each(|label| keys.extend(label.bytes().chain([b'.'])));
+            name.rsplit('.')
+                .for_each(|label| keys.extend(label.bytes().chain([b'.'])));
         }
         (Observable::Url(url), _) => keys.extend([URL].into_iter().chain(url.bytes())),
-        (Observable::Hash(algorithm, hash), _) => keys.extend([HASH, *algorithm as u8].into_iter().chain(hash.bytes())),
+        (Observable::Hash(algorithm, hash), _) => {
+            keys.extend([HASH, *algorithm as u8].into_iter().chain(hash.bytes()))
+        }
         _ => {}
     }
 }
@@ -36,10 +45,14 @@ pub(super) fn encode(value: &Observable, keys: &mut Vec<u8>) {
 pub(super) fn decode(key: &[u8]) -> Option<Observable> {
     let text = |bytes| std::str::from_utf8(bytes).ok();
     Some(match key {
-        [DOMAIN, labels @ .., b'.'] => Observable::Domain(Vec::from_iter(text(labels)?.rsplit('.')).join(".")),
+        [DOMAIN, labels @ .., b'.'] => {
+            Observable::Domain(Vec::from_iter(text(labels)?.rsplit('.')).join("."))
+        }
         [URL, url @ ..] => Observable::Url(text(url)?.to_owned()),
         [HASH, algorithm, hash @ ..] => {
-            let algorithm = HashAlgorithm::ALL.into_iter().find(|known| *known as u8 == *algorithm)?;
+            let algorithm = HashAlgorithm::ALL
+                .into_iter()
+                .find(|known| *known as u8 == *algorithm)?;
             Observable::Hash(algorithm, text(hash)?.to_owned())
         }
         _ => network(key)?.into(),
@@ -56,8 +69,12 @@ pub(super) fn covers(outer: &[u8], inner: &[u8]) -> bool {
 
 fn network(key: &[u8]) -> Option<IpNet> {
     match key {
-        [IPV4, octets @ .., bits] => IpNet::new(IpAddr::from(<[u8; 4]>::try_from(octets).ok()?), *bits).ok(),
-        [IPV6, octets @ .., bits] => IpNet::new(IpAddr::from(<[u8; 16]>::try_from(octets).ok()?), *bits).ok(),
+        [IPV4, octets @ .., bits] => {
+            IpNet::new(IpAddr::from(<[u8; 4]>::try_from(octets).ok()?), *bits).ok()
+        }
+        [IPV6, octets @ .., bits] => {
+            IpNet::new(IpAddr::from(<[u8; 16]>::try_from(octets).ok()?), *bits).ok()
+        }
         _ => None,
     }
 }

@@ -10,15 +10,28 @@ const NOW: WallMs = WallMs(1_795_500_000_000);
 
 fn alert(number: u8, indicators: Value) -> AlertView {
     let indicators = serde_json::from_value(indicators).unwrap();
-    AlertView { id: RecordId([number; 16]), indicators, expires: None, ..Fixture::active().alert }
+    AlertView {
+        id: RecordId([number; 16]),
+        indicators,
+        expires: None,
+        ..Fixture::active().alert
+    }
 }
 
 fn typed(kind: &str, values: &[impl ToString]) -> Vec<Value> {
-    values.iter().map(|value| json!({"type": kind, "value": value.to_string()})).collect()
+    values
+        .iter()
+        .map(|value| json!({"type": kind, "value": value.to_string()}))
+        .collect()
 }
 
 fn build(format: Format, allowed: &[&str], alerts: &[AlertView], now: WallMs) -> Blocklist {
-    let mut builder = Builder::new(format, &Allowlist::parse(allowed.iter().copied()).unwrap(), now, false);
+    let mut builder = Builder::new(
+        format,
+        &Allowlist::parse(allowed.iter().copied()).unwrap(),
+        now,
+        false,
+    );
     for alert in alerts {
         builder.add(alert);
     }
@@ -26,7 +39,11 @@ fn build(format: Format, allowed: &[&str], alerts: &[AlertView], now: WallMs) ->
 }
 
 fn lines(list: &Blocklist) -> Vec<&str> {
-    std::str::from_utf8(&list.body).unwrap().lines().skip(1).collect()
+    std::str::from_utf8(&list.body)
+        .unwrap()
+        .lines()
+        .skip(1)
+        .collect()
 }
 
 #[test]
@@ -40,26 +57,85 @@ fn files_match_golden_files_in_any_order() {
         "[ipv4-addr:value = '192.0.2.3'] REPEATS 5 TIMES",
     ];
     let first = [
-        typed("ip", &["203.0.113.0/24", "203.0.113.9", "2001:db8::1", "2001:db8:1::/48", "10.1.2.3", "0.0.0.0/0"]),
-        typed("ip", &["198.51.100.0/24", "::ffff:127.0.0.1", "192.0.2.9 }\nflush ruleset"]),
-        typed("domain", &["Bad[.]example", "www.bad.example", "bad-x.example", "straße.example", "co.uk", &long]),
-        typed("domain", &["own.example", "x.cert.own.example", "0.0.0.0.0.rpz-ip", "a.example\n* CNAME ."]),
-        typed("url", &["https://shared.example/a;b", "http://192.168.0.1/", "https://cert.own.example/a"]),
+        typed(
+            "ip",
+            &[
+                "203.0.113.0/24",
+                "203.0.113.9",
+                "2001:db8::1",
+                "2001:db8:1::/48",
+                "10.1.2.3",
+                "0.0.0.0/0",
+            ],
+        ),
+        typed(
+            "ip",
+            &[
+                "198.51.100.0/24",
+                "::ffff:127.0.0.1",
+                "192.0.2.9 }\nflush ruleset",
+            ],
+        ),
+        typed(
+            "domain",
+            &[
+                "Bad[.]example",
+                "www.bad.example",
+                "bad-x.example",
+                "straße.example",
+                "co.uk",
+                &long,
+            ],
+        ),
+        typed(
+            "domain",
+            &[
+                "own.example",
+                "x.cert.own.example",
+                "0.0.0.0.0.rpz-ip",
+                "a.example\n* CNAME .",
+            ],
+        ),
+        typed(
+            "url",
+            &[
+                "https://shared.example/a;b",
+                "http://192.168.0.1/",
+                "https://cert.own.example/a",
+            ],
+        ),
         typed("ip-dst|port", &["192.0.2.4|443"]),
         typed("filename|sha256", &[format!("a.exe|{}", "AB".repeat(32))]),
-        patterns.map(|pattern| json!({"type": "stix", "pattern": pattern})).into(),
+        patterns
+            .map(|pattern| json!({"type": "stix", "pattern": pattern}))
+            .into(),
     ];
-    let second = [typed("domain", &["bad.example"]), typed("md5", &["cd".repeat(16)])];
-    let mut alerts = [alert(1, json!(first.concat())), alert(2, json!(second.concat()))];
-    (alerts[0].tlp, alerts[1].tlp, alerts[1].title) = (Tlp::AmberStrict, Tlp::Clear, "Two\u{2028}lines".to_owned());
+    let second = [
+        typed("domain", &["bad.example"]),
+        typed("md5", &["cd".repeat(16)]),
+    ];
+    let mut alerts = [
+        alert(1, json!(first.concat())),
+        alert(2, json!(second.concat())),
+    ];
+    (alerts[0].tlp, alerts[1].tlp, alerts[1].title) =
+        (Tlp::AmberStrict, Tlp::Clear, "Two\u{2028}lines".to_owned());
     for (name, format) in Format::FILES {
         let allowed = ["198.51.100.7", "cert.own.example"];
-        let list = build(Format::from_file_name(name).unwrap(), &allowed, &alerts, NOW);
+        let list = build(
+            Format::from_file_name(name).unwrap(),
+            &allowed,
+            &alerts,
+            NOW,
+        );
         assert_snapshot!(name, std::str::from_utf8(&list.body).unwrap());
         alerts.reverse();
         assert_eq!(build(format, &allowed, &alerts, NOW), list);
         let later = build(format, &allowed, &alerts, NOW.plus(1000));
-        assert_eq!((later.etag_hash, later.body != list.body), (list.etag_hash, format == Format::Rpz));
+        assert_eq!(
+            (later.etag_hash, later.body != list.body),
+            (list.etag_hash, format == Format::Rpz)
+        );
         assert_ne!(build(format, &[], &[], NOW).etag_hash, list.etag_hash);
     }
 }
@@ -67,18 +143,30 @@ fn files_match_golden_files_in_any_order() {
 #[test]
 fn list_follows_the_rule_as_time_passes() {
     let mut alerts = [
-        alert(1, json!([{"type": "ip", "value": "203.0.113.0/24", "valid_until": NOW.plus(10)}])),
+        alert(
+            1,
+            json!([{"type": "ip", "value": "203.0.113.0/24", "valid_until": NOW.plus(10)}]),
+        ),
         alert(
             2,
             json!([{"type": "ip", "value": "203.0.113.1"}, {"type": "ip", "value": "192.0.2.2", "to_ids": false}]),
         ),
-        alert(3, json!([{"type": "ip", "value": "192.0.2.3", "valid_from": NOW.plus(20)}])),
+        alert(
+            3,
+            json!([{"type": "ip", "value": "192.0.2.3", "valid_from": NOW.plus(20)}]),
+        ),
         alert(4, json!([{"type": "ip", "value": "192.0.2.4"}])),
     ];
     alerts[2].expires = Some(NOW.plus(30));
-    (alerts[3].status, alerts[3].tlp) = (vatra_model::schema::enums::AlertStatus::Cancelled, Tlp::Red);
+    (alerts[3].status, alerts[3].tlp) =
+        (vatra_model::schema::enums::AlertStatus::Cancelled, Tlp::Red);
     let mut now = Some(NOW);
-    for expected in [&["203.0.113.0/24"][..], &["203.0.113.1"], &["192.0.2.3", "203.0.113.1"], &["203.0.113.1"]] {
+    for expected in [
+        &["203.0.113.0/24"][..],
+        &["203.0.113.1"],
+        &["192.0.2.3", "203.0.113.1"],
+        &["203.0.113.1"],
+    ] {
         let list = build(Format::Ip, &[], &alerts, now.unwrap());
         assert_eq!((&lines(&list)[..], list.tlp), (expected, Tlp::Amber));
         now = list.valid_until;
@@ -89,15 +177,34 @@ fn list_follows_the_rule_as_time_passes() {
 
 #[test]
 fn report_is_bounded_and_invalid_allowlist_entry_is_named() {
-    let values = Vec::from_iter((0..=EXCLUSIONS_LISTED_MAX).map(|n| format!("10.0.{}.{}", n / 256, n % 256)));
-    let list = build(Format::Excluded, &[], &[alert(1, json!(typed("ip", &values)))], NOW);
+    let values = Vec::from_iter(
+        (0..=EXCLUSIONS_LISTED_MAX).map(|n| format!("10.0.{}.{}", n / 256, n % 256)),
+    );
+    let list = build(
+        Format::Excluded,
+        &[],
+        &[alert(1, json!(typed("ip", &values)))],
+        NOW,
+    );
     let report: Value = serde_json::from_slice(&list.body).unwrap();
-    assert_eq!((report["items"].as_array().unwrap().len(), list.excluded), (EXCLUSIONS_LISTED_MAX, values.len()));
-    assert!(Allowlist::parse(["a.example", "10.0.0.999"]).unwrap_err().to_string().contains("10.0.0.999"));
+    assert_eq!(
+        (report["items"].as_array().unwrap().len(), list.excluded),
+        (EXCLUSIONS_LISTED_MAX, values.len())
+    );
+    assert!(
+        Allowlist::parse(["a.example", "10.0.0.999"])
+            .unwrap_err()
+            .to_string()
+            .contains("10.0.0.999")
+    );
 }
 
 fn networks(count: usize) -> impl Strategy<Value = Vec<IpNet>> {
-    let network = |(last, bits)| IpNet::new([203, 0, 113, last].into(), bits).unwrap().trunc();
+    let network = |(last, bits)| {
+        IpNet::new([203, 0, 113, last].into(), bits)
+            .unwrap()
+            .trunc()
+    };
     prop::collection::vec((0..32_u8, 27..=32_u8).prop_map(network), 0..count)
 }
 
@@ -106,15 +213,35 @@ fn names(count: usize) -> impl Strategy<Value = Vec<String>> {
 }
 
 /// Compares a list with the values that overlap no allowed one and that no other such value covers.
-fn assert_minimal<T: ToString + PartialEq>(kind: &str, all: &[T], allowed: &[T], covers: impl Fn(&T, &T) -> bool) {
-    let safe =
-        Vec::from_iter(all.iter().filter(|value| !allowed.iter().any(|own| covers(own, value) || covers(value, own))));
-    let outermost = safe.iter().filter(|value| !safe.iter().any(|other| other != *value && covers(other, value)));
+fn assert_minimal<T: ToString + PartialEq>(
+    kind: &str,
+    all: &[T],
+    allowed: &[T],
+    covers: impl Fn(&T, &T) -> bool,
+) {
+    let safe = Vec::from_iter(all.iter().filter(|value| {
+        !allowed
+            .iter()
+            .any(|own| covers(own, value) || covers(value, own))
+    }));
+    let outermost = safe.iter().filter(|value| {
+        !safe
+            .iter()
+            .any(|other| other != *value && covers(other, value))
+    });
     let expected = BTreeSet::from_iter(outermost.map(|value| value.to_string().replace("/32", "")));
     let allowed = Vec::from_iter(allowed.iter().map(T::to_string));
-    let format = if kind == "ip" { Format::Ip } else { Format::Domain };
-    let list =
-        build(format, &Vec::from_iter(allowed.iter().map(String::as_str)), &[alert(1, json!(typed(kind, all)))], NOW);
+    let format = if kind == "ip" {
+        Format::Ip
+    } else {
+        Format::Domain
+    };
+    let list = build(
+        format,
+        &Vec::from_iter(allowed.iter().map(String::as_str)),
+        &[alert(1, json!(typed(kind, all)))],
+        NOW,
+    );
     let mut listed = lines(&list);
     listed.sort_unstable();
     assert_eq!(listed, Vec::from_iter(&expected));

@@ -29,9 +29,15 @@ pub(super) struct Header<'a> {
 
 impl fmt::Display for Header<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (realm, label) = (if self.for_exercise { "EXERCISE " } else { "" }, tlp_label(self.tlp));
+        let (realm, label) = (
+            if self.for_exercise { "EXERCISE " } else { "" },
+            tlp_label(self.tlp),
+        );
         let (entries, excluded) = (self.entries, self.exclusions.len());
-        write!(f, "{realm}Vatra blocklist, {label}, entries: {entries}, excluded: {excluded} (see excluded.json)")
+        write!(
+            f,
+            "{realm}Vatra blocklist, {label}, entries: {entries}, excluded: {excluded} (see excluded.json)"
+        )
     }
 }
 
@@ -75,10 +81,15 @@ fn write_content<'a>(
             })
         }
         Format::Nftables => nftables(out, header, values.map(|(value, _)| value)),
-        Format::Intelmq => values.try_for_each(|(value, source)| writeln!(out, "{}", intelmq(header, &value, source))),
+        Format::Intelmq => values
+            .try_for_each(|(value, source)| writeln!(out, "{}", intelmq(header, &value, source))),
         Format::Excluded => {
             let items = Vec::from_iter(header.exclusions.iter().take(EXCLUSIONS_LISTED_MAX));
-            writeln!(out, "{:#}", json!({"tlp": header.tlp, "total": header.exclusions.len(), "items": items}))
+            writeln!(
+                out,
+                "{:#}",
+                json!({"tlp": header.tlp, "total": header.exclusions.len(), "items": items})
+            )
         }
     }
 }
@@ -91,14 +102,31 @@ fn rpz_trigger(network: IpNet) -> String {
 }
 
 /// Writes a script that replaces both sets in one transaction. Loading a declaration with elements would only add them.
-fn nftables(out: &mut String, header: &Header<'_>, values: impl Iterator<Item = Observable>) -> fmt::Result {
-    let table = if header.for_exercise { "inet vatra_exercise" } else { "inet vatra" };
+fn nftables(
+    out: &mut String,
+    header: &Header<'_>,
+    values: impl Iterator<Item = Observable>,
+) -> fmt::Result {
+    let table = if header.for_exercise {
+        "inet vatra_exercise"
+    } else {
+        "inet vatra"
+    };
     writeln!(out, "# {header}\nadd table {table}")?;
     let mut values = values.peekable();
-    for (set, kind, type_name) in [("blocked_v4", "ipv4_addr", "ipv4-addr"), ("blocked_v6", "ipv6_addr", "ipv6-addr")] {
-        writeln!(out, "add set {table} {set} {{ type {kind}; flags interval; }}\nflush set {table} {set}")?;
+    for (set, kind, type_name) in [
+        ("blocked_v4", "ipv4_addr", "ipv4-addr"),
+        ("blocked_v6", "ipv6_addr", "ipv6-addr"),
+    ] {
+        writeln!(
+            out,
+            "add set {table} {set} {{ type {kind}; flags interval; }}\nflush set {table} {set}"
+        )?;
         // An empty list of elements is a syntax error.
-        if values.peek().is_some_and(|value| value.type_name() == type_name) {
+        if values
+            .peek()
+            .is_some_and(|value| value.type_name() == type_name)
+        {
             writeln!(out, "add element {table} {set} {{")?;
             while let Some(value) = values.next_if(|value| value.type_name() == type_name) {
                 writeln!(out, "  {value},")?;

@@ -35,7 +35,9 @@ pub fn indicators_revision(publication: Publication<'_>) -> usize {
     let groups = publication.indicators();
     let removed = history.removed(ElementKind::Indicator, |uuid| groups.contains_key(uuid));
     let all = groups.keys().chain(&removed);
-    all.map(|uuid| revision_of(history, *uuid, groups.contains_key(uuid))).max().unwrap_or(history.last())
+    all.map(|uuid| revision_of(history, *uuid, groups.contains_key(uuid)))
+        .max()
+        .unwrap_or(history.last())
 }
 
 /// Appends the objects for all current and removed indicators in the order of their UUIDs, and their IDs to `refs`.
@@ -51,15 +53,26 @@ pub(super) fn add<'a>(
     let groups = publication.indicators();
     for (&uuid, group) in &groups {
         let revision = revision_of(history, uuid, true);
-        let Some(item) = publication.representative(group, history.time_of(revision)) else { continue };
+        let Some(item) = publication.representative(group, history.time_of(revision)) else {
+            continue;
+        };
         let is_context = alert.is_context(item);
         if is_context && !publication.is_cancelled() {
             let values = observables(item);
-            let is_plain =
-                ValueType::of(&item.kind).is_some() && matches!(&values[..], [only] if fields(only).is_some());
+            let is_plain = ValueType::of(&item.kind).is_some()
+                && matches!(&values[..], [only] if fields(only).is_some());
             others.extend((!is_plain).then_some(item));
-            for value in values.iter().filter(|value| context.insert((*value).clone())) {
-                refs.extend(observable(objects, publication, item, value, history.version(revision)));
+            for value in values
+                .iter()
+                .filter(|value| context.insert((*value).clone()))
+            {
+                refs.extend(observable(
+                    objects,
+                    publication,
+                    item,
+                    value,
+                    history.version(revision),
+                ));
             }
         }
         let fields = match is_context || publication.is_cancelled() {
@@ -100,7 +113,10 @@ fn observable(
     modified: WallMs,
 ) -> Option<Value> {
     let mut object = fields(value)?;
-    let uuid = publication.uuid(ElementKind::Indicator, &format!("observable {} {value}", value.type_name()));
+    let uuid = publication.uuid(
+        ElementKind::Indicator,
+        &format!("observable {} {value}", value.type_name()),
+    );
     object["id"] = format!("{}--{uuid}", object["type"].as_str()?).into();
     object["spec_version"] = "2.1".into();
     object["object_marking_refs"] = objects.markings.clone().into();
@@ -112,14 +128,36 @@ fn observable(
 
 fn indicator(publication: Publication<'_>, item: &Indicator, uuid: Uuid, revision: usize) -> Value {
     let Publication { alert, history, .. } = publication;
-    let (kind, value) = (item.kind.as_str(), item.value.as_deref().unwrap_or_default());
-    let (language, pattern) = match item.pattern.clone().or_else(|| from_observable(kind, value)) {
+    let (kind, value) = (
+        item.kind.as_str(),
+        item.value.as_deref().unwrap_or_default(),
+    );
+    let (language, pattern) = match item
+        .pattern
+        .clone()
+        .or_else(|| from_observable(kind, value))
+    {
         Some(pattern) => ("stix", pattern),
-        None if matches!(kind, "pcre" | "sigma" | "snort" | "suricata" | "yara") => (kind, value.to_owned()),
-        None => ("stix", format!("[x-vatra-value:kind = {} AND x-vatra-value:value = {}]", quote(kind), quote(value))),
+        None if matches!(kind, "pcre" | "sigma" | "snort" | "suricata" | "yara") => {
+            (kind, value.to_owned())
+        }
+        None => (
+            "stix",
+            format!(
+                "[x-vatra-value:kind = {} AND x-vatra-value:value = {}]",
+                quote(kind),
+                quote(value)
+            ),
+        ),
     };
     let from = item.valid_from.unwrap_or(history.created);
-    let ends = [item.valid_until, alert.expires, publication.has_ended().then(|| history.revision_time(revision))];
+    let ends = [
+        item.valid_until,
+        alert.expires,
+        publication
+            .has_ended()
+            .then(|| history.revision_time(revision)),
+    ];
     // STIX carries the validity period, so an indicator whose period has yet to start keeps its flag.
     let is_actionable = publication.is_actionable(item, history.time_of(revision).max(from));
     // A rule or pattern is too long for a name.

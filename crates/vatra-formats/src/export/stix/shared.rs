@@ -12,14 +12,19 @@ use crate::export::{Publisher, named_uuid, sector_names, strip_empty, tlp_label}
 /// ID of the extension that carries the fields for which STIX has no property.
 pub(super) const EXTENSION: &str = "extension-definition--7b0f6c1e-52d4-4a9b-9c37-e18a4d65f2b0";
 /// ID of the extension that declares the OpenCTI properties, so that strict parsers accept them.
-pub(super) const OPENCTI_EXTENSION: &str = "extension-definition--3d5a9c47-8e21-4b6f-a0d3-6c17f4b29e85";
+pub(super) const OPENCTI_EXTENSION: &str =
+    "extension-definition--3d5a9c47-8e21-4b6f-a0d3-6c17f4b29e85";
 /// Fixed creation time of the shared objects.
 const CREATED: &str = "2026-01-01T00:00:00.000Z";
 
 fn object(kind: &str, name: &str, mut fields: Value) -> Value {
     fields["type"] = kind.into();
     fields["spec_version"] = "2.1".into();
-    fields["id"] = format!("{kind}--{}", named_uuid(&[kind.as_bytes(), name.as_bytes()])).into();
+    fields["id"] = format!(
+        "{kind}--{}",
+        named_uuid(&[kind.as_bytes(), name.as_bytes()])
+    )
+    .into();
     fields["created"] = CREATED.into();
     fields["modified"] = (kind != "marking-definition").then_some(CREATED).into();
     strip_empty(fields)
@@ -39,11 +44,17 @@ pub(super) static OPENCTI_DEFINITION: LazyLock<Value> = LazyLock::new(|| {
     definition
 });
 
-pub(super) static TLPS: LazyLock<Vec<Value>> = LazyLock::new(|| Tlp::ALL.iter().copied().map(tlp).collect());
-pub(super) static SECTORS: LazyLock<Vec<Value>> = LazyLock::new(|| Sector::ALL.iter().copied().map(sector).collect());
+pub(super) static TLPS: LazyLock<Vec<Value>> =
+    LazyLock::new(|| Tlp::ALL.iter().copied().map(tlp).collect());
+pub(super) static SECTORS: LazyLock<Vec<Value>> =
+    LazyLock::new(|| Sector::ALL.iter().copied().map(sector).collect());
 
 fn extension() -> [Value; 2] {
-    let project = object("identity", "vatra", json!({"name": "Vatra", "identity_class": "system"}));
+    let project = object(
+        "identity",
+        "vatra",
+        json!({"name": "Vatra", "identity_class": "system"}),
+    );
     let fields = json!({
         "name": "Vatra", "created_by_ref": project["id"], "version": "1.0.0", "extension_types": ["property-extension"],
         "schema": "Fields of alerts, responses and contacts, as defined in the OpenAPI description of a Vatra node.",
@@ -73,11 +84,19 @@ fn tlp(tlp: Tlp) -> Value {
 
 pub(super) fn handling(handling: Handling) -> Value {
     let name = handling.as_str().to_uppercase();
-    object("marking-definition", &name, json!({"definition_type": "statement", "definition": {"statement": name}}))
+    object(
+        "marking-definition",
+        &name,
+        json!({"definition_type": "statement", "definition": {"statement": name}}),
+    )
 }
 
 pub(super) fn member(publisher: &Publisher, member: MemberCode) -> Value {
-    object("identity", member.as_str(), json!({"name": publisher.name_of(member), "identity_class": "organization"}))
+    object(
+        "identity",
+        member.as_str(),
+        json!({"name": publisher.name_of(member), "identity_class": "organization"}),
+    )
 }
 
 fn sector(sector: Sector) -> Value {
@@ -89,8 +108,11 @@ fn sector(sector: Sector) -> Value {
 }
 
 pub(super) fn country(code: &str) -> Value {
-    let fields =
-        if code == "EU" { json!({"name": code, "region": "europe"}) } else { json!({"name": code, "country": code}) };
+    let fields = if code == "EU" {
+        json!({"name": code, "region": "europe"})
+    } else {
+        json!({"name": code, "country": code})
+    };
     object("location", code, fields)
 }
 
@@ -100,8 +122,16 @@ pub fn all_shared(publisher: &Publisher) -> Vec<super::Object> {
     all.push(OPENCTI_DEFINITION.clone());
     all.extend(Tlp::ALL.iter().copied().map(tlp));
     all.extend(Handling::ALL.iter().copied().map(handling));
-    all.extend(publisher.members.keys().map(|code| member(publisher, *code)));
+    all.extend(
+        publisher
+            .members
+            .keys()
+            .map(|code| member(publisher, *code)),
+    );
     all.extend(Sector::ALL.iter().copied().map(sector));
-    all.extend(('A'..='Z').flat_map(|first| ('A'..='Z').map(move |second| country(&format!("{first}{second}")))));
+    all.extend(
+        ('A'..='Z')
+            .flat_map(|first| ('A'..='Z').map(move |second| country(&format!("{first}{second}")))),
+    );
     all.into_iter().map(super::Object::Owned).collect()
 }

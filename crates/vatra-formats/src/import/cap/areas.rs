@@ -17,30 +17,56 @@ const AREAS_MAX: usize = 150;
 const SHAPES_BYTES_MAX: usize = 28 * 1024;
 
 /// Adds the areas of `infos` to the draft. Blocks with the same description become one area.
-pub(super) fn read(builder: &mut DraftBuilder, infos: &[Node<'_, '_>], skipped: &mut BTreeMap<String, usize>) {
+pub(super) fn read(
+    builder: &mut DraftBuilder,
+    infos: &[Node<'_, '_>],
+    skipped: &mut BTreeMap<String, usize>,
+) {
     let mut collector = Collector::default();
     for info in infos {
         let mut current = None;
         for child in info.children() {
             if child.tag_name().name() == "area" {
-                let description = single_line(&text(child, "areaDesc").unwrap_or_default(), LINE_CHARS_MAX).text;
-                let description = if description.is_empty() { "Unnamed area".to_owned() } else { description };
+                let description =
+                    single_line(&text(child, "areaDesc").unwrap_or_default(), LINE_CHARS_MAX).text;
+                let description = if description.is_empty() {
+                    "Unnamed area".to_owned()
+                } else {
+                    description
+                };
                 current = Some(description);
             }
             // Some libraries write the geometry after the end of its `area`.
-            let Some(description) = &current else { continue };
-            for part in child.children().filter(|_| child.tag_name().name() == "area").chain([child]) {
+            let Some(description) = &current else {
+                continue;
+            };
+            for part in child
+                .children()
+                .filter(|_| child.tag_name().name() == "area")
+                .chain([child])
+            {
                 collector.add(description, part, skipped);
             }
         }
     }
     // Vatra exports the affected countries as an area of this name.
     let countries = Vec::from_iter(collector.countries);
-    let listed = Area { description: countries.join(", "), ..Area::default() };
+    let listed = Area {
+        description: countries.join(", "),
+        ..Area::default()
+    };
     collector.areas.retain(|_, area| *area != listed);
-    countries.iter().for_each(|country| builder.add_country(country));
-    builder.add_count_note(collector.dropped, "polygons, circles or codes were invalid or too large; see the source.");
-    builder.add_count_note(collector.areas.len().saturating_sub(AREAS_MAX), "more areas are affected; see the source.");
+    countries
+        .iter()
+        .for_each(|country| builder.add_country(country));
+    builder.add_count_note(
+        collector.dropped,
+        "polygons, circles or codes were invalid or too large; see the source.",
+    );
+    builder.add_count_note(
+        collector.areas.len().saturating_sub(AREAS_MAX),
+        "more areas are affected; see the source.",
+    );
     builder.areas = collector.areas.into_values().take(AREAS_MAX).collect();
 }
 
@@ -54,12 +80,24 @@ struct Collector {
 
 impl Collector {
     /// Adds an element of an `area` block to the area with this description.
-    fn add(&mut self, description: &str, part: Node<'_, '_>, skipped: &mut BTreeMap<String, usize>) {
+    fn add(
+        &mut self,
+        description: &str,
+        part: Node<'_, '_>,
+        skipped: &mut BTreeMap<String, usize>,
+    ) {
         let name = part.tag_name().name();
         if !matches!(name, "area" | "polygon" | "circle" | "geocode") {
-            return count(skipped, name, usize::from(matches!(name, "altitude" | "ceiling")));
+            return count(
+                skipped,
+                name,
+                usize::from(matches!(name, "altitude" | "ceiling")),
+            );
         }
-        let new = || Area { description: description.to_owned(), ..Area::default() };
+        let new = || Area {
+            description: description.to_owned(),
+            ..Area::default()
+        };
         let area = self.areas.entry(description.to_owned()).or_insert_with(new);
         let (list, value, is_valid) = match (name, content(part)) {
             ("polygon", Some(points)) => {
@@ -73,7 +111,9 @@ impl Collector {
                 (&mut area.circles, circle, is_valid)
             }
             ("geocode", _) => {
-                let scheme = text(part, "valueName").unwrap_or_default().to_ascii_lowercase();
+                let scheme = text(part, "valueName")
+                    .unwrap_or_default()
+                    .to_ascii_lowercase();
                 let code = text(part, "value").unwrap_or_default().to_ascii_uppercase();
                 let is_country = check::country("", &code).is_ok();
                 let is_iso = scheme.contains("3166") || scheme.contains("iso.org");

@@ -32,13 +32,21 @@ pub(super) fn links(document: &Document<'_>) -> Result<Vec<FeedLink>, ImportProb
     let root = document.root_element();
     let entries = match root.tag_name().name() {
         "feed" => Vec::from_iter(children(root, "entry")),
-        "rss" => Vec::from_iter(children(root, "channel").flat_map(|channel| children(channel, "item"))),
+        "rss" => {
+            Vec::from_iter(children(root, "channel").flat_map(|channel| children(channel, "item")))
+        }
         _ => {
             let detail = "expected an Atom or RSS feed, or an alert element in the CAP namespace";
-            return Err(xml::problem_at(document.input_text(), root.range().start, detail));
+            return Err(xml::problem_at(
+                document.input_text(),
+                root.range().start,
+                detail,
+            ));
         }
     };
-    let linking = entries.into_iter().filter(|entry| !entry.descendants().any(|node| is_message(&node)));
+    let linking = entries
+        .into_iter()
+        .filter(|entry| !entry.descendants().any(|node| is_message(&node)));
     Ok(linking.filter_map(link).collect())
 }
 
@@ -47,14 +55,25 @@ fn link(entry: Node<'_, '_>) -> Option<FeedLink> {
     let links = || children(entry, "link").chain(children(entry, "enclosure"));
     let address = |link: Node<'_, '_>| {
         let address = link.attribute("href").or_else(|| link.attribute("url"));
-        address.map(|address| address.trim().to_owned()).or_else(|| xml::content(link))
+        address
+            .map(|address| address.trim().to_owned())
+            .or_else(|| xml::content(link))
     };
     let is_cap = |link: &Node<'_, '_>| {
-        link.attribute("type")
-            .is_some_and(|media| media.contains("cap+xml") || media.contains("common-alerting-protocol"))
+        link.attribute("type").is_some_and(|media| {
+            media.contains("cap+xml") || media.contains("common-alerting-protocol")
+        })
     };
-    let is_main = |link: &Node<'_, '_>| link.attribute("rel").is_none_or(|relation| relation == "alternate");
-    let url = links().filter(is_cap).chain(links().filter(is_main)).find_map(address)?;
-    let updated = ["updated", "published", "pubDate"].into_iter().find_map(|name| text(entry, name));
+    let is_main = |link: &Node<'_, '_>| {
+        link.attribute("rel")
+            .is_none_or(|relation| relation == "alternate")
+    };
+    let url = links()
+        .filter(is_cap)
+        .chain(links().filter(is_main))
+        .find_map(address)?;
+    let updated = ["updated", "published", "pubDate"]
+        .into_iter()
+        .find_map(|name| text(entry, name));
     Some(FeedLink { url, updated })
 }

@@ -30,14 +30,21 @@ const KNOWN_ELEMENTS: &str = "language category event responseType urgency sever
 pub(super) fn label(message: Node<'_, '_>) -> Label {
     let mut label = Label::default();
     for scope in texts(message, "scope") {
-        let restriction = text(message, "restriction").and_then(|text| label::parse_tlp_text(&text));
+        let restriction =
+            text(message, "restriction").and_then(|text| label::parse_tlp_text(&text));
         label.merge(match scope.as_str() {
             "Public" => Label::from_tlp(Some(Tlp::Clear)),
             "Restricted" if restriction.is_some() => Label::from_tlp(restriction),
-            _ => Label { is_restricted: true, ..Label::default() },
+            _ => Label {
+                is_restricted: true,
+                ..Label::default()
+            },
         });
     }
-    for terms in ["restriction", "code", "note"].into_iter().flat_map(|name| texts(message, name)) {
+    for terms in ["restriction", "code", "note"]
+        .into_iter()
+        .flat_map(|name| texts(message, name))
+    {
         label.merge(Label::from_tlp(label::find_tlp_in_text(&terms)));
     }
     label
@@ -53,29 +60,56 @@ pub(super) fn build(
     let decision = label(message.node).decide("scope", defaults)?;
     let all = Vec::from_iter(children(message.node, "info"));
     if all.is_empty() || all.len() > INFOS_MAX {
-        return Err(ImportProblem::new("info", format!("occurs {} times, but must occur 1 to {INFOS_MAX}", all.len())));
+        return Err(ImportProblem::new(
+            "info",
+            format!(
+                "occurs {} times, but must occur 1 to {INFOS_MAX}",
+                all.len()
+            ),
+        ));
     }
     let mut by_language = BTreeMap::<String, Vec<Node<'_, '_>>>::new();
     for info in &all {
         by_language.entry(language(*info)).or_default().push(*info);
-        let names = info.children().filter(Node::is_element).map(|child| child.tag_name().name());
+        let names = info
+            .children()
+            .filter(Node::is_element)
+            .map(|child| child.tag_name().name());
         count(
             skipped,
             "unknown element",
-            names.filter(|name| !KNOWN_ELEMENTS.split(' ').any(|it| it == *name)).count(),
+            names
+                .filter(|name| !KNOWN_ELEMENTS.split(' ').any(|it| it == *name))
+                .count(),
         );
     }
-    by_language.values_mut().for_each(|infos| infos.sort_by_key(|info| Reverse(severity(*info))));
+    by_language
+        .values_mut()
+        .for_each(|infos| infos.sort_by_key(|info| Reverse(severity(*info))));
     let lang = language(all[0]);
     let infos = by_language.remove(&lang).unwrap_or_default();
     let main = infos[0];
     let categories = BTreeSet::from_iter(infos.iter().flat_map(|info| texts(*info, "category")));
     let is_outage = categories.contains("Infra") || categories.contains("Transport");
-    let kind = if is_outage { AlertKind::Outage } else { AlertKind::Incident };
-    let highest = all.iter().map(|info| severity(*info)).max().unwrap_or(Severity::Unknown);
+    let kind = if is_outage {
+        AlertKind::Outage
+    } else {
+        AlertKind::Incident
+    };
+    let highest = all
+        .iter()
+        .map(|info| severity(*info))
+        .max()
+        .unwrap_or(Severity::Unknown);
     let mut builder = DraftBuilder::new(external_id, kind, highest, decision.tlp);
-    let is_over = infos.iter().all(|info| texts(*info, "responseType").any(|response| response == "AllClear"));
-    builder.set_title(&if is_over { format!("All clear: {}", headline(main)) } else { headline(main) });
+    let is_over = infos
+        .iter()
+        .all(|info| texts(*info, "responseType").any(|response| response == "AllClear"));
+    builder.set_title(&if is_over {
+        format!("All clear: {}", headline(main))
+    } else {
+        headline(main)
+    });
     if let Some(note) = &decision.note {
         builder.add_note(note);
     }
@@ -89,12 +123,21 @@ pub(super) fn build(
             push_paragraph(&mut builder.body, &format!("{heading}: {value}"));
         }
     }
-    push_paragraph(&mut builder.body, &text(message.node, "note").unwrap_or_default());
-    push_paragraph(&mut builder.instruction, &distinct(&infos, "instruction").join("\n\n"));
+    push_paragraph(
+        &mut builder.body,
+        &text(message.node, "note").unwrap_or_default(),
+    );
+    push_paragraph(
+        &mut builder.instruction,
+        &distinct(&infos, "instruction").join("\n\n"),
+    );
     let mut responses = distinct(&infos, "responseType");
     responses.retain(|response| !matches!(response.as_str(), "None" | "AllClear"));
     if !responses.is_empty() {
-        push_paragraph(&mut builder.instruction, &format!("Recommended response: {}.", responses.join(", ")));
+        push_paragraph(
+            &mut builder.instruction,
+            &format!("Recommended response: {}.", responses.join(", ")),
+        );
     }
     for (lang, infos) in &by_language {
         let mut body = description(infos);
@@ -104,13 +147,17 @@ pub(super) fn build(
     builder.lang = Some(lang);
     builder.urgency = word(main, "urgency").and_then(|word| Urgency::find(&word));
     // CAP 1.0 had the value "Very Likely", which later versions treat as "Likely".
-    builder.certainty = word(main, "certainty").and_then(|word| Certainty::find(word.trim_start_matches("very ")));
+    builder.certainty =
+        word(main, "certainty").and_then(|word| Certainty::find(word.trim_start_matches("very ")));
     add_times(&mut builder, message, &infos);
     add_codes(&mut builder, message, &infos, skipped);
     add_sectors(&mut builder, &categories, defaults);
     areas::read(&mut builder, &infos, skipped);
     let sender = text(main, "senderName").unwrap_or_else(|| message.sender.clone());
-    builder.add_note(&format!("Imported from CAP message {} of {sender}.", message.identifier));
+    builder.add_note(&format!(
+        "Imported from CAP message {} of {sender}.",
+        message.identifier
+    ));
     Ok(builder)
 }
 
@@ -123,17 +170,25 @@ fn word(info: Node<'_, '_>, name: &str) -> Option<String> {
 }
 
 fn severity(info: Node<'_, '_>) -> Severity {
-    word(info, "severity").and_then(|word| Severity::find(&word)).unwrap_or(Severity::Unknown)
+    word(info, "severity")
+        .and_then(|word| Severity::find(&word))
+        .unwrap_or(Severity::Unknown)
 }
 
 fn headline(info: Node<'_, '_>) -> String {
-    text(info, "headline").or_else(|| text(info, "event")).unwrap_or_default()
+    text(info, "headline")
+        .or_else(|| text(info, "event"))
+        .unwrap_or_default()
 }
 
 /// Returns the distinct contents of the element `name` in `infos`, in order.
 fn distinct(infos: &[Node<'_, '_>], name: &str) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    infos.iter().flat_map(|info| texts(*info, name)).filter(|text| seen.insert(text.clone())).collect()
+    infos
+        .iter()
+        .flat_map(|info| texts(*info, name))
+        .filter(|text| seen.insert(text.clone()))
+        .collect()
 }
 
 /// Returns the descriptions of the blocks in one language. If there are several, each names the areas that it is for.
@@ -141,24 +196,43 @@ fn description(infos: &[Node<'_, '_>]) -> String {
     let mut body = String::new();
     for info in infos {
         if infos.len() > 1 {
-            let areas = Vec::from_iter(children(*info, "area").filter_map(|area| text(area, "areaDesc")));
-            let scope = if areas.is_empty() { String::new() } else { format!(": {}", areas.join("; ")) };
-            push_paragraph(&mut body, &format!("{} ({}){scope}", headline(*info), severity(*info)));
+            let areas =
+                Vec::from_iter(children(*info, "area").filter_map(|area| text(area, "areaDesc")));
+            let scope = if areas.is_empty() {
+                String::new()
+            } else {
+                format!(": {}", areas.join("; "))
+            };
+            push_paragraph(
+                &mut body,
+                &format!("{} ({}){scope}", headline(*info), severity(*info)),
+            );
         }
         // Senders indent their text along with the XML, which Markdown would show as code.
         let description = text(*info, "description").unwrap_or_default();
-        push_paragraph(&mut body, &Vec::from_iter(description.lines().map(str::trim)).join("\n"));
+        push_paragraph(
+            &mut body,
+            &Vec::from_iter(description.lines().map(str::trim)).join("\n"),
+        );
     }
     body
 }
 
 /// Sets the period that covers all blocks.
 fn add_times(builder: &mut DraftBuilder, message: &Message<'_>, infos: &[Node<'_, '_>]) {
-    let times = |name: &'static str| infos.iter().map(move |info| timestamps::parse(&text(*info, name)?));
+    let times = |name: &'static str| {
+        infos
+            .iter()
+            .map(move |info| timestamps::parse(&text(*info, name)?))
+    };
     builder.onset = times("onset").flatten().min();
-    builder.expires = times("expires").collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
+    builder.expires = times("expires")
+        .collect::<Option<Vec<_>>>()
+        .and_then(|all| all.into_iter().max());
     // A message may be sent after its expiry, to end a warning. The builder would drop an expiry before the start.
-    let effective = times("effective").map(|at| at.unwrap_or(message.sent)).min();
+    let effective = times("effective")
+        .map(|at| at.unwrap_or(message.sent))
+        .min();
     builder.effective = effective.map(|at| builder.expires.map_or(at, |expires| at.min(expires)));
     builder.modified = Some(message.sent);
 }
@@ -181,7 +255,11 @@ fn add_codes(
             children(info, name).filter_map(|pair| text(pair, "valueName").zip(text(pair, "value")))
         };
         for (name, value) in pairs("eventCode") {
-            builder.add_classification(&if name == "classification" { value } else { format!("{name}:{value}") });
+            builder.add_classification(&if name == "classification" {
+                value
+            } else {
+                format!("{name}:{value}")
+            });
         }
         for (name, value) in pairs("parameter") {
             match (name.as_str(), Sector::find(&value)) {
@@ -190,11 +268,18 @@ fn add_codes(
                 _ => count(skipped, "parameter", 1),
             }
         }
-        let resources =
-            children(info, "resource").map(|resource| (text(resource, "resourceDesc"), text(resource, "uri")));
-        for (source, url) in texts(info, "web").map(|url| (None, Some(url))).chain(resources) {
+        let resources = children(info, "resource")
+            .map(|resource| (text(resource, "resourceDesc"), text(resource, "uri")));
+        for (source, url) in texts(info, "web")
+            .map(|url| (None, Some(url)))
+            .chain(resources)
+        {
             match url {
-                Some(_) => builder.add_reference(Reference { source, url, ..Reference::default() }),
+                Some(_) => builder.add_reference(Reference {
+                    source,
+                    url,
+                    ..Reference::default()
+                }),
                 None => count(skipped, "embedded resource", 1),
             }
         }
@@ -202,16 +287,25 @@ fn add_codes(
 }
 
 /// Records the categories, and derives the sectors from them unless the message or the operator names any.
-fn add_sectors(builder: &mut DraftBuilder, categories: &BTreeSet<String>, defaults: &ImportDefaults) {
-    categories.iter().for_each(|category| builder.add_classification(&format!("cap:{category}")));
+fn add_sectors(
+    builder: &mut DraftBuilder,
+    categories: &BTreeSet<String>,
+    defaults: &ImportDefaults,
+) {
+    categories
+        .iter()
+        .for_each(|category| builder.add_classification(&format!("cap:{category}")));
     if builder.sectors.is_empty() && defaults.sectors.is_empty() {
         let sector = |category: &String| match category.as_str() {
             "Health" => Sector::Health,
             "Transport" => Sector::Transport,
             _ => Sector::CivilDefence,
         };
-        builder
-            .sectors
-            .extend(categories.iter().map(sector).chain(categories.is_empty().then_some(Sector::CivilDefence)));
+        builder.sectors.extend(
+            categories
+                .iter()
+                .map(sector)
+                .chain(categories.is_empty().then_some(Sector::CivilDefence)),
+        );
     }
 }

@@ -31,12 +31,20 @@ pub(super) struct Position {
 }
 
 impl Position {
-    pub(super) const START: Position = Position { offset: 0, line: 1, column: 1 };
+    pub(super) const START: Position = Position {
+        offset: 0,
+        line: 1,
+        column: 1,
+    };
 
     /// Moves forward to the byte `offset` of `source`.
     pub(super) fn advance(&mut self, source: &str, offset: usize) {
         for c in source.get(self.offset..offset).unwrap_or_default().chars() {
-            (self.line, self.column) = if c == '\n' { (self.line + 1, 1) } else { (self.line, self.column + 1) };
+            (self.line, self.column) = if c == '\n' {
+                (self.line + 1, 1)
+            } else {
+                (self.line, self.column + 1)
+            };
         }
         self.offset = offset;
     }
@@ -47,7 +55,13 @@ impl Position {
 
     /// Adds the position to the description of a problem.
     pub(super) fn locate(self, problem: ImportProblem) -> ImportProblem {
-        ImportProblem { detail: format!("{} (line {}, column {})", problem.detail, self.line, self.column), ..problem }
+        ImportProblem {
+            detail: format!(
+                "{} (line {}, column {})",
+                problem.detail, self.line, self.column
+            ),
+            ..problem
+        }
     }
 }
 
@@ -61,13 +75,21 @@ pub(super) fn problem_at(source: &str, offset: usize, detail: impl Into<String>)
 /// Decodes a document in the encoding of its byte order mark, or else of its XML declaration, or else in UTF-8.
 pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, ImportProblem> {
     if bytes.len() > XML_BYTES_MAX {
-        return Err(ImportProblem::new("", format!("has {} bytes, the limit for XML is {XML_BYTES_MAX}", bytes.len())));
+        return Err(ImportProblem::new(
+            "",
+            format!(
+                "has {} bytes, the limit for XML is {XML_BYTES_MAX}",
+                bytes.len()
+            ),
+        ));
     }
     let head = String::from_utf8_lossy(&bytes[..bytes.len().min(DECLARATION_BYTES_MAX)]);
     let declared = match declared_encoding(&head) {
         // A declaration that could be read as ASCII is not in UTF-16, whatever it says.
         Some(label) => Encoding::for_label_no_replacement(label.as_bytes())
-            .ok_or_else(|| problem_at(&head, 0, format!("unknown encoding \"{}\"", excerpt(label))))?
+            .ok_or_else(|| {
+                problem_at(&head, 0, format!("unknown encoding \"{}\"", excerpt(label)))
+            })?
             .output_encoding(),
         None => UTF_8,
     };
@@ -82,26 +104,50 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, ImportProblem> {
 
 fn declared_encoding(head: &str) -> Option<&str> {
     let (declaration, _) = head.strip_prefix("<?xml ")?.split_once("?>")?;
-    declaration.split_once("encoding")?.1.split(['"', '\'']).nth(1)
+    declaration
+        .split_once("encoding")?
+        .1
+        .split(['"', '\''])
+        .nth(1)
 }
 
 /// Parses a document. Fails if it is not well-formed, has a DTD or exceeds a limit.
 pub(super) fn parse(source: &str) -> Result<Document<'_>, ImportProblem> {
     check_names(source)?;
-    let options = ParsingOptions { allow_dtd: false, nodes_limit: NODES_MAX, ..ParsingOptions::default() };
+    let options = ParsingOptions {
+        allow_dtd: false,
+        nodes_limit: NODES_MAX,
+        ..ParsingOptions::default()
+    };
     Document::parse_with_options(source, options).map_err(|error| match error {
-        Error::DtdDetected => {
-            problem_at(source, source.find("<!DOCTYPE").unwrap_or(0), "document type declarations are not allowed")
-                .with_remedy("remove the DOCTYPE; CAP does not use one")
+        Error::DtdDetected => problem_at(
+            source,
+            source.find("<!DOCTYPE").unwrap_or(0),
+            "document type declarations are not allowed",
+        )
+        .with_remedy("remove the DOCTYPE; CAP does not use one"),
+        Error::NodesLimitReached => {
+            ImportProblem::new("", format!("has more than {NODES_MAX} XML nodes"))
         }
-        Error::NodesLimitReached => ImportProblem::new("", format!("has more than {NODES_MAX} XML nodes")),
-        Error::NoRootNode | Error::UnclosedRootNode | Error::UnexpectedEndOfStream => {
-            problem_at(source, source.len(), "invalid XML: the document ends too early")
-        }
+        Error::NoRootNode | Error::UnclosedRootNode | Error::UnexpectedEndOfStream => problem_at(
+            source,
+            source.len(),
+            "invalid XML: the document ends too early",
+        ),
         _ => {
             let at = error.pos();
-            let message = single_line(&error.to_string().replace(&format!(" at {at}"), ""), MESSAGE_CHARS_MAX).text;
-            ImportProblem::new("", format!("invalid XML: {message} (line {}, column {})", at.row, at.col))
+            let message = single_line(
+                &error.to_string().replace(&format!(" at {at}"), ""),
+                MESSAGE_CHARS_MAX,
+            )
+            .text;
+            ImportProblem::new(
+                "",
+                format!(
+                    "invalid XML: {message} (line {}, column {})",
+                    at.row, at.col
+                ),
+            )
         }
     })
 }
@@ -111,7 +157,11 @@ fn check_names(source: &str) -> Result<(), ImportProblem> {
     let mut prefixes = BTreeSet::new();
     for (offset, _) in source.match_indices('<') {
         // No tag contains a `<`, not even in the value of an attribute.
-        let tag = source[offset + 1..].split('<').next().filter(|tag| !tag.starts_with(['!', '?'])).unwrap_or_default();
+        let tag = source[offset + 1..]
+            .split('<')
+            .next()
+            .filter(|tag| !tag.starts_with(['!', '?']))
+            .unwrap_or_default();
         let (mut quote, mut attributes, mut name_start) = (None, 0, 0);
         for (at, c) in tag.char_indices() {
             match (quote, c) {
@@ -120,12 +170,20 @@ fn check_names(source: &str) -> Result<(), ImportProblem> {
                 (None, '>') => break,
                 (None, '=') => {
                     attributes += 1;
-                    prefixes.extend(tag[name_start..at].rsplit_once("xmlns:").map(|(_, prefix)| prefix.trim_end()));
+                    prefixes.extend(
+                        tag[name_start..at]
+                            .rsplit_once("xmlns:")
+                            .map(|(_, prefix)| prefix.trim_end()),
+                    );
                 }
                 _ => {}
             }
             if attributes.max(prefixes.len()) > NAMES_MAX {
-                return Err(problem_at(source, offset, format!("more than {NAMES_MAX} attributes or XML namespaces")));
+                return Err(problem_at(
+                    source,
+                    offset,
+                    format!("more than {NAMES_MAX} attributes or XML namespaces"),
+                ));
             }
         }
     }
@@ -133,13 +191,23 @@ fn check_names(source: &str) -> Result<(), ImportProblem> {
 }
 
 /// Returns the child elements with the local name `name`.
-pub(super) fn children<'a, 'i>(parent: Node<'a, 'i>, name: &str) -> impl Iterator<Item = Node<'a, 'i>> {
-    parent.children().filter(move |child| child.is_element() && child.tag_name().name() == name)
+pub(super) fn children<'a, 'i>(
+    parent: Node<'a, 'i>,
+    name: &str,
+) -> impl Iterator<Item = Node<'a, 'i>> {
+    parent
+        .children()
+        .filter(move |child| child.is_element() && child.tag_name().name() == name)
 }
 
 /// Returns the trimmed text directly inside an element, or `None` if it is blank.
 pub(super) fn content(element: Node<'_, '_>) -> Option<String> {
-    let text = String::from_iter(element.children().filter(Node::is_text).filter_map(|part| part.text()));
+    let text = String::from_iter(
+        element
+            .children()
+            .filter(Node::is_text)
+            .filter_map(|part| part.text()),
+    );
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 

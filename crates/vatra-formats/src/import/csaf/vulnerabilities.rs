@@ -28,50 +28,94 @@ struct Statuses<'a> {
 }
 
 /// Adds `vulnerabilities` to the draft, and raises its severity to match the highest CVSS score.
-pub(super) fn read(builder: &mut DraftBuilder, vulnerabilities: &[Fields<'_>], products: &Products) {
+pub(super) fn read(
+    builder: &mut DraftBuilder,
+    vulnerabilities: &[Fields<'_>],
+    products: &Products,
+) {
     let mut statuses = Statuses::default();
     for vulnerability in vulnerabilities {
         statuses.add(vulnerability);
     }
     add_product_list(builder, "Affected products", &statuses.affected, products);
     add_product_list(builder, "Fixed in", &statuses.fixed, products);
-    add_product_list(builder, "Under investigation", &statuses.under_investigation, products);
+    add_product_list(
+        builder,
+        "Under investigation",
+        &statuses.under_investigation,
+        products,
+    );
     // The lists cover all vulnerabilities, so a product is unaffected only if no other list has it.
-    let others = [&statuses.affected, &statuses.fixed, &statuses.under_investigation];
-    let not_affected = statuses.not_affected.iter().filter(|id| others.iter().all(|other| !other.contains(*id)));
-    add_product_list(builder, "Not affected", &not_affected.cloned().collect(), products);
+    let others = [
+        &statuses.affected,
+        &statuses.fixed,
+        &statuses.under_investigation,
+    ];
+    let not_affected = statuses
+        .not_affected
+        .iter()
+        .filter(|id| others.iter().all(|other| !other.contains(*id)));
+    add_product_list(
+        builder,
+        "Not affected",
+        &not_affected.cloned().collect(),
+        products,
+    );
     let (mut highest, mut remedies) = (None, BTreeSet::new());
     for vulnerability in vulnerabilities {
-        let (id, score) = (vulnerability_id(vulnerability), highest_score(vulnerability));
+        let (id, score) = (
+            vulnerability_id(vulnerability),
+            highest_score(vulnerability),
+        );
         match &id {
             Some(id) => builder.add_vulnerability(id),
             None => builder.add_note("A vulnerability has no ID."),
         }
-        let weaknesses = vulnerability.objects("cwe").into_iter().chain(vulnerability.objects("cwes"));
+        let weaknesses = vulnerability
+            .objects("cwe")
+            .into_iter()
+            .chain(vulnerability.objects("cwes"));
         for weakness in weaknesses.filter_map(|weakness| weakness.text("id")) {
             builder.add_classification(&format!("cwe:{weakness}"));
         }
-        describe(builder, vulnerability, id.as_deref().unwrap_or("A vulnerability"), score);
+        describe(
+            builder,
+            vulnerability,
+            id.as_deref().unwrap_or("A vulnerability"),
+            score,
+        );
         add_remediations(builder, vulnerability, &mut remedies);
         for reference in vulnerability.objects("references") {
             add_external_reference(builder, &reference);
         }
         highest = highest.max(score.filter(|_| !affects_nothing(vulnerability)));
     }
-    builder.severity = highest.map_or(builder.severity, |score| builder.severity.max(severity(score)));
+    builder.severity = highest.map_or(builder.severity, |score| {
+        builder.severity.max(severity(score))
+    });
 }
 
 /// Returns whether the only status that a vulnerability gives to any product is "not affected".
 pub(super) fn affects_nothing(vulnerability: &Fields<'_>) -> bool {
     let statuses = vulnerability.object("product_status");
     !statuses.texts("known_not_affected").is_empty()
-        && statuses.iter().all(|(status, ids)| status == "known_not_affected" || texts(ids).is_empty())
+        && statuses
+            .iter()
+            .all(|(status, ids)| status == "known_not_affected" || texts(ids).is_empty())
 }
 
 /// Returns the vulnerability's CVE ID, or else its first other ID.
 fn vulnerability_id(vulnerability: &Fields<'_>) -> Option<String> {
-    let other = || vulnerability.objects("ids").iter().find_map(|id| Some(id.text("text")?.into_owned()));
-    vulnerability.text("cve").map(|cve| cve.into_owned()).or_else(other)
+    let other = || {
+        vulnerability
+            .objects("ids")
+            .iter()
+            .find_map(|id| Some(id.text("text")?.into_owned()))
+    };
+    vulnerability
+        .text("cve")
+        .map(|cve| cve.into_owned())
+        .or_else(other)
 }
 
 /// Returns the highest CVSS base score, in tenths.
@@ -81,10 +125,14 @@ fn highest_score(vulnerability: &Fields<'_>) -> Option<u32> {
     let scores = vulnerability.objects("scores").into_iter();
     let scores = scores.chain(metrics.iter().map(|metric| metric.object("content")));
     let score = |fields: Fields<'_>| {
-        ["cvss_v4", "cvss_v3", "cvss_v2"].iter().find_map(|version| {
-            let score: f64 = fields.object(version).text("baseScore")?.parse().ok()?;
-            (0.0..=10.0).contains(&score).then_some((score * 10.0).round() as u32)
-        })
+        ["cvss_v4", "cvss_v3", "cvss_v2"]
+            .iter()
+            .find_map(|version| {
+                let score: f64 = fields.object(version).text("baseScore")?.parse().ok()?;
+                (0.0..=10.0)
+                    .contains(&score)
+                    .then_some((score * 10.0).round() as u32)
+            })
     };
     scores.filter_map(score).max()
 }
@@ -102,29 +150,63 @@ fn severity(score: u32) -> Severity {
 
 fn describe(builder: &mut DraftBuilder, vulnerability: &Fields<'_>, id: &str, score: Option<u32>) {
     let mut parts: Vec<String> = Vec::new();
-    parts.extend(affects_nothing(vulnerability).then(|| "The listed products are not affected.".to_owned()));
-    let flags = BTreeSet::from_iter(vulnerability.objects("flags").iter().filter_map(|flag| flag.text("label")));
-    parts
-        .extend(flags.iter().map(|flag| format!("Justification for unaffected products: {}.", flag.replace('_', " "))));
+    parts.extend(
+        affects_nothing(vulnerability).then(|| "The listed products are not affected.".to_owned()),
+    );
+    let flags = BTreeSet::from_iter(
+        vulnerability
+            .objects("flags")
+            .iter()
+            .filter_map(|flag| flag.text("label")),
+    );
+    parts.extend(flags.iter().map(|flag| {
+        format!(
+            "Justification for unaffected products: {}.",
+            flag.replace('_', " ")
+        )
+    }));
     parts.extend(score.map(|score| format!("CVSS {}.{}.", score / 10, score % 10)));
-    parts.extend(vulnerability.text("title").filter(|title| title != id).map(|title| format!("{title}.")));
-    parts.extend(vulnerability.objects("notes").iter().filter_map(|note| Some(note.text("text")?.into_owned())));
+    parts.extend(
+        vulnerability
+            .text("title")
+            .filter(|title| title != id)
+            .map(|title| format!("{title}.")),
+    );
+    parts.extend(
+        vulnerability
+            .objects("notes")
+            .iter()
+            .filter_map(|note| Some(note.text("text")?.into_owned())),
+    );
     for threat in vulnerability.objects("threats") {
         if let (Some(category), Some(details)) = (threat.text("category"), threat.text("details")) {
             parts.push(format!("{}: {details}.", category.replace('_', " ")));
         }
     }
     if !parts.is_empty() {
-        push_paragraph(&mut builder.body, &format!("{id}: {}", single_line(&parts.join(" "), NOTE_CHARS_MAX).text));
+        push_paragraph(
+            &mut builder.body,
+            &format!(
+                "{id}: {}",
+                single_line(&parts.join(" "), NOTE_CHARS_MAX).text
+            ),
+        );
     }
 }
 
 /// Appends each remediation and its URL to the instruction, skipping texts that are already in `seen`.
-fn add_remediations(builder: &mut DraftBuilder, vulnerability: &Fields<'_>, seen: &mut BTreeSet<String>) {
+fn add_remediations(
+    builder: &mut DraftBuilder,
+    vulnerability: &Fields<'_>,
+    seen: &mut BTreeSet<String>,
+) {
     for remediation in vulnerability.objects("remediations") {
         let category = remediation.text("category").unwrap_or_default();
         let details = remediation.text("details").unwrap_or_default();
-        let url = remediation.text("url").filter(|url| !details.contains(&**url)).unwrap_or_default();
+        let url = remediation
+            .text("url")
+            .filter(|url| !details.contains(&**url))
+            .unwrap_or_default();
         if matches!(&*category, "vendor_fix" | "optional_patch") {
             builder.actions.insert(Action::Patch);
         }
@@ -154,17 +236,28 @@ impl<'a> Statuses<'a> {
     }
 }
 
-fn add_product_list(builder: &mut DraftBuilder, heading: &str, ids: &BTreeSet<Cow<'_, str>>, products: &Products) {
+fn add_product_list(
+    builder: &mut DraftBuilder,
+    heading: &str,
+    ids: &BTreeSet<Cow<'_, str>>,
+    products: &Products,
+) {
     if ids.is_empty() {
         return;
     }
     let names: BTreeSet<&str> = ids.iter().map(|id| products.name(id)).collect();
     let mut text = format!("{heading}:\n");
     for name in names.iter().take(PRODUCTS_NAMED_MAX) {
-        text.push_str(&format!("\n- {}", single_line(name, PRODUCT_CHARS_MAX).text));
+        text.push_str(&format!(
+            "\n- {}",
+            single_line(name, PRODUCT_CHARS_MAX).text
+        ));
     }
     if names.len() > PRODUCTS_NAMED_MAX {
-        text.push_str(&format!("\n- and {} more", names.len() - PRODUCTS_NAMED_MAX));
+        text.push_str(&format!(
+            "\n- and {} more",
+            names.len() - PRODUCTS_NAMED_MAX
+        ));
     }
     push_paragraph(&mut builder.body, &text);
 }

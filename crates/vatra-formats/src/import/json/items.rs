@@ -37,8 +37,13 @@ impl<'a> Items<'a> {
     pub(crate) fn from_document(bytes: &'a [u8], key: &str) -> Items<'a> {
         let mut items = Items::default();
         let mut reader = serde_json::Deserializer::from_slice(bytes);
-        let document = Document { key, items: &mut items };
-        let end = document.deserialize(&mut reader).and_then(|()| reader.end());
+        let document = Document {
+            key,
+            items: &mut items,
+        };
+        let end = document
+            .deserialize(&mut reader)
+            .and_then(|()| reader.end());
         // Keep the line and column in this error, because they are relative to the file.
         items.parse_error = end.err().map(|error| excerpt(&error.to_string()));
         items
@@ -68,7 +73,10 @@ impl<'a> Items<'a> {
             Some(error) => Some(ImportProblem::new("", format!("invalid JSON: {error}"))),
             None if !self.has_list => Some(ImportProblem::new(key, "is missing")),
             None if self.excess > 0 => {
-                let detail = format!("{} items were skipped because the limit is {ITEMS_MAX}", self.excess);
+                let detail = format!(
+                    "{} items were skipped because the limit is {ITEMS_MAX}",
+                    self.excess
+                );
                 Some(ImportProblem::new(key, detail))
             }
             None => None,
@@ -99,7 +107,10 @@ impl<'de: 'a, 'a> Visitor<'de> for Document<'_, '_, 'a> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
         while let Some(Key(key)) = map.next_key::<Key<'de>>()? {
             if key == self.key {
-                map.next_value_seed(List { items: self.items, count_max: ITEMS_MAX })?;
+                map.next_value_seed(List {
+                    items: self.items,
+                    count_max: ITEMS_MAX,
+                })?;
                 continue;
             }
             let value = map.next_value::<&RawValue>()?;
@@ -114,7 +125,11 @@ impl<'de: 'a, 'a> Visitor<'de> for Document<'_, '_, 'a> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<(), A::Error> {
-        List { items: self.items, count_max: ITEMS_MAX }.visit_seq(seq)
+        List {
+            items: self.items,
+            count_max: ITEMS_MAX,
+        }
+        .visit_seq(seq)
     }
 }
 

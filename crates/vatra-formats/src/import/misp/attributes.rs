@@ -17,8 +17,15 @@ use crate::import::text::{push_paragraph, single_line};
 use crate::import::{ImportDefaults, count, patterns};
 
 /// Attribute types whose value is free text.
-const TEXT_TYPES: &[&str] =
-    &["campaign-id", "campaign-name", "comment", "target-external", "target-location", "text", "threat-actor"];
+const TEXT_TYPES: &[&str] = &[
+    "campaign-id",
+    "campaign-name",
+    "comment",
+    "target-external",
+    "target-location",
+    "text",
+    "threat-actor",
+];
 /// Attribute types that may occur in an event that is only about vulnerabilities.
 const VULNERABILITY_TYPES: &[&str] = &["cpe", "link", "vulnerability", "weakness"];
 /// Maximum length of the description of a link, in characters.
@@ -74,15 +81,32 @@ pub(super) fn read(
 /// IntelMQ labels each record with the attribute `tlp` of its object, and not with a tag.
 pub(super) fn record_label(attributes: &[&RawValue]) -> Label {
     let mut label = Label::default();
-    for attribute in attributes.iter().filter_map(|attribute| parse_object(attribute)) {
+    for attribute in attributes
+        .iter()
+        .filter_map(|attribute| parse_object(attribute))
+    {
         if attribute.is_true("deleted") {
             continue;
         }
-        let is_text = attribute.text("type").is_some_and(|kind| matches!(&*kind, "text" | "comment" | "other"));
-        let is_label = attribute.all("object_relation").filter_map(scalar).any(|name| label::is_tlp_field(&name))
-            || attribute.text("type").is_some_and(|kind| label::is_tlp_field(&kind))
-            || (is_text && attribute.text("comment").is_some_and(|comment| comment.eq_ignore_ascii_case("tlp")));
-        for value in attribute.all("value").filter(|_| is_label || is_text).map(scalar) {
+        let is_text = attribute
+            .text("type")
+            .is_some_and(|kind| matches!(&*kind, "text" | "comment" | "other"));
+        let is_label = attribute
+            .all("object_relation")
+            .filter_map(scalar)
+            .any(|name| label::is_tlp_field(&name))
+            || attribute
+                .text("type")
+                .is_some_and(|kind| label::is_tlp_field(&kind))
+            || (is_text
+                && attribute
+                    .text("comment")
+                    .is_some_and(|comment| comment.eq_ignore_ascii_case("tlp")));
+        for value in attribute
+            .all("value")
+            .filter(|_| is_label || is_text)
+            .map(scalar)
+        {
             label.merge(match is_label {
                 true => Label::from_tlp_field(value.as_deref()),
                 false => Label::from_tlp(value.and_then(|text| label::parse_tlp_text(&text))),
@@ -135,7 +159,11 @@ impl AttributeMapper<'_> {
         }
         let mut label = part_label(&fields, self.defaults, self.skipped);
         label.merge(record_label(&attributes));
-        let object = Object { name, label, fields };
+        let object = Object {
+            name,
+            label,
+            fields,
+        };
         self.count_skipped_children(&object.fields);
         for attribute in attributes {
             self.add_attribute(attribute, Some(&object));
@@ -179,38 +207,70 @@ impl AttributeMapper<'_> {
         }
         self.onset = earlier(self.onset, attribute.time("first_seen"));
         self.only_vulnerabilities &= VULNERABILITY_TYPES.contains(&&*kind)
-            || object.is_some_and(|object| matches!(object.name.as_str(), "vulnerability" | "weakness"));
+            || object
+                .is_some_and(|object| matches!(object.name.as_str(), "vulnerability" | "weakness"));
         self.count_skipped_children(&attribute);
         self.map_attribute(&attribute, &kind, &value, object);
     }
 
-    fn map_attribute(&mut self, attribute: &Fields<'_>, kind: &str, value: &str, object: Option<&Object<'_>>) {
+    fn map_attribute(
+        &mut self,
+        attribute: &Fields<'_>,
+        kind: &str,
+        value: &str,
+        object: Option<&Object<'_>>,
+    ) {
         match kind {
             "link" => {
-                let source = attribute.text("comment").map(|comment| single_line(&comment, SOURCE_CHARS_MAX).text);
-                self.builder.add_reference(Reference { source, url: Some(value.to_owned()), ..Reference::default() });
+                let source = attribute
+                    .text("comment")
+                    .map(|comment| single_line(&comment, SOURCE_CHARS_MAX).text);
+                self.builder.add_reference(Reference {
+                    source,
+                    url: Some(value.to_owned()),
+                    ..Reference::default()
+                });
             }
             "vulnerability" => self.builder.add_vulnerability(value),
             "weakness" => self.builder.add_classification(&format!("cwe:{value}")),
             _ if TEXT_TYPES.contains(&kind) => {
                 let relation = attribute.text("object_relation");
                 self.texts.push(match (object, relation) {
-                    (Some(object), Some(relation)) => format!("{}, {relation}: {value}", object.name),
+                    (Some(object), Some(relation)) => {
+                        format!("{}, {relation}: {value}", object.name)
+                    }
                     _ => value.to_owned(),
                 });
             }
             _ if patterns::is_indicator(kind) => self.add_indicator(attribute, kind, value),
-            _ => *self.unsupported.entry(single_line(kind, 40).text).or_default() += 1,
+            _ => {
+                *self
+                    .unsupported
+                    .entry(single_line(kind, 40).text)
+                    .or_default() += 1
+            }
         }
     }
 
     fn add_indicator(&mut self, attribute: &Fields<'_>, kind: &str, value: &str) {
-        let pap = attribute.objects("Tag").into_iter().filter_map(|tag| label::parse_pap(&tag.text("name")?));
-        let is_passive = pap.into_iter().any(|level| matches!(level, Handling::PapAmber | Handling::PapRed));
-        let to_ids =
-            if is_passive { Some(false) } else { attribute.text("to_ids").map(|_| attribute.is_true("to_ids")) };
+        let pap = attribute
+            .objects("Tag")
+            .into_iter()
+            .filter_map(|tag| label::parse_pap(&tag.text("name")?));
+        let is_passive = pap
+            .into_iter()
+            .any(|level| matches!(level, Handling::PapAmber | Handling::PapRed));
+        let to_ids = if is_passive {
+            Some(false)
+        } else {
+            attribute
+                .text("to_ids")
+                .map(|_| attribute.is_true("to_ids"))
+        };
         self.builder.add_indicator(Indicator {
-            iid: attribute.text("uuid").map_or_else(|| content_id(kind, value), |uuid| uuid.to_ascii_lowercase()),
+            iid: attribute
+                .text("uuid")
+                .map_or_else(|| content_id(kind, value), |uuid| uuid.to_ascii_lowercase()),
             kind: kind.replace(' ', "-"),
             value: Some(value.to_owned()),
             pattern: patterns::from_misp(kind, value),
@@ -225,7 +285,8 @@ impl AttributeMapper<'_> {
         }
         let is_false_positive = |sighting: &Fields<'_>| sighting.number("type") == Some(1);
         if attribute.objects("Sighting").iter().any(is_false_positive) {
-            self.builder.add_remark(kind, value, "reported as a false positive by a sighting");
+            self.builder
+                .add_remark(kind, value, "reported as a false positive by a sighting");
         }
     }
 
@@ -250,13 +311,29 @@ impl AttributeMapper<'_> {
             push_paragraph(&mut builder.body, text);
         }
         count(self.skipped, "restricted attribute", self.restricted);
-        builder.add_count_note(self.restricted, "attributes with a stricter label or distribution were left out.");
-        builder.add_count_note(self.relabelled, "attributes had a stricter label or distribution at the source.");
+        builder.add_count_note(
+            self.restricted,
+            "attributes with a stricter label or distribution were left out.",
+        );
+        builder.add_count_note(
+            self.relabelled,
+            "attributes had a stricter label or distribution at the source.",
+        );
         builder.add_count_note(self.unreadable, "attributes or objects could not be read.");
-        builder.add_count_note(self.excess, "more attributes or objects were not processed.");
+        builder.add_count_note(
+            self.excess,
+            "more attributes or objects were not processed.",
+        );
         if !self.unsupported.is_empty() {
-            let kinds: Vec<String> = self.unsupported.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
-            builder.add_note(&format!("Attributes that were not imported: {}.", kinds.join(", ")));
+            let kinds: Vec<String> = self
+                .unsupported
+                .iter()
+                .map(|(kind, count)| format!("{kind} {count}"))
+                .collect();
+            builder.add_note(&format!(
+                "Attributes that were not imported: {}.",
+                kinds.join(", ")
+            ));
         }
         match self.only_vulnerabilities && builder.has_vulnerabilities() {
             true => EventTopic::Vulnerabilities,
@@ -267,6 +344,12 @@ impl AttributeMapper<'_> {
 
 /// Derives an indicator ID from the type and value of an attribute that has no UUID.
 fn content_id(kind: &str, value: &str) -> String {
-    let hash = Sha256::new().chain_update(kind).chain_update([0]).chain_update(value).finalize();
-    hash[..16].iter().fold("value:".to_owned(), |id, byte| format!("{id}{byte:02x}"))
+    let hash = Sha256::new()
+        .chain_update(kind)
+        .chain_update([0])
+        .chain_update(value)
+        .finalize();
+    hash[..16]
+        .iter()
+        .fold("value:".to_owned(), |id, byte| format!("{id}{byte:02x}"))
 }

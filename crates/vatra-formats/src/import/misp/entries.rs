@@ -49,7 +49,10 @@ pub(super) struct Event<'a> {
 
 /// Unwraps the items of a file and groups them into entries, in order of first appearance.
 pub(super) fn group<'a>(items: &[&'a RawValue]) -> Vec<(ItemLocation, Entry<'a>)> {
-    let mut grouper = EntryGrouper { entries: Vec::new(), selections: BTreeMap::new() };
+    let mut grouper = EntryGrouper {
+        entries: Vec::new(),
+        selections: BTreeMap::new(),
+    };
     for (index, item) in items.iter().enumerate() {
         grouper.add_item(ItemLocation::Item(index + 1), item, 0);
     }
@@ -70,18 +73,26 @@ impl<'a> EntryGrouper<'a> {
         };
         let has = |key: &str| fields.get(key).is_some();
         if has("type") && has("value") {
-            return self.add_to_selection(location, &fields, item, |selection| &mut selection.attributes);
+            return self.add_to_selection(location, &fields, item, |selection| {
+                &mut selection.attributes
+            });
         }
         if has("meta-category") || has("template_uuid") {
-            return self.add_to_selection(location, &fields, item, |selection| &mut selection.objects);
+            return self
+                .add_to_selection(location, &fields, item, |selection| &mut selection.objects);
         }
         // An event has these fields in addition to its attributes, whereas a wrapper has only its contents.
         if has("uuid") || has("info") || has("threat_level_id") || wrappers == WRAPPERS_MAX {
             return self.entries.push((location, Entry::Whole(item)));
         }
-        let lists: Vec<&RawValue> =
-            ["response", "Event", "Attribute", "Object"].iter().filter_map(|key| fields.get(key)).collect();
-        let wrapped: Vec<&RawValue> = lists.iter().flat_map(|list| elements(Some(list)).0).collect();
+        let lists: Vec<&RawValue> = ["response", "Event", "Attribute", "Object"]
+            .iter()
+            .filter_map(|key| fields.get(key))
+            .collect();
+        let wrapped: Vec<&RawValue> = lists
+            .iter()
+            .flat_map(|list| elements(Some(list)).0)
+            .collect();
         // An empty array is an empty search result and produces no entry.
         if wrapped.is_empty() && !lists.iter().any(|list| list.get().starts_with('[')) {
             return self.entries.push((location, Entry::Whole(item)));
@@ -100,10 +111,18 @@ impl<'a> EntryGrouper<'a> {
         list: impl for<'s> Fn(&'s mut Selection<'a>) -> &'s mut Vec<&'a RawValue>,
     ) {
         let event = fields.object("Event");
-        let event_key = event.text("uuid").or_else(|| fields.text("event_id")).unwrap_or_default().to_ascii_lowercase();
-        let index = *self.selections.entry(event_key).or_insert(self.entries.len());
+        let event_key = event
+            .text("uuid")
+            .or_else(|| fields.text("event_id"))
+            .unwrap_or_default()
+            .to_ascii_lowercase();
+        let index = *self
+            .selections
+            .entry(event_key)
+            .or_insert(self.entries.len());
         if index == self.entries.len() {
-            self.entries.push((location, Entry::Selection(Selection::default())));
+            self.entries
+                .push((location, Entry::Selection(Selection::default())));
         }
         if let Some((_, Entry::Selection(selection))) = self.entries.get_mut(index) {
             selection.event = selection.event.or(fields.get("Event"));
@@ -132,7 +151,11 @@ impl<'a> Entry<'a> {
                     own_marks: Vec::new(),
                 })
             }
-            Entry::Selection(Selection { event, attributes, objects }) => match event.map(Fields::read).transpose()? {
+            Entry::Selection(Selection {
+                event,
+                attributes,
+                objects,
+            }) => match event.map(Fields::read).transpose()? {
                 Some(fields) if fields.get("uuid").is_some() => Ok(Event {
                     fields,
                     attributes,
@@ -144,8 +167,11 @@ impl<'a> Entry<'a> {
                 }),
                 _ => {
                     let count = attributes.len() + objects.len();
-                    let detail = format!("is missing: {count} attributes or objects do not identify their event");
-                    let remedy = "search for events instead, or set includeContext in the attribute search";
+                    let detail = format!(
+                        "is missing: {count} attributes or objects do not identify their event"
+                    );
+                    let remedy =
+                        "search for events instead, or set includeContext in the attribute search";
                     Err(ImportProblem::new("Event", detail).with_remedy(remedy))
                 }
             },
@@ -158,13 +184,20 @@ impl Event<'_> {
     pub(super) fn tags(&self) -> Tags {
         let mut tags = Tags::parse(&self.fields);
         if self.is_selection {
-            for part in self.attributes.iter().chain(&self.objects).filter_map(|part| parse_object(part)) {
+            for part in self
+                .attributes
+                .iter()
+                .chain(&self.objects)
+                .filter_map(|part| parse_object(part))
+            {
                 tags.add_inherited(&part);
             }
         }
         if self.is_returned {
-            let is_foreign = |tag: &String| Origin::from_mark(tag).is_some() && !self.own_marks.contains(tag);
-            tags.classification.retain(|tag| !tag.starts_with("vatra:") || is_foreign(tag));
+            let is_foreign =
+                |tag: &String| Origin::from_mark(tag).is_some() && !self.own_marks.contains(tag);
+            tags.classification
+                .retain(|tag| !tag.starts_with("vatra:") || is_foreign(tag));
         }
         tags
     }
@@ -173,7 +206,10 @@ impl Event<'_> {
     /// return events without their attributes.
     pub(super) fn is_partial(&self) -> bool {
         let is_omitted = self.fields.get("Attribute").is_none()
-            || self.fields.number("attribute_count").is_some_and(|count| count > 0);
+            || self
+                .fields
+                .number("attribute_count")
+                .is_some_and(|count| count > 0);
         self.is_selection || (self.attributes.is_empty() && self.objects.is_empty() && is_omitted)
     }
 
@@ -188,8 +224,14 @@ impl Event<'_> {
     /// Returns the event's modification time. For search results, falls back to the latest timestamp of an attribute or
     /// object.
     pub(super) fn modified(&self) -> Option<WallMs> {
-        let parts =
-            || self.attributes.iter().chain(&self.objects).filter_map(|part| parse_object(part)?.time("timestamp"));
-        self.fields.time("timestamp").or_else(|| parts().max().filter(|_| self.is_selection))
+        let parts = || {
+            self.attributes
+                .iter()
+                .chain(&self.objects)
+                .filter_map(|part| parse_object(part)?.time("timestamp"))
+        };
+        self.fields
+            .time("timestamp")
+            .or_else(|| parts().max().filter(|_| self.is_selection))
     }
 }

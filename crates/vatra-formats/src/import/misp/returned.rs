@@ -17,7 +17,10 @@ const UUID_PREFIX_CHARS: usize = 13;
 const STATUS_PREFIXES: [&str; 4] = ["EXPIRED: ", "RESOLVED: ", "CANCELLED: ", "SUPERSEDED: "];
 
 /// Removes what the importing federation added to `event`. Returns `None` if the event is a copy.
-pub(super) fn without_own_content<'a>(mut event: Event<'a>, defaults: &ImportDefaults) -> Option<Event<'a>> {
+pub(super) fn without_own_content<'a>(
+    mut event: Event<'a>,
+    defaults: &ImportDefaults,
+) -> Option<Event<'a>> {
     let (tags, importing) = (event.tags().classification, defaults.federation.as_deref());
     let origins = Vec::from_iter(tags.iter().filter_map(|tag| Origin::from_mark(tag)));
     if origins.is_empty() && is_exported_selection(&event) {
@@ -29,37 +32,55 @@ pub(super) fn without_own_content<'a>(mut event: Event<'a>, defaults: &ImportDef
     let own = Vec::from_iter(origins.into_iter().filter(|origin| origin.is_in(importing)));
     // MISP never changes the creator of an event.
     let creator = event.fields.object("Orgc").text("uuid").unwrap_or_default();
-    if own.iter().any(|origin| origin.organisation_uuid().eq_ignore_ascii_case(&creator)) {
+    if own
+        .iter()
+        .any(|origin| origin.organisation_uuid().eq_ignore_ascii_case(&creator))
+    {
         return None;
     }
     let reports = event.fields.objects("EventReport");
-    let prefixes = reports.iter().filter(|report| is_own_report(report, defaults)).filter_map(uuid_prefix);
+    let prefixes = reports
+        .iter()
+        .filter(|report| is_own_report(report, defaults))
+        .filter_map(uuid_prefix);
     let prefixes = std::collections::BTreeSet::from_iter(prefixes);
     let total = event.attributes.len();
-    event.attributes.retain(|attribute| !prefix_of(attribute).is_some_and(|prefix| prefixes.contains(&prefix)));
+    event
+        .attributes
+        .retain(|attribute| !prefix_of(attribute).is_some_and(|prefix| prefixes.contains(&prefix)));
     // MISP may attribute a copy to a local organisation of the same name.
     if total > 0 && event.attributes.is_empty() && event.objects.is_empty() {
         return None;
     }
-    Some(Event { is_returned: true, own_marks: own.into_iter().map(Origin::mark).collect(), ..event })
+    Some(Event {
+        is_returned: true,
+        own_marks: own.into_iter().map(Origin::mark).collect(),
+        ..event
+    })
 }
 
 /// Returns whether an event report holds the text of an alert of the importing federation.
 pub(super) fn is_own_report(report: &Fields<'_>, defaults: &ImportDefaults) -> bool {
     let name = report.text("name").unwrap_or_default();
-    Origin::from_report_name(&name).is_some_and(|origin| origin.is_in(defaults.federation.as_deref()))
+    Origin::from_report_name(&name)
+        .is_some_and(|origin| origin.is_in(defaults.federation.as_deref()))
 }
 
 /// Returns a title without the status that an export added.
 pub(super) fn without_status(title: &str) -> &str {
-    STATUS_PREFIXES.iter().find_map(|prefix| title.strip_prefix(prefix)).unwrap_or(title)
+    STATUS_PREFIXES
+        .iter()
+        .find_map(|prefix| title.strip_prefix(prefix))
+        .unwrap_or(title)
 }
 
 /// Returns whether the results of an attribute search, which may lack the event's tags, all come from an export.
 ///
 /// Random (version 4) UUIDs do not otherwise share their first six bytes.
 fn is_exported_selection(event: &Event<'_>) -> bool {
-    let Some(prefix) = uuid_prefix(&event.fields).filter(|_| event.is_selection) else { return false };
+    let Some(prefix) = uuid_prefix(&event.fields).filter(|_| event.is_selection) else {
+        return false;
+    };
     let is_exported = |attribute: &&RawValue| prefix_of(attribute).as_ref() == Some(&prefix);
     event.objects.is_empty() && event.attributes.iter().all(is_exported)
 }

@@ -45,9 +45,12 @@ pub(super) struct Tags {
 impl Tags {
     /// Returns the value of a tag written by Vatra's own feed, such as `vatra:severity="extreme"`.
     pub(super) fn vatra_value(&self, name: &str) -> Option<&str> {
-        self.classification
-            .iter()
-            .find_map(|tag| tag.strip_prefix("vatra:")?.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
+        self.classification.iter().find_map(|tag| {
+            tag.strip_prefix("vatra:")?
+                .strip_prefix(name)?
+                .strip_prefix("=\"")?
+                .strip_suffix('"')
+        })
     }
 
     /// Parses the tags of an event or part, including the tags of its galaxy clusters, which usually duplicate ordinary
@@ -58,9 +61,14 @@ impl Tags {
         for galaxy in part.objects("Galaxy") {
             for cluster in galaxy.objects("GalaxyCluster") {
                 // Clusters that ship with MISP are public, whatever distribution an export gives them.
-                let is_private = !cluster.is_true("default") && has_restricted_distribution(&cluster);
+                let is_private =
+                    !cluster.is_true("default") && has_restricted_distribution(&cluster);
                 let is_local = is_private || is_local(&galaxy) || is_local(&cluster);
-                all.extend(cluster.text("tag_name").map(|name| Tag { name, is_local, is_inherited: false }));
+                all.extend(cluster.text("tag_name").map(|name| Tag {
+                    name,
+                    is_local,
+                    is_inherited: false,
+                }));
             }
         }
         tags.add_all(all);
@@ -69,12 +77,21 @@ impl Tags {
 
     /// Adds the tags that an attribute inherits from its event.
     pub(super) fn add_inherited(&mut self, attribute: &Fields<'_>) {
-        self.add_all(read_tags(attribute).into_iter().filter(|tag| tag.is_inherited).collect());
+        self.add_all(
+            read_tags(attribute)
+                .into_iter()
+                .filter(|tag| tag.is_inherited)
+                .collect(),
+        );
     }
 
     fn add_all(&mut self, tags: Vec<Tag<'_>>) {
         // A cluster and its tag have the same name, but only one of them may be marked as local.
-        self.local.extend(tags.iter().filter(|tag| tag.is_local).map(|tag| tag.name.to_string()));
+        self.local.extend(
+            tags.iter()
+                .filter(|tag| tag.is_local)
+                .map(|tag| tag.name.to_string()),
+        );
         for Tag { name, is_local, .. } in tags {
             if is_local {
                 self.add_local(&name);
@@ -88,10 +105,11 @@ impl Tags {
     fn add_local(&mut self, tag: &str) {
         let mut parsed = Tags::default();
         parsed.add(tag);
-        self.local_label.merge(match parsed.label.unknown.is_empty() {
-            true => parsed.label,
-            false => Label::from_unknown("a local tag"),
-        });
+        self.local_label
+            .merge(match parsed.label.unknown.is_empty() {
+                true => parsed.label,
+                false => Label::from_unknown("a local tag"),
+            });
         self.exercise = self.exercise.take().or(parsed.exercise);
     }
 
@@ -104,10 +122,16 @@ impl Tags {
             self.handling.insert(handling);
             return;
         }
-        if RESTRICTIVE_TAXONOMIES.iter().any(|taxonomy| lower.starts_with(taxonomy)) {
+        if RESTRICTIVE_TAXONOMIES
+            .iter()
+            .any(|taxonomy| lower.starts_with(taxonomy))
+        {
             self.label.unknown.insert(tag.to_owned());
         }
-        if lower.strip_prefix("exercise").is_some_and(|rest| !rest.starts_with(char::is_alphanumeric)) {
+        if lower
+            .strip_prefix("exercise")
+            .is_some_and(|rest| !rest.starts_with(char::is_alphanumeric))
+        {
             self.exercise.get_or_insert_with(|| tag.to_owned());
         }
         self.sectors.extend(sectors::from_tag(tag));
@@ -115,7 +139,11 @@ impl Tags {
         if let Some(kind) = kind(&lower) {
             // An explicit `vatra:kind` tag takes precedence over a taxonomy tag.
             let is_vatra_tag = lower.starts_with("vatra:");
-            self.kind = if is_vatra_tag { Some(kind) } else { self.kind.or(Some(kind)) };
+            self.kind = if is_vatra_tag {
+                Some(kind)
+            } else {
+                self.kind.or(Some(kind))
+            };
         }
         if !self.classification.iter().any(|existing| existing == tag) {
             self.classification.push(tag.to_owned());
@@ -133,7 +161,9 @@ struct Tag<'a> {
 
 /// Returns whether MISP would keep a tag, galaxy or cluster on its own server.
 fn is_local(fields: &Fields<'_>) -> bool {
-    fields.any_is("local", true) || fields.any_is("local_only", true) || fields.any_is("exportable", false)
+    fields.any_is("local", true)
+        || fields.any_is("local_only", true)
+        || fields.any_is("exportable", false)
 }
 
 /// Returns the tags of an event or part.
@@ -141,16 +171,30 @@ fn is_local(fields: &Fields<'_>) -> bool {
 /// Old exports wrap tags in `EventTag` or `AttributeTag`, and some producers write bare names.
 fn read_tags<'a>(part: &Fields<'a>) -> Vec<Tag<'a>> {
     let mut tags = Vec::new();
-    for tag in ["Tag", "EventTag", "AttributeTag"].iter().flat_map(|key| part.all(key)) {
-        let list = if tag.get().starts_with('"') { vec![tag] } else { elements(Some(tag)).0 };
+    for tag in ["Tag", "EventTag", "AttributeTag"]
+        .iter()
+        .flat_map(|key| part.all(key))
+    {
+        let list = if tag.get().starts_with('"') {
+            vec![tag]
+        } else {
+            elements(Some(tag)).0
+        };
         for tag in list {
             let fields = parse_object(tag).unwrap_or_default();
             let wrapped = fields.object("Tag");
-            let name = fields.text("name").or_else(|| wrapped.text("name")).or_else(|| scalar(tag));
+            let name = fields
+                .text("name")
+                .or_else(|| wrapped.text("name"))
+                .or_else(|| scalar(tag));
             // A feed repeats an earlier tag as deleted, so that MISP removes it. A TLP label applies regardless.
             let name = name.filter(|name| !fields.is_true("deleted") || tlp(name).is_some());
             let is_local = is_local(&fields) || is_local(&wrapped);
-            tags.extend(name.map(|name| Tag { name, is_local, is_inherited: fields.is_true("inherited") }));
+            tags.extend(name.map(|name| Tag {
+                name,
+                is_local,
+                is_inherited: fields.is_true("inherited"),
+            }));
         }
     }
     tags
@@ -200,7 +244,10 @@ fn confidence(tag: &str) -> Option<i64> {
         ("misp:confidence-level", "fairly-confident") => Some(50),
         ("misp:confidence-level", "rarely-confident") => Some(25),
         ("misp:confidence-level", "unconfident") => Some(0),
-        ("osint:certainty", percent) => percent.parse().ok().filter(|percent| (0..=100).contains(percent)),
+        ("osint:certainty", percent) => percent
+            .parse()
+            .ok()
+            .filter(|percent| (0..=100).contains(percent)),
         _ => None,
     }
 }

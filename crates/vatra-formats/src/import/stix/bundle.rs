@@ -20,7 +20,13 @@ use crate::origin::{self, Origin};
 /// Types that become separate alerts if no container references them.
 const STANDALONE_TYPES: &[&str] = &["incident", "campaign", "vulnerability", "indicator"];
 /// Types that become separate alerts if they are related to an indicator or observable.
-const SUBJECT_TYPES: &[&str] = &["infrastructure", "intrusion-set", "malware", "threat-actor", "tool"];
+const SUBJECT_TYPES: &[&str] = &[
+    "infrastructure",
+    "intrusion-set",
+    "malware",
+    "threat-actor",
+    "tool",
+];
 /// Types that annotate other objects.
 pub(super) const ANNOTATION_TYPES: &[&str] = &[
     "language-content",
@@ -130,13 +136,24 @@ impl<'a> Bundle<'a> {
                 bundle.join(index, other, false);
             }
         }
-        let subjects = bundle.newest.values().filter(|index| bundle.is_subject(**index));
-        bundle.rejected = subjects.copied().filter(|index| bundle.is_rejected(*index)).collect();
+        let subjects = bundle
+            .newest
+            .values()
+            .filter(|index| bundle.is_subject(**index));
+        bundle.rejected = subjects
+            .copied()
+            .filter(|index| bundle.is_rejected(*index))
+            .collect();
         (bundle, unreadable)
     }
 
     /// Indexes an object, or recursively the objects of a bundle or TAXII envelope.
-    fn add(&mut self, raw: &'a RawValue, bundles: usize, unreadable: &mut Vec<(usize, ImportProblem)>) {
+    fn add(
+        &mut self,
+        raw: &'a RawValue,
+        bundles: usize,
+        unreadable: &mut Vec<(usize, ImportProblem)>,
+    ) {
         let is_large = raw.get().len() > OBJECT_BYTES_MAX;
         let fields = match Fields::read(raw) {
             Ok(fields) => fields,
@@ -159,41 +176,71 @@ impl<'a> Bundle<'a> {
             return self.reject(ImportProblem::new("id", "is missing"), unreadable);
         };
         if is_large {
-            let detail = format!("has {} bytes, the limit is {OBJECT_BYTES_MAX}", raw.get().len());
+            let detail = format!(
+                "has {} bytes, the limit is {OBJECT_BYTES_MAX}",
+                raw.get().len()
+            );
             return self.reject(ImportProblem::new("", detail), unreadable);
         }
-        let kind = kind.unwrap_or_else(|| id.split("--").next().unwrap_or_default().to_owned().into());
+        let kind =
+            kind.unwrap_or_else(|| id.split("--").next().unwrap_or_default().to_owned().into());
         if kind == "marking-definition" {
             // Keep every distinct definition of an ID, so that the most restrictive one applies regardless of which is
             // newer.
-            let (meanings, meaning) =
-                (self.markings.entry(id.clone()).or_default(), marking::parse_definition(&fields));
+            let (meanings, meaning) = (
+                self.markings.entry(id.clone()).or_default(),
+                marking::parse_definition(&fields),
+            );
             if !meanings.contains(&meaning) {
                 meanings.push(meaning);
             }
         }
-        let modified = fields.text("modified").and_then(|text| Some((timestamps::parse(&text)?, text)));
-        let can_contain = |kind: &str| !ANNOTATION_TYPES.contains(&kind) && !NON_CONTAINER_TYPES.contains(&kind);
-        let refers = fields.get("object_refs").is_some_and(|refs| refs.get().starts_with('['));
-        let is_container = matches!(&*kind, "report" | "grouping") || (refers && can_contain(&kind));
+        let modified = fields
+            .text("modified")
+            .and_then(|text| Some((timestamps::parse(&text)?, text)));
+        let can_contain =
+            |kind: &str| !ANNOTATION_TYPES.contains(&kind) && !NON_CONTAINER_TYPES.contains(&kind);
+        let refers = fields
+            .get("object_refs")
+            .is_some_and(|refs| refs.get().starts_with('['));
+        let is_container =
+            matches!(&*kind, "report" | "grouping") || (refers && can_contain(&kind));
         let index = self.objects.len();
-        let is_newer = self.newest.get(&id).is_none_or(|existing| self.objects[*existing].modified < modified);
+        let is_newer = self
+            .newest
+            .get(&id)
+            .is_none_or(|existing| self.objects[*existing].modified < modified);
         if is_newer {
             self.newest.insert(id.clone(), index);
         }
         if observables::is_observable(&kind) || matches!(&*kind, "malware" | "malware-analysis") {
-            let is_embedded =
-                |key: &str| REF_SUFFIXES.iter().any(|end| key.ends_with(end)) && !NOT_EMBEDDED.contains(&key);
-            let refs = fields.iter().filter(|(key, _)| is_embedded(key)).flat_map(|(_, value)| texts(value));
+            let is_embedded = |key: &str| {
+                REF_SUFFIXES.iter().any(|end| key.ends_with(end)) && !NOT_EMBEDDED.contains(&key)
+            };
+            let refs = fields
+                .iter()
+                .filter(|(key, _)| is_embedded(key))
+                .flat_map(|(_, value)| texts(value));
             self.embedded.extend(refs.map(|id| (index, id)));
         }
         let is_revoked = fields.is_true("revoked");
         let labels = fields.texts("labels");
-        let has_origin = labels.iter().any(|label| Origin::from_mark(label).is_some());
+        let has_origin = labels
+            .iter()
+            .any(|label| Origin::from_mark(label).is_some());
         let is_exported = origin::is_own(&labels, self.defaults.federation.as_deref())
             || (!has_origin && fields.object("extensions").get(VATRA_EXTENSION).is_some());
         let item_number = self.next_item_number(unreadable);
-        self.objects.push(Object { raw, item_number, id, kind, modified, is_container, is_revoked, is_exported });
+        self.objects.push(Object {
+            raw,
+            item_number,
+            id,
+            kind,
+            modified,
+            is_container,
+            is_revoked,
+            is_exported,
+        });
     }
 
     /// Returns the item number of the object that is being added.
@@ -216,14 +263,24 @@ impl<'a> Bundle<'a> {
         if !object.is_container && (!joins || object.is_revoked) {
             return;
         }
-        let Ok(fields) = Fields::read(object.raw) else { return };
-        let ends = |key: &str| fields.texts(key).iter().filter_map(|id| self.find(id)).collect::<Vec<_>>();
+        let Ok(fields) = Fields::read(object.raw) else {
+            return;
+        };
+        let ends = |key: &str| {
+            fields
+                .texts(key)
+                .iter()
+                .filter_map(|id| self.find(id))
+                .collect::<Vec<_>>()
+        };
         if object.is_container {
             // Custom containers may reference each other. Only a report or grouping absorbs a container, and only a
             // custom one.
             let standard = matches!(&*object.kind, "report" | "grouping");
             let mut refs = ends("object_refs");
-            refs.retain(|at| !self.objects[*at].is_container || (standard && !self.is_standard_container(*at)));
+            refs.retain(|at| {
+                !self.objects[*at].is_container || (standard && !self.is_standard_container(*at))
+            });
             self.contained.extend(refs);
             return;
         }
@@ -240,18 +297,29 @@ impl<'a> Bundle<'a> {
             for at in about {
                 self.annotations.entry(at).or_default().push(index);
             }
-            for (at, observed) in sighted.iter().flat_map(|at| observed.iter().map(move |observed| (*at, *observed))) {
+            for (at, observed) in sighted
+                .iter()
+                .flat_map(|at| observed.iter().map(move |observed| (*at, *observed)))
+            {
                 self.join(at, observed, false);
             }
         } else if let ([source], [target]) = (&ends("source_ref")[..], &ends("target_ref")[..]) {
-            let targets = fields.text("relationship_type").is_some_and(|kind| kind == "targets");
+            let targets = fields
+                .text("relationship_type")
+                .is_some_and(|kind| kind == "targets");
             self.join(*source, *target, targets);
         }
     }
 
     fn join(&mut self, source: usize, target: usize, targets: bool) {
-        self.related.entry(source).or_default().push(Related { other: target, is_target: false });
-        self.related.entry(target).or_default().push(Related { other: source, is_target: targets });
+        self.related.entry(source).or_default().push(Related {
+            other: target,
+            is_target: false,
+        });
+        self.related.entry(target).or_default().push(Related {
+            other: source,
+            is_target: targets,
+        });
     }
 
     /// Returns the objects that become alerts, including revoked ones. Containers come first, then standalone objects,
@@ -261,7 +329,10 @@ impl<'a> Bundle<'a> {
             .newest
             .values()
             .copied()
-            .filter(|index| self.is_container(*index) || (self.is_uncontained(*index) && self.is_standalone(*index)))
+            .filter(|index| {
+                self.is_container(*index)
+                    || (self.is_uncontained(*index) && self.is_standalone(*index))
+            })
             .map(|index| (!self.is_container(index), index))
             .collect();
         alerts.sort_unstable();
@@ -289,7 +360,8 @@ impl<'a> Bundle<'a> {
             // their labels, it becomes a separate alert so that it is not lost.
             "indicator" => {
                 subjects().next().is_none()
-                    || (subjects().all(|other| self.rejected.contains(&other)) && !self.is_rejected(index))
+                    || (subjects().all(|other| self.rejected.contains(&other))
+                        && !self.is_rejected(index))
             }
             _ if STANDALONE_TYPES.contains(&kind) => true,
             _ if SUBJECT_TYPES.contains(&kind) => {
@@ -351,8 +423,13 @@ impl<'a> Bundle<'a> {
     pub(super) fn read(&self, index: usize) -> Result<Fields<'a>, ImportProblem> {
         let raw = self.objects[index].raw;
         let joined = self.related(index).len() + self.annotations(index).len();
-        let Some(left) = self.bytes_left.get().checked_sub(raw.get().len() + joined * REFERENCE_COST_BYTES) else {
-            let detail = "too many references between objects: processing the file would take too long";
+        let Some(left) = self
+            .bytes_left
+            .get()
+            .checked_sub(raw.get().len() + joined * REFERENCE_COST_BYTES)
+        else {
+            let detail =
+                "too many references between objects: processing the file would take too long";
             return Err(ImportProblem::new("object_refs", detail).with_remedy("split the file"));
         };
         self.bytes_left.set(left);
@@ -377,9 +454,17 @@ impl<'a> Bundle<'a> {
 
     /// Returns the handling restrictions in an object's markings.
     pub(super) fn handling(&self, object: &Fields<'_>) -> BTreeSet<Handling> {
-        let meanings = marking::ids(object).into_iter().flat_map(|id| self.meanings(&id));
+        let meanings = marking::ids(object)
+            .into_iter()
+            .flat_map(|id| self.meanings(&id));
         meanings
-            .filter_map(|meaning| if let Meaning::Handling(handling) = meaning { Some(handling) } else { None })
+            .filter_map(|meaning| {
+                if let Meaning::Handling(handling) = meaning {
+                    Some(handling)
+                } else {
+                    None
+                }
+            })
             .collect()
     }
 

@@ -52,7 +52,11 @@ pub(super) struct PartCollector<'c, 'a> {
 }
 
 impl<'c, 'a> PartCollector<'c, 'a> {
-    pub(super) fn new(bundle: &'c Bundle<'a>, defaults: &'c ImportDefaults, builder: &'c mut DraftBuilder) -> Self {
+    pub(super) fn new(
+        bundle: &'c Bundle<'a>,
+        defaults: &'c ImportDefaults,
+        builder: &'c mut DraftBuilder,
+    ) -> Self {
         PartCollector {
             bundle,
             defaults,
@@ -73,19 +77,32 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     }
 
     /// Adds every part of the root object at `index` to the draft.
-    pub(super) fn collect(&mut self, index: usize, object: &Fields<'a>) -> Result<(), ImportProblem> {
+    pub(super) fn collect(
+        &mut self,
+        index: usize,
+        object: &Fields<'a>,
+    ) -> Result<(), ImportProblem> {
         self.root = Some(&self.bundle.objects[index]);
         self.consumed.insert(index);
         self.author = object.text("created_by_ref").map(|id| id.into_owned());
-        self.consumed.extend(self.author.as_deref().and_then(|id| self.bundle.find(id)));
-        for id in object.texts("object_refs").into_iter().collect::<BTreeSet<_>>() {
+        self.consumed
+            .extend(self.author.as_deref().and_then(|id| self.bundle.find(id)));
+        for id in object
+            .texts("object_refs")
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+        {
             match self.bundle.find(&id) {
                 Some(part) => self.queue.push_back(part),
                 None => self.missing += 1,
             }
         }
         if !self.bundle.objects[index].is_container {
-            let related = self.bundle.related(index).iter().map(|related| related.other);
+            let related = self
+                .bundle
+                .related(index)
+                .iter()
+                .map(|related| related.other);
             self.queue.extend(related);
         }
         self.queue_evidence(index);
@@ -102,7 +119,11 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 continue;
             }
             let object = self.bundle.read(index)?;
-            self.consumed.extend(object.text("created_by_ref").and_then(|id| self.bundle.find(&id)));
+            self.consumed.extend(
+                object
+                    .text("created_by_ref")
+                    .and_then(|id| self.bundle.find(&id)),
+            );
             self.add_part(index, &object);
             super::add_labels_and_references(self.builder, &object);
             self.builder.severity = self.builder.severity.max(super::severity(&object));
@@ -121,7 +142,11 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             }
         }
         self.builder.is_partial = self.is_partial || self.missing > 0;
-        self.builder.modified = self.consumed.iter().filter_map(|part| self.bundle.modified(*part)).max();
+        self.builder.modified = self
+            .consumed
+            .iter()
+            .filter_map(|part| self.bundle.modified(*part))
+            .max();
         self.finish();
         Ok(())
     }
@@ -138,7 +163,9 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     fn visit(&mut self, index: usize) -> Result<(), ImportProblem> {
         let object = &self.bundle.objects[index];
         // A partial draft cannot remove an indicator by omitting it, so it turns a revoked one into context.
-        if object.is_revoked && !(object.kind == "indicator" && (self.is_partial || self.missing > 0)) {
+        if object.is_revoked
+            && !(object.kind == "indicator" && (self.is_partial || self.missing > 0))
+        {
             self.revoked += 1;
             return Ok(());
         }
@@ -170,14 +197,19 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             "indicator" => add_indicator(self.builder, part, &object.id),
             "vulnerability" => add_vulnerability(self.builder, part),
             "course-of-action" => {
-                let text = part.text("description").or_else(|| part.text("name")).unwrap_or_default();
+                let text = part
+                    .text("description")
+                    .or_else(|| part.text("name"))
+                    .unwrap_or_default();
                 push_paragraph(&mut self.builder.instruction, &text);
             }
             "identity" if self.author.as_deref() == Some(&*object.id) => {}
             "identity" => self.add_identity(index, part),
             "location" => self.add_location(index, part),
             "observed-data" => self.add_observed_data(part, &object.id),
-            "language-content" if part.text("object_ref") != self.root.map(|root| root.id.clone()) => {
+            "language-content"
+                if part.text("object_ref") != self.root.map(|root| root.id.clone()) =>
+            {
                 // The draft does not include the texts of its parts, so their translations are skipped too.
                 self.consumed.remove(&index);
             }
@@ -191,9 +223,14 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     }
 
     fn add_identity(&mut self, index: usize, identity: &Fields<'a>) {
-        let sectors: BTreeSet<_> =
-            identity.texts("sectors").iter().filter_map(|word| sectors::from_stix(word)).collect();
-        let is_class = identity.text("identity_class").is_some_and(|class| class == "class");
+        let sectors: BTreeSet<_> = identity
+            .texts("sectors")
+            .iter()
+            .filter_map(|word| sectors::from_stix(word))
+            .collect();
+        let is_class = identity
+            .text("identity_class")
+            .is_some_and(|class| class == "class");
         match (is_class || self.is_target(index)) && !sectors.is_empty() {
             true => self.builder.sectors.extend(sectors),
             false => self.list_in_body("identity", identity),
@@ -203,8 +240,12 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     /// Adds a location as an affected country if it is a target or has no relationships. Other locations, such as an
     /// attacker's origin, are only listed in the body.
     fn add_location(&mut self, index: usize, location: &Fields<'a>) {
-        let is_union = location.text("name").is_some_and(|name| name == "EU" || name == "European Union");
-        let country = location.text("country").or_else(|| is_union.then(|| "EU".into()));
+        let is_union = location
+            .text("name")
+            .is_some_and(|name| name == "EU" || name == "European Union");
+        let country = location
+            .text("country")
+            .or_else(|| is_union.then(|| "EU".into()));
         match country {
             Some(country) if self.is_target(index) || self.bundle.related(index).is_empty() => {
                 self.builder.add_country(&country);
@@ -214,7 +255,10 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     }
 
     fn is_target(&self, index: usize) -> bool {
-        self.bundle.related(index).iter().any(|related| related.is_target)
+        self.bundle
+            .related(index)
+            .iter()
+            .any(|related| related.is_target)
     }
 
     fn add_observed_data(&mut self, observed: &Fields<'a>, id: &str) {
@@ -226,10 +270,14 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
         // STIX 2.0 embeds the observables in the `objects` property.
         let objects = observed.object("objects");
-        let inside: BTreeMap<&str, Fields<'a>> =
-            objects.iter().filter_map(|(key, object)| Some((key, parse_object(object)?))).collect();
+        let inside: BTreeMap<&str, Fields<'a>> = objects
+            .iter()
+            .filter_map(|(key, object)| Some((key, parse_object(object)?)))
+            .collect();
         for (key, observable) in &inside {
-            let extracted = observables::indicators(observable, &format!("{id}/{key}"), |key| inside.get(key).cloned());
+            let extracted = observables::indicators(observable, &format!("{id}/{key}"), |key| {
+                inside.get(key).cloned()
+            });
             self.add_observed_values(extracted, observable);
         }
     }
@@ -242,7 +290,12 @@ impl<'c, 'a> PartCollector<'c, 'a> {
 
     fn add_observed_values(&mut self, extracted: Vec<Indicator>, observable: &Fields<'a>) {
         if extracted.is_empty() {
-            return self.list_in_body(&observable.text("type").unwrap_or_else(|| "observable".into()), observable);
+            return self.list_in_body(
+                &observable
+                    .text("type")
+                    .unwrap_or_else(|| "observable".into()),
+                observable,
+            );
         }
         for indicator in extracted {
             self.builder.add_observable(indicator);
@@ -261,7 +314,10 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                     (true, _) | (_, Some(0)) => "Not seen",
                     _ => "Sighted",
                 };
-                let count = remark.text("count").map(|count| format!(", {count} times")).unwrap_or_default();
+                let count = remark
+                    .text("count")
+                    .map(|count| format!(", {count} times"))
+                    .unwrap_or_default();
                 format!("{word}{count}. {}", text("description"))
             }
             "opinion" => format!("Opinion: {}. {}", text("opinion"), text("explanation")),
@@ -272,15 +328,31 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 .collect::<Vec<_>>()
                 .join("\n"),
         };
-        let seen = if kind == "sighting" { remark.time("first_seen") } else { None };
+        let seen = if kind == "sighting" {
+            remark.time("first_seen")
+        } else {
+            None
+        };
         let sighted_by = remark.texts("where_sighted_refs");
-        self.consumed
-            .extend(sighted_by.iter().chain(&remark.text("created_by_ref")).filter_map(|id| self.bundle.find(id)));
-        let author = sighted_by.into_iter().next().or_else(|| remark.text("created_by_ref"));
-        let author = remark.texts("authors").into_iter().next().or_else(|| self.name_of(&author?));
+        self.consumed.extend(
+            sighted_by
+                .iter()
+                .chain(&remark.text("created_by_ref"))
+                .filter_map(|id| self.bundle.find(id)),
+        );
+        let author = sighted_by
+            .into_iter()
+            .next()
+            .or_else(|| remark.text("created_by_ref"));
+        let author = remark
+            .texts("authors")
+            .into_iter()
+            .next()
+            .or_else(|| self.name_of(&author?));
         match seen.or_else(|| remark.time("created")) {
             Some(at) if content.len() <= SHORT_NOTE_BYTES_MAX => {
-                self.builder.add_timeline_entry(at, author.as_deref(), &content)
+                self.builder
+                    .add_timeline_entry(at, author.as_deref(), &content)
             }
             _ => push_paragraph(
                 &mut self.builder.body,
@@ -292,7 +364,11 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     /// Returns the name of an identity, unless its label prevents its inclusion in the alert.
     fn name_of(&self, id: &str) -> Option<std::borrow::Cow<'a, str>> {
         let identity = self.bundle.read(self.bundle.find(id)?).ok()?;
-        if self.bundle.label(&identity).allows_inclusion(self.defaults) { identity.text("name") } else { None }
+        if self.bundle.label(&identity).allows_inclusion(self.defaults) {
+            identity.text("name")
+        } else {
+            None
+        }
     }
 
     fn add_translations(&mut self, translation: &Fields<'a>) {
@@ -300,7 +376,8 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         for (lang, texts) in contents.iter() {
             let texts = parse_object(texts).unwrap_or_default();
             if let Some(name) = texts.text("name") {
-                self.builder.add_translation(lang, &name, texts.text("description").as_deref());
+                self.builder
+                    .add_translation(lang, &name, texts.text("description").as_deref());
             }
         }
     }
@@ -310,9 +387,15 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         let name = observables::name(part).unwrap_or_else(|| "unnamed".into());
         let name = single_line(&name, NAME_CHARS_MAX).text;
         if let Some(description) = part.text("description") {
-            self.described.insert(format!("\n- {name}: {}", single_line(&description, DESCRIPTION_CHARS_MAX).text));
+            self.described.insert(format!(
+                "\n- {name}: {}",
+                single_line(&description, DESCRIPTION_CHARS_MAX).text
+            ));
         }
-        self.named.entry(single_line(kind, NAME_CHARS_MAX).text).or_default().insert(name);
+        self.named
+            .entry(single_line(kind, NAME_CHARS_MAX).text)
+            .or_default()
+            .insert(name);
     }
 
     fn finish(&mut self) {
@@ -334,15 +417,33 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         });
         let kept: Vec<&str> = kept.map(String::as_str).collect();
         if !kept.is_empty() {
-            push_paragraph(&mut self.builder.body, &format!("Descriptions from the source:\n{}", kept.concat()));
+            push_paragraph(
+                &mut self.builder.body,
+                &format!("Descriptions from the source:\n{}", kept.concat()),
+            );
         }
         let sentences = [
-            (self.restricted, "objects with a stricter label were left out."),
-            (self.relabelled, "objects had a stricter label at the source."),
-            (self.revoked, "objects were withdrawn by their source and left out."),
-            (self.missing, "objects that it refers to are not in the bundle."),
+            (
+                self.restricted,
+                "objects with a stricter label were left out.",
+            ),
+            (
+                self.relabelled,
+                "objects had a stricter label at the source.",
+            ),
+            (
+                self.revoked,
+                "objects were withdrawn by their source and left out.",
+            ),
+            (
+                self.missing,
+                "objects that it refers to are not in the bundle.",
+            ),
             (self.too_many, "more objects were left out."),
-            (self.described.len() - kept.len(), "more descriptions were not imported."),
+            (
+                self.described.len() - kept.len(),
+                "more descriptions were not imported.",
+            ),
         ];
         for (count, sentence) in sentences {
             self.builder.add_count_note(count, sentence);
@@ -362,15 +463,25 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
         },
         (other, _) => (other.to_owned(), Some(pattern), None),
     };
-    if value.as_ref().is_some_and(|value| value.ends_with(WITHDRAWN_SUFFIX)) {
+    if value
+        .as_ref()
+        .is_some_and(|value| value.ends_with(WITHDRAWN_SUFFIX))
+    {
         return;
     }
-    let display_value = value.clone().or_else(|| pattern.clone()).unwrap_or_default();
-    let name = object.text("name").filter(|name| !display_value.contains(&**name));
+    let display_value = value
+        .clone()
+        .or_else(|| pattern.clone())
+        .unwrap_or_default();
+    let name = object
+        .text("name")
+        .filter(|name| !display_value.contains(&**name));
     let remark_parts: Vec<_> = name.into_iter().chain(object.text("description")).collect();
     builder.add_remark(&kind, &display_value, &remark_parts.join(": "));
     let flag = super::property(object, &["x_opencti_detection", "to_ids"]);
-    let is_benign = ["indicator_types", "labels"].iter().any(|key| object.texts(key).iter().any(|it| it == "benign"));
+    let is_benign = ["indicator_types", "labels"]
+        .iter()
+        .any(|key| object.texts(key).iter().any(|it| it == "benign"));
     let seen = |key: &str| timestamps::parse(&super::property(object, &[key])?);
     builder.add_indicator(Indicator {
         iid: id.to_owned(),
@@ -393,8 +504,15 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
 /// Adds a vulnerability object by its CVE or EUVD ID, or else by its name.
 pub(super) fn add_vulnerability(builder: &mut DraftBuilder, object: &Fields<'_>) {
     let references = object.objects("external_references");
-    let is_number = |reference: &&Fields<'_>| reference.text("source_name").is_some_and(|s| is_vulnerability_list(&s));
-    let number = references.iter().find(is_number).and_then(|reference| reference.text("external_id"));
+    let is_number = |reference: &&Fields<'_>| {
+        reference
+            .text("source_name")
+            .is_some_and(|s| is_vulnerability_list(&s))
+    };
+    let number = references
+        .iter()
+        .find(is_number)
+        .and_then(|reference| reference.text("external_id"));
     if let Some(id) = number.or_else(|| object.text("name")) {
         builder.add_vulnerability(&id);
     }
@@ -405,13 +523,23 @@ pub(super) fn add_external_reference(builder: &mut DraftBuilder, reference: &Fie
     let text = |key: &str| reference.text(key).map(|text| text.into_owned());
     let (source, url, id) = (text("source_name"), text("url"), text("external_id"));
     match (&source, &url, &id) {
-        (Some(source), None, Some(id)) if is_vulnerability_list(source) => return builder.add_vulnerability(id),
+        (Some(source), None, Some(id)) if is_vulnerability_list(source) => {
+            return builder.add_vulnerability(id);
+        }
         (_, None, None) => return,
         _ => {}
     }
     let hashes = reference.object("hashes");
-    let hash = hashes.text("SHA-256").map(|hash| hash.to_ascii_lowercase()).filter(|hash| is_sha256(hash));
-    builder.add_reference(Reference { source, url, id, hash });
+    let hash = hashes
+        .text("SHA-256")
+        .map(|hash| hash.to_ascii_lowercase())
+        .filter(|hash| is_sha256(hash));
+    builder.add_reference(Reference {
+        source,
+        url,
+        id,
+        hash,
+    });
 }
 
 fn is_sha256(text: &str) -> bool {

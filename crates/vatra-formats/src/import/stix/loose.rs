@@ -23,13 +23,27 @@ pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&st
     let (mut singles, mut groups) = (Vec::new(), BTreeMap::<String, Vec<usize>>::new());
     for (position, &index) in alerts.iter().enumerate() {
         let object = &bundle.objects[index];
-        let fields = (object.kind == "indicator" && is_stix_id(&object.id)).then(|| bundle.read(index).ok()).flatten();
-        match fields.filter(|fields| !fields.texts("labels").iter().any(|label| is_exercise(label))) {
+        let fields = (object.kind == "indicator" && is_stix_id(&object.id))
+            .then(|| bundle.read(index).ok())
+            .flatten();
+        match fields.filter(|fields| {
+            !fields
+                .texts("labels")
+                .iter()
+                .any(|label| is_exercise(label))
+        }) {
             Some(fields) => {
                 let label = bundle.label(&fields);
-                let markings =
-                    serde_json::json!([label.tlp, label.is_restricted, label.unknown, bundle.handling(&fields)]);
-                groups.entry(markings.to_string()).or_default().push(position);
+                let markings = serde_json::json!([
+                    label.tlp,
+                    label.is_restricted,
+                    label.unknown,
+                    bundle.handling(&fields)
+                ]);
+                groups
+                    .entry(markings.to_string())
+                    .or_default()
+                    .push(position);
             }
             None => singles.push(position),
         }
@@ -37,7 +51,11 @@ pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&st
     let mut grouped = Vec::new();
     for (markings, mut positions) in groups {
         // A revoked indicator may also have been imported on its own, so its withdrawal is reported too.
-        singles.extend(positions.iter().filter(|at| positions.len() == 1 || bundle.objects[alerts[**at]].is_revoked));
+        singles.extend(
+            positions
+                .iter()
+                .filter(|at| positions.len() == 1 || bundle.objects[alerts[**at]].is_revoked),
+        );
         if positions.len() == 1 {
             continue;
         }
@@ -47,11 +65,20 @@ pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&st
             let mut hash = Sha256::new_with_prefix(format!("{markings}{number}"));
             match bundle_id {
                 Some(id) => hash.update(id),
-                None => members.iter().for_each(|index| hash.update(&*bundle.objects[*index].id)),
+                None => members
+                    .iter()
+                    .for_each(|index| hash.update(&*bundle.objects[*index].id)),
             }
-            grouped.push(Root::Group(members, format!("indicators:{}", hex::encode(&hash.finalize()[..16]))));
+            grouped.push(Root::Group(
+                members,
+                format!("indicators:{}", hex::encode(&hash.finalize()[..16])),
+            ));
         }
     }
     singles.sort_unstable();
-    singles.into_iter().map(|at| Root::Object(alerts[at])).chain(grouped).collect()
+    singles
+        .into_iter()
+        .map(|at| Root::Object(alerts[at]))
+        .chain(grouped)
+        .collect()
 }

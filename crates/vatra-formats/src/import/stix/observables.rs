@@ -47,7 +47,11 @@ pub(super) fn indicators<'a>(
     let text = |key: &str| observable.text(key).map(|text| text.into_owned());
     let mut values: Vec<(String, String)> = Vec::new();
     for (algorithm, hash) in observable.object("hashes").iter() {
-        let prefix = if kind == "x509-certificate" { "x509-fingerprint-" } else { "" };
+        let prefix = if kind == "x509-certificate" {
+            "x509-fingerprint-"
+        } else {
+            ""
+        };
         if let (Some(name), Some(hash)) = (patterns::hash_type(algorithm), scalar(hash)) {
             values.push((format!("{prefix}{name}"), hash.into_owned()));
         }
@@ -71,7 +75,11 @@ pub(super) fn indicators<'a>(
     values.extend(value);
     let only = values.len() == 1;
     let converted = values.into_iter().map(|(kind, value)| Indicator {
-        iid: if only { id.to_owned() } else { format!("{id}/{kind}") },
+        iid: if only {
+            id.to_owned()
+        } else {
+            format!("{id}/{kind}")
+        },
         pattern: patterns::from_observable(&kind, &value),
         kind,
         value: Some(value),
@@ -81,15 +89,32 @@ pub(super) fn indicators<'a>(
 }
 
 /// Returns the indicator type and `address|port` value for the destination of a `network-traffic` object.
-fn traffic<'a>(observable: &Fields<'a>, find: impl Fn(&str) -> Option<Fields<'a>>) -> Option<(String, String)> {
+fn traffic<'a>(
+    observable: &Fields<'a>,
+    find: impl Fn(&str) -> Option<Fields<'a>>,
+) -> Option<(String, String)> {
     let destination = find(&observable.text("dst_ref")?)?;
     let (address, port) = (destination.text("value")?, observable.text("dst_port")?);
-    let kind = if destination.text("type")? == "domain-name" { "hostname|port" } else { "ip-dst|port" };
+    let kind = if destination.text("type")? == "domain-name" {
+        "hostname|port"
+    } else {
+        "ip-dst|port"
+    };
     Some((kind.to_owned(), format!("{address}|{port}")))
 }
 
 /// Returns a display name for an object that is listed in the body instead of becoming an indicator.
 pub(super) fn name<'a>(object: &Fields<'a>) -> Option<std::borrow::Cow<'a, str>> {
-    let keys = ["name", "value", "account_login", "user_id", "command_line", "path", "subject", "product", "abstract"];
+    let keys = [
+        "name",
+        "value",
+        "account_login",
+        "user_id",
+        "command_line",
+        "path",
+        "subject",
+        "product",
+        "abstract",
+    ];
     keys.into_iter().find_map(|key| object.text(key))
 }

@@ -15,12 +15,23 @@ fn code(text: &str) -> MemberCode {
 /// Returns a certificate of UA for the key with the seed `key`, signed by the root key with the seed `signer`.
 fn certificate(key: u8, signer: u8) -> SignedCertificate {
     let (site, node, key) = ("kyiv".into(), "kyiv-1".into(), root(key).node_key());
-    let unsigned = NodeCertificate { member: code("UA"), site, node, key, not_before: WallMs(0), serial: 1 };
+    let unsigned = NodeCertificate {
+        member: code("UA"),
+        site,
+        node,
+        key,
+        not_before: WallMs(0),
+        serial: 1,
+    };
     unsigned.sign(&root(signer)).expect("valid names")
 }
 
 fn writer(key: u8, term: u16) -> Writer {
-    Writer { member: code("UA"), key: root(key).node_key(), term }
+    Writer {
+        member: code("UA"),
+        key: root(key).node_key(),
+        term,
+    }
 }
 
 fn cut_at(seq: u64) -> Cut {
@@ -28,7 +39,15 @@ fn cut_at(seq: u64) -> Cut {
 }
 
 fn long_cut(logs: u32) -> Cut {
-    (0..logs).map(|log| (LogId(u128::from(log).to_be_bytes()), Seq(300), EntryHash([2; 32]))).collect()
+    (0..logs)
+        .map(|log| {
+            (
+                LogId(u128::from(log).to_be_bytes()),
+                Seq(300),
+                EntryHash([2; 32]),
+            )
+        })
+        .collect()
 }
 
 fn height(charter: &Charter, writer: Writer) -> Option<u64> {
@@ -36,7 +55,10 @@ fn height(charter: &Charter, writer: Writer) -> Option<u64> {
 }
 
 /// Returns `charter` with one more epoch, which LT and PL sign.
-fn amended(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> Result<Charter, CharterError> {
+fn amended(
+    charter: &Charter,
+    change: impl FnOnce(&mut CharterEpoch),
+) -> Result<Charter, CharterError> {
     let mut longer = charter.clone();
     longer.extend(signed(next(charter, change), &[2, 3]))?;
     assert_eq!(Charter::decode(&longer.encode()).as_ref(), Ok(&longer));
@@ -45,34 +67,75 @@ fn amended(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> Result<
 
 fn replace_root(epoch: &mut CharterEpoch, seed: u8, trusted: Vec<SignedCertificate>, cut: Cut) {
     epoch.members[3] = member("UA", seed, MemberRole::Member);
-    epoch.cuts = vec![MemberCut { member: code("UA"), trusted, cut }];
+    epoch.cuts = vec![MemberCut {
+        member: code("UA"),
+        trusted,
+        cut,
+    }];
 }
 
 fn revocation(key: u8, cut: Cut) -> OwnRevocation {
-    let revocation = Revocation { key: root(key).node_key(), name: String::new(), only_of: None, cut };
-    OwnRevocation::sign(two_of_three().founding_hash(), code("UA"), revocation, &root(1)).expect("valid name")
+    let revocation = Revocation {
+        key: root(key).node_key(),
+        name: String::new(),
+        only_of: None,
+        cut,
+    };
+    OwnRevocation::sign(
+        two_of_three().founding_hash(),
+        code("UA"),
+        revocation,
+        &root(1),
+    )
+    .expect("valid name")
 }
 
 #[test]
 fn replaced_root_key_certifies_nothing_new() {
-    let second = amended(&two_of_three(), |epoch| replace_root(epoch, 5, vec![certificate(90, 1)], cut_at(4))).unwrap();
-    assert_eq!([90, 91].map(|key| second.admit(&certificate(key, 1)).is_ok()), [true, false]);
-    assert_eq!([writer(90, 0), writer(91, 0), writer(92, 1)].map(|of| height(&second, of)), [None, Some(5), None]);
-    assert_eq!(second.log_end(writer(91, 0), &LogId([9; 16])), Some(LogEnd { last: None }));
+    let second = amended(&two_of_three(), |epoch| {
+        replace_root(epoch, 5, vec![certificate(90, 1)], cut_at(4))
+    })
+    .unwrap();
+    assert_eq!(
+        [90, 91].map(|key| second.admit(&certificate(key, 1)).is_ok()),
+        [true, false]
+    );
+    assert_eq!(
+        [writer(90, 0), writer(91, 0), writer(92, 1)].map(|of| height(&second, of)),
+        [None, Some(5), None]
+    );
+    assert_eq!(
+        second.log_end(writer(91, 0), &LogId([9; 16])),
+        Some(LogEnd { last: None })
+    );
     assert!(second.admit_in_term(&certificate(92, 5), 1).is_ok());
-    assert!(second.admit_in_term(&certificate(92, 1), 1).is_err(), "the old root key cannot describe a new log");
-    assert!(second.admit_in_term(&certificate(92, 5), 2).is_err(), "the term does not exist yet");
+    assert!(
+        second.admit_in_term(&certificate(92, 1), 1).is_err(),
+        "the old root key cannot describe a new log"
+    );
+    assert!(
+        second.admit_in_term(&certificate(92, 5), 2).is_err(),
+        "the term does not exist yet"
+    );
 
     // The next cut applies to the trusted node, and need not repeat the logs that the first cut has ended.
     let third = amended(&second, |epoch| replace_root(epoch, 6, vec![], cut_at(1))).unwrap();
-    assert_eq!([writer(90, 0), writer(91, 0), writer(92, 1)].map(|of| height(&third, of)), [Some(2), Some(5), Some(2)]);
+    assert_eq!(
+        [writer(90, 0), writer(91, 0), writer(92, 1)].map(|of| height(&third, of)),
+        [Some(2), Some(5), Some(2)]
+    );
     assert!(third.admit(&certificate(90, 1)).is_err());
 }
 
 #[test]
 fn epoch_must_state_exactly_the_required_cuts() {
     let charter = two_of_three();
-    let is_rejected = |epoch| matches!(charter.clone().extend(signed(epoch, &[2, 3])), Err(CharterError::Rule { .. }));
+    let is_rejected = |epoch| {
+        matches!(
+            charter.clone().extend(signed(epoch, &[2, 3])),
+            Err(CharterError::Rule { .. })
+        )
+    };
     let changes: [fn(&mut CharterEpoch); 3] = [
         |epoch| drop(epoch.members.pop()),
         |epoch| epoch.members[3].role = MemberRole::Observer,
@@ -80,59 +143,122 @@ fn epoch_must_state_exactly_the_required_cuts() {
     ];
     for (index, change) in changes.into_iter().enumerate() {
         let mut epoch = next(&charter, change);
-        assert!(!is_rejected(epoch.clone()) && is_rejected(CharterEpoch { cuts: vec![], ..epoch.clone() }));
+        assert!(
+            !is_rejected(epoch.clone())
+                && is_rejected(CharterEpoch {
+                    cuts: vec![],
+                    ..epoch.clone()
+                })
+        );
         epoch.cuts[0].trusted = vec![certificate(90, 1)];
-        assert_eq!(is_rejected(epoch.clone()), index < 2, "only a root key replacement can trust nodes");
+        assert_eq!(
+            is_rejected(epoch.clone()),
+            index < 2,
+            "only a root key replacement can trust nodes"
+        );
         epoch.cuts[0].trusted = vec![certificate(90, 2)];
-        assert!(is_rejected(epoch), "a trusted node needs a valid certificate");
+        assert!(
+            is_rejected(epoch),
+            "a trusted node needs a valid certificate"
+        );
     }
-    assert!(is_rejected(next(&charter, |epoch| epoch.cuts = vec![empty_cut("UA")])));
+    assert!(is_rejected(
+        next(&charter, |epoch| epoch.cuts = vec![empty_cut("UA")])
+    ));
 }
 
 #[test]
 fn only_a_departure_cut_can_be_extended() {
-    let state = |cut| move |epoch: &mut CharterEpoch| epoch.cuts = vec![MemberCut { cut, ..empty_cut("UA") }];
+    let state = |cut| {
+        move |epoch: &mut CharterEpoch| {
+            epoch.cuts = vec![MemberCut {
+                cut,
+                ..empty_cut("UA")
+            }]
+        }
+    };
     let removed = amended(&two_of_three(), |epoch| {
         epoch.members.pop();
         state(cut_at(4))(epoch);
     });
     let removed = removed.unwrap();
     let extended = amended(&removed, state(cut_at(7))).unwrap();
-    assert_eq!([&removed, &extended].map(|charter| height(charter, writer(90, 0))), [Some(5), Some(8)]);
+    assert_eq!(
+        [&removed, &extended].map(|charter| height(charter, writer(90, 0))),
+        [Some(5), Some(8)]
+    );
     assert_eq!(extended.term(code("UA")), 1, "an extension starts no term");
     assert!(extended.is_orphaned(code("UA"), 0, &[code("UA")]));
-    assert!(amended(&extended, state(cut_at(6))).is_err(), "an extension keeps everything that is valid");
+    assert!(
+        amended(&extended, state(cut_at(6))).is_err(),
+        "an extension keeps everything that is valid"
+    );
 
-    let readmitted = amended(&extended, |epoch| epoch.members.push(member("UA", 1, MemberRole::Member))).unwrap();
+    let readmitted = amended(&extended, |epoch| {
+        epoch.members.push(member("UA", 1, MemberRole::Member))
+    })
+    .unwrap();
     assert_eq!(height(&readmitted, writer(90, 0)), Some(8));
-    let replaced = amended(&two_of_three(), |epoch| replace_root(epoch, 5, vec![], cut_at(4))).unwrap();
-    assert!([readmitted, replaced].iter().all(|charter| amended(charter, state(cut_at(9))).is_err()));
+    let replaced = amended(&two_of_three(), |epoch| {
+        replace_root(epoch, 5, vec![], cut_at(4))
+    })
+    .unwrap();
+    assert!(
+        [readmitted, replaced]
+            .iter()
+            .all(|charter| amended(charter, state(cut_at(9))).is_err())
+    );
 }
 
 #[test]
 fn statement_is_valid_only_if_every_cut_lists_it() {
-    let statement = |seq, id| ChangeRef { log: LOG, seq: Seq(seq), index: 0, id: ChangeId([id; 16]), key: None };
-    let keeping = |ids: &[u8]| Cut { statements: ids.iter().map(|id| ChangeId([*id; 16])).collect(), ..cut_at(4) };
+    let statement = |seq, id| ChangeRef {
+        log: LOG,
+        seq: Seq(seq),
+        index: 0,
+        id: ChangeId([id; 16]),
+        key: None,
+    };
+    let keeping = |ids: &[u8]| Cut {
+        statements: ids.iter().map(|id| ChangeId([*id; 16])).collect(),
+        ..cut_at(4)
+    };
     let valid = |charter: &Charter| {
-        [(1, 1), (2, 2), (3, 3), (5, 4)].map(|(seq, id)| charter.is_statement_valid(writer(90, 0), &statement(seq, id)))
+        [(1, 1), (2, 2), (3, 3), (5, 4)]
+            .map(|(seq, id)| charter.is_statement_valid(writer(90, 0), &statement(seq, id)))
     };
     let mut charter = two_of_three();
     assert_eq!(valid(&charter), [true; 4]);
-    assert_eq!(charter.revoke(revocation(90, keeping(&[1, 2, 4]))), Ok(true));
+    assert_eq!(
+        charter.revoke(revocation(90, keeping(&[1, 2, 4]))),
+        Ok(true)
+    );
     assert_eq!(valid(&charter), [true, true, false, false]);
-    assert_eq!(charter.revoke(revocation(90, keeping(&[1, 2, 3, 4]))), Ok(false), "a cut never grows");
-    let replaced = amended(&charter, |epoch| replace_root(epoch, 5, vec![], keeping(&[2, 3]))).unwrap();
+    assert_eq!(
+        charter.revoke(revocation(90, keeping(&[1, 2, 3, 4]))),
+        Ok(false),
+        "a cut never grows"
+    );
+    let replaced = amended(&charter, |epoch| {
+        replace_root(epoch, 5, vec![], keeping(&[2, 3]))
+    })
+    .unwrap();
     assert_eq!(valid(&replaced), [false, true, false, false]);
 }
 
 #[test]
 fn revocation_by_replaced_root_key_lapses_in_any_order() {
-    let replaced =
-        amended(&two_of_three(), |epoch| replace_root(epoch, 5, vec![certificate(90, 1)], cut_at(4))).unwrap();
+    let replaced = amended(&two_of_three(), |epoch| {
+        replace_root(epoch, 5, vec![certificate(90, 1)], cut_at(4))
+    })
+    .unwrap();
     let mut lagging = two_of_three();
     lagging.revoke(revocation(90, Cut::default())).unwrap();
     assert_eq!(replaced.merged(&lagging.encode()).unwrap().charter, None);
-    assert_eq!(lagging.merged(&replaced.encode()).unwrap().charter, Some(replaced));
+    assert_eq!(
+        lagging.merged(&replaced.encode()).unwrap().charter,
+        Some(replaced)
+    );
 }
 
 #[test]
@@ -143,38 +269,74 @@ fn long_cut_is_stated_once() {
     let later = amended(&amended(&charter, |_| {}).unwrap(), |_| {}).unwrap();
     let sealing_keys = 2 * later.current().members.len() * 1_216;
     assert!(later.encode().len() < size + sealing_keys + 2_000);
-    assert_eq!(later.log_end(writer(90, 0), &LogId(9_999_u128.to_be_bytes())).map(|end| end.height()), Some(301));
+    assert_eq!(
+        later
+            .log_end(writer(90, 0), &LogId(9_999_u128.to_be_bytes()))
+            .map(|end| end.height()),
+        Some(301)
+    );
 }
 
 #[test]
 fn unilateral_revocations_of_one_member_are_bounded() {
     let mut charter = two_of_three();
     charter.revoke(revocation(90, long_cut(10_000))).unwrap();
-    assert!(matches!(charter.revoke(revocation(91, long_cut(10_000))), Err(CharterError::Own { .. })));
+    assert!(matches!(
+        charter.revoke(revocation(91, long_cut(10_000))),
+        Err(CharterError::Own { .. })
+    ));
     let mut charter = amended(&charter, |_| {}).unwrap();
-    assert_eq!(charter.revoke(revocation(91, long_cut(10_000))), Ok(true), "an epoch frees the budget");
+    assert_eq!(
+        charter.revoke(revocation(91, long_cut(10_000))),
+        Ok(true),
+        "an epoch frees the budget"
+    );
 
     let mut charter = two_of_three();
     (0..=u8::MAX).for_each(|key| assert_eq!(charter.revoke(revocation(key, cut_at(4))), Ok(true)));
-    assert!(matches!(charter.revoke(revocation(0, long_cut(1))), Err(CharterError::Own { .. })));
-    assert_eq!(amended(&charter, |_| {}).unwrap().current().revocations.len(), OWN_REVOCATIONS_MAX);
+    assert!(matches!(
+        charter.revoke(revocation(0, long_cut(1))),
+        Err(CharterError::Own { .. })
+    ));
+    assert_eq!(
+        amended(&charter, |_| {})
+            .unwrap()
+            .current()
+            .revocations
+            .len(),
+        OWN_REVOCATIONS_MAX
+    );
 }
 
 #[test]
 fn records_stay_orphaned_after_readmission() {
     let (ua, lt) = (code("UA"), code("LT"));
     let removed = amended(&two_of_three(), |epoch| drop(epoch.members.pop())).unwrap();
-    let back = amended(&removed, |epoch| epoch.members.push(member("UA", 1, MemberRole::Member))).unwrap();
+    let back = amended(&removed, |epoch| {
+        epoch.members.push(member("UA", 1, MemberRole::Member))
+    })
+    .unwrap();
     for charter in [&removed, &back] {
-        assert!(charter.is_orphaned(ua, 0, &[ua]) && charter.is_orphaned(ua, 0, &[code("NATO"), ua]));
+        assert!(
+            charter.is_orphaned(ua, 0, &[ua]) && charter.is_orphaned(ua, 0, &[code("NATO"), ua])
+        );
         assert!(!charter.is_orphaned(ua, 0, &[lt, ua]) && !charter.is_orphaned(ua, 1, &[ua]));
     }
-    assert_eq!([&removed, &back].map(|charter| height(charter, writer(90, 1))), [Some(0), None]);
+    assert_eq!(
+        [&removed, &back].map(|charter| height(charter, writer(90, 1))),
+        [Some(0), None]
+    );
     let both_removed = amended(&removed, |epoch| drop(epoch.members.remove(0))).unwrap();
     assert!(both_removed.is_orphaned(ua, 0, &[lt, ua]));
-    let demoted = amended(&two_of_three(), |epoch| epoch.members[3].role = MemberRole::Observer).unwrap();
+    let demoted = amended(&two_of_three(), |epoch| {
+        epoch.members[3].role = MemberRole::Observer
+    })
+    .unwrap();
     assert!(demoted.has_ever_left(ua) && !demoted.is_orphaned(ua, 0, &[ua]));
-    assert_eq!([0, 1].map(|term| height(&demoted, writer(90, term))), [Some(0); 2]);
+    assert_eq!(
+        [0, 1].map(|term| height(&demoted, writer(90, term))),
+        [Some(0); 2]
+    );
 }
 
 proptest! {

@@ -46,20 +46,40 @@ pub(super) struct ReadTracker {
 
 impl ReadTracker {
     pub(super) fn new(now: Instant) -> ReadTracker {
-        ReadTracker { readers: HashMap::new(), read_today: HashMap::new(), day_started: now }
+        ReadTracker {
+            readers: HashMap::new(),
+            read_today: HashMap::new(),
+            day_started: now,
+        }
     }
 
     /// Adds the reads that must be logged to `batch`. A duplicate costs one or two hash lookups and no allocation.
     pub(super) fn admit(&mut self, reads: Reads<'_>, now: Now, batch: &mut Batch) {
-        let Reads { caller, action, records, .. } = reads;
+        let Reads {
+            caller,
+            action,
+            records,
+            ..
+        } = reads;
         if self.readers.len() == READERS_MAX && !self.readers.contains_key(caller.name()) {
             // Tokens were replaced during the day. Starting a new day only causes reads to be logged again.
             self.summarise(now, true, batch);
             *self = ReadTracker::new(now.instant);
         }
         let bit = self.readers.len();
-        let new_reader = || Reader { bit, account: Account::default(), recent: HashMap::new() };
-        let Reader { bit, account, recent } = self.readers.entry_ref(caller.name()).or_insert_with(new_reader);
+        let new_reader = || Reader {
+            bit,
+            account: Account::default(),
+            recent: HashMap::new(),
+        };
+        let Reader {
+            bit,
+            account,
+            recent,
+        } = self
+            .readers
+            .entry_ref(caller.name())
+            .or_insert_with(new_reader);
         let (word, mask) = (*bit / 64, 1 << (*bit % 64));
         let (path, mut none) = ((caller.source(), action), HashSet::new());
         let recent = if account.spent_bytes < BUDGET_BYTES {
@@ -85,17 +105,31 @@ impl ReadTracker {
             subjects.push(record.to_string());
         }
         if omitted > 0 {
-            account.omit(action, "done", Omission::OverBudget, caller.source(), omitted);
+            account.omit(
+                action,
+                "done",
+                Omission::OverBudget,
+                caller.source(),
+                omitted,
+            );
         }
         if !subjects.is_empty() {
             let event = AuditEvent::done(caller.actor(), action, subjects);
-            batch.push(Entry { at: now.wall, source: caller.source(), event });
+            batch.push(Entry {
+                at: now.wall,
+                source: caller.source(),
+                event,
+            });
         }
     }
 
     pub(super) fn summarise(&mut self, now: Now, is_final: bool, batch: &mut Batch) {
         for (name, reader) in &mut self.readers {
-            batch.entries.extend(reader.account.summary(|| format!("token {name}"), now, is_final));
+            batch.entries.extend(
+                reader
+                    .account
+                    .summary(|| format!("token {name}"), now, is_final),
+            );
         }
     }
 
@@ -110,6 +144,9 @@ impl ReadTracker {
     }
 
     pub(super) fn limited_actors(&self) -> impl Iterator<Item = String> {
-        self.readers.iter().filter(|(_, reader)| reader.account.is_limited).map(|(name, _)| format!("token {name}"))
+        self.readers
+            .iter()
+            .filter(|(_, reader)| reader.account.is_limited)
+            .map(|(name, _)| format!("token {name}"))
     }
 }

@@ -29,21 +29,36 @@ pub(super) struct CoWriterText {
 
 impl CoWriterText {
     /// Reads the changes of `alert`, of its parts, and of the alerts that it was copied from.
-    pub(super) fn read(views: &Views, snapshot: &Snapshot, alert: &AlertView) -> Result<CoWriterText, LocalError> {
+    pub(super) fn read(
+        views: &Views,
+        snapshot: &Snapshot,
+        alert: &AlertView,
+    ) -> Result<CoWriterText, LocalError> {
         let lineage = lineage(views, snapshot, alert)?;
         if lineage.iter().all(|alert| alert.writers.len() == 1) {
             return Ok(CoWriterText::default());
         }
         let (mut own, mut values) = (BTreeSet::new(), BTreeSet::new());
         for alert in &lineage {
-            let is_copy = lineage.iter().any(|earlier| alert.supersedes.contains(&earlier.id));
-            for record in alert.all_parts().iter().map(|part| part.id).chain([alert.id]) {
+            let is_copy = lineage
+                .iter()
+                .any(|earlier| alert.supersedes.contains(&earlier.id));
+            for record in alert
+                .all_parts()
+                .iter()
+                .map(|part| part.id)
+                .chain([alert.id])
+            {
                 for (entry, change) in views.changes_of(snapshot, record).map_err(unreadable)? {
                     let is_own = entry.origin.member == alert.owner;
                     let ops = match entry.change(change).map_err(unreadable)? {
                         // The owner signs the create of a copy, but that does not make it the author of the content.
                         Change::Create(create) if !(is_own && is_copy) => create.ops,
-                        Change::Edit(Edit { section: SectionId::Core, ops, .. }) => ops,
+                        Change::Edit(Edit {
+                            section: SectionId::Core,
+                            ops,
+                            ..
+                        }) => ops,
                         _ => continue,
                     };
                     let set = if is_own { &mut own } else { &mut values };
@@ -52,7 +67,10 @@ impl CoWriterText {
             }
         }
         values.retain(|value| !own.contains(value));
-        Ok(CoWriterText { values, left_out: BTreeSet::new() })
+        Ok(CoWriterText {
+            values,
+            left_out: BTreeSet::new(),
+        })
     }
 
     /// Removes the co-writers' text from `draft`, and returns the names of the affected fields.
@@ -73,12 +91,24 @@ impl CoWriterText {
                 "update the alert with a title of your own, then readdress it",
             )));
         }
-        for (field, text) in [("body", &mut draft.body), ("instruction", &mut draft.instruction)] {
-            *text = text.take().filter(|text| self.keeps(field, String::new(), Value::Text(text.clone())));
+        for (field, text) in [
+            ("body", &mut draft.body),
+            ("instruction", &mut draft.instruction),
+        ] {
+            *text = text
+                .take()
+                .filter(|text| self.keeps(field, String::new(), Value::Text(text.clone())));
         }
         draft.translations.retain(|lang, text| {
-            let stored = Translation { outdated: false, ..text.clone() };
-            self.keeps("translations", lang.clone(), Value::Text(write_element(&stored)))
+            let stored = Translation {
+                outdated: false,
+                ..text.clone()
+            };
+            self.keeps(
+                "translations",
+                lang.clone(),
+                Value::Text(write_element(&stored)),
+            )
         });
         self.retain_keys("countries", &mut draft.countries);
         self.retain_keys("classification", &mut draft.classification);
@@ -111,17 +141,29 @@ impl CoWriterText {
 }
 
 /// Returns `alert` and the stored alerts of the same owner that it supersedes, directly or not.
-fn lineage(views: &Views, snapshot: &Snapshot, alert: &AlertView) -> Result<Vec<AlertView>, LocalError> {
+fn lineage(
+    views: &Views,
+    snapshot: &Snapshot,
+    alert: &AlertView,
+) -> Result<Vec<AlertView>, LocalError> {
     let mut lineage = vec![alert.clone()];
     let mut unvisited = alert.supersedes.clone();
     while let Some(id) = unvisited.pop() {
-        let Some(View::Alert(earlier)) = views.view(snapshot, id).map_err(unreadable)? else { continue };
+        let Some(View::Alert(earlier)) = views.view(snapshot, id).map_err(unreadable)? else {
+            continue;
+        };
         if earlier.owner != alert.owner || lineage.iter().any(|known| known.id == id) {
             continue;
         }
         if lineage.len() == LINEAGE_MAX {
-            let problem = format!("leads to {LINEAGE_MAX} or more earlier alerts, whose authors cannot be checked");
-            return Err(LocalError::Invalid(DraftError::new("supersedes", problem, "publish a new alert")));
+            let problem = format!(
+                "leads to {LINEAGE_MAX} or more earlier alerts, whose authors cannot be checked"
+            );
+            return Err(LocalError::Invalid(DraftError::new(
+                "supersedes",
+                problem,
+                "publish a new alert",
+            )));
         }
         unvisited.extend(&earlier.supersedes);
         lineage.push(*earlier);

@@ -31,11 +31,24 @@ struct ValidChange {
 }
 
 impl ValidChange {
-    fn all(views: &Views, snapshot: &Snapshot, record: RecordId) -> Result<Vec<ValidChange>, LocalError> {
-        let stored = views.changes_of(snapshot, record).map_err(unreadable)?.into_iter();
+    fn all(
+        views: &Views,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<Vec<ValidChange>, LocalError> {
+        let stored = views
+            .changes_of(snapshot, record)
+            .map_err(unreadable)?
+            .into_iter();
         let valid = stored.filter(|(entry, _)| !views.is_past_end(entry));
         valid
-            .map(|(entry, index)| Ok(ValidChange { change: entry.change(index).map_err(unreadable)?, entry, index }))
+            .map(|(entry, index)| {
+                Ok(ValidChange {
+                    change: entry.change(index).map_err(unreadable)?,
+                    entry,
+                    index,
+                })
+            })
             .collect()
     }
 
@@ -51,7 +64,10 @@ impl ValidChange {
 }
 
 fn status_op(status: AlertStatus) -> Op {
-    Op::Set { field: STATUS.to_owned(), value: Value::Text(status.to_string()) }
+    Op::Set {
+        field: STATUS.to_owned(),
+        value: Value::Text(status.to_string()),
+    }
 }
 
 /// Returns the ending of `alert` that is concurrent with its replacement, if there is one.
@@ -77,31 +93,55 @@ impl NodeCore {
     ) -> Result<Progress, LocalError> {
         let (views, member) = (self.views().clone(), self.me.member);
         let Some(View::Alert(copy)) = views.view(snapshot, copy).map_err(unreadable)? else {
-            return Ok(if has_position(snapshot, copy)? { Progress::Watching } else { Progress::Obsolete });
+            return Ok(if has_position(snapshot, copy)? {
+                Progress::Watching
+            } else {
+                Progress::Obsolete
+            });
         };
         if copy.owner != member {
             return Ok(Progress::Obsolete);
         }
-        let Some(View::Alert(original)) = views.view(snapshot, original).map_err(unreadable)? else {
+        let Some(View::Alert(original)) = views.view(snapshot, original).map_err(unreadable)?
+        else {
             return Ok(Progress::Watching);
         };
         let is_writable = original.owner == member && self.admission_error().is_none();
-        let Some(status) = concurrent_ending(&original).filter(|_| is_writable) else { return Ok(Progress::Watching) };
-        let (of_copy, of_original) =
-            (ValidChange::all(&views, snapshot, copy.id)?, ValidChange::all(&views, snapshot, original.id)?);
+        let Some(status) = concurrent_ending(&original).filter(|_| is_writable) else {
+            return Ok(Progress::Watching);
+        };
+        let (of_copy, of_original) = (
+            ValidChange::all(&views, snapshot, copy.id)?,
+            ValidChange::all(&views, snapshot, original.id)?,
+        );
         // Forward an ending once. If people have reactivated the copy since, it stays active.
-        if of_copy.iter().any(|change| change.sets(&copy, AlertStatus::Cancelled) || change.sets(&copy, status)) {
+        if of_copy
+            .iter()
+            .any(|change| change.sets(&copy, AlertStatus::Cancelled) || change.sets(&copy, status))
+        {
             return Ok(Progress::Watching);
         }
-        let creates = of_copy.iter().filter(|stored| matches!(stored.change, Change::Create(_)));
+        let creates = of_copy
+            .iter()
+            .filter(|stored| matches!(stored.change, Change::Create(_)));
         let unedited = Record::from_changes(copy.id, creates.map(ValidChange::authored));
-        let has_ending = of_original.iter().any(|change| change.sets(&original, status));
-        let Some(View::Alert(view)) = unedited.view().filter(|_| has_ending) else { return Ok(Progress::Watching) };
+        let has_ending = of_original
+            .iter()
+            .any(|change| change.sets(&original, status));
+        let Some(View::Alert(view)) = unedited.view().filter(|_| has_ending) else {
+            return Ok(Progress::Watching);
+        };
 
         // The ending is only a claim if it missed an update, or if its author may not edit the copy.
-        let others = of_original.iter().filter(|change| !change.sets(&original, AlertStatus::Superseded));
-        let unreplaced = Record::from_changes(original.id, others.map(ValidChange::authored)).view();
-        let is_disputed = unreplaced.as_ref().and_then(View::as_alert).is_some_and(|alert| alert.cancel_disputed)
+        let others = of_original
+            .iter()
+            .filter(|change| !change.sets(&original, AlertStatus::Superseded));
+        let unreplaced =
+            Record::from_changes(original.id, others.map(ValidChange::authored)).view();
+        let is_disputed = unreplaced
+            .as_ref()
+            .and_then(View::as_alert)
+            .is_some_and(|alert| alert.cancel_disputed)
             || !of_original.iter().any(|change| change.sets(&copy, status));
         let mut changes = Vec::new();
         if is_disputed {
@@ -117,10 +157,15 @@ impl NodeCore {
         let note = TimelineEntry {
             at: view.issued_at,
             author: None,
-            text: format!("The version that this alert replaces was {status} while it was being readdressed."),
+            text: format!(
+                "The version that this alert replaces was {status} while it was being readdressed."
+            ),
         };
         let patch = AlertPatch {
-            timeline: SetPatch::Change { add: vec![note], remove: Vec::new() },
+            timeline: SetPatch::Change {
+                add: vec![note],
+                remove: Vec::new(),
+            },
             ..AlertPatch::status(status)
         };
         let class = patch.class(&copy);
@@ -129,6 +174,7 @@ impl NodeCore {
         };
         changes.extend(writes.own);
         tracing::info!(original = %original.id, copy = %copy.id, %status, "forwarding an ending to a readdressed copy");
-        self.queue_changes(now, writes.class, changes).map(|()| Progress::Queued)
+        self.queue_changes(now, writes.class, changes)
+            .map(|()| Progress::Queued)
     }
 }

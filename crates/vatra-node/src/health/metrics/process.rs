@@ -18,7 +18,12 @@ pub(super) struct ProcessCollector {
 
 impl ProcessCollector {
     pub(super) fn new() -> ProcessCollector {
-        ProcessCollector { start_seconds: std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64() }
+        ProcessCollector {
+            start_seconds: std::time::UNIX_EPOCH
+                .elapsed()
+                .unwrap_or_default()
+                .as_secs_f64(),
+        }
     }
 }
 
@@ -39,14 +44,19 @@ impl ProcessStats {
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         // Use the field numbers of proc(5), which start at 1 and include the two fields skipped above.
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-        #[expect(clippy::cast_precision_loss, reason = "rounding is acceptable for a number of seconds")]
+        #[expect(
+            clippy::cast_precision_loss,
+            reason = "rounding is acceptable for a number of seconds"
+        )]
         let seconds = |ticks: u64| ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
         Some(ProcessStats {
             cpu_seconds: seconds(field(14)? + field(15)?),
             resident_bytes: field(24)? * rustix::param::page_size() as u64,
             virtual_bytes: field(23)?,
             open_files: fs::read_dir("/proc/self/fd").ok()?.count() as u64,
-            open_files_max: rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX),
+            open_files_max: rustix::process::getrlimit(rustix::process::Resource::Nofile)
+                .current
+                .unwrap_or(u64::MAX),
             threads: field(20)?,
         })
     }
@@ -54,7 +64,9 @@ impl ProcessStats {
 
 impl Collector for ProcessCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let Some(stats) = ProcessStats::read() else { return Ok(()) };
+        let Some(stats) = ProcessStats::read() else {
+            return Ok(());
+        };
         let cpu = ConstCounter::new(stats.cpu_seconds);
         let about = encoder.encode_descriptor(
             "process_cpu_seconds",
@@ -65,17 +77,42 @@ impl Collector for ProcessCollector {
         cpu.encode(about)?;
         let integer = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         for (name, help, value) in [
-            ("process_resident_memory_bytes", "Resident memory size in bytes", integer(stats.resident_bytes)),
-            ("process_virtual_memory_bytes", "Virtual memory size in bytes", integer(stats.virtual_bytes)),
-            ("process_open_fds", "Number of open file descriptors", integer(stats.open_files)),
-            ("process_max_fds", "Maximum number of open file descriptors", integer(stats.open_files_max)),
-            ("process_threads", "Number of threads", integer(stats.threads)),
+            (
+                "process_resident_memory_bytes",
+                "Resident memory size in bytes",
+                integer(stats.resident_bytes),
+            ),
+            (
+                "process_virtual_memory_bytes",
+                "Virtual memory size in bytes",
+                integer(stats.virtual_bytes),
+            ),
+            (
+                "process_open_fds",
+                "Number of open file descriptors",
+                integer(stats.open_files),
+            ),
+            (
+                "process_max_fds",
+                "Maximum number of open file descriptors",
+                integer(stats.open_files_max),
+            ),
+            (
+                "process_threads",
+                "Number of threads",
+                integer(stats.threads),
+            ),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
         let start = ConstGauge::new(self.start_seconds);
         let help = "Start time of the process in seconds since the Unix epoch";
-        start.encode(encoder.encode_descriptor("process_start_time_seconds", help, None, start.metric_type())?)
+        start.encode(encoder.encode_descriptor(
+            "process_start_time_seconds",
+            help,
+            None,
+            start.metric_type(),
+        )?)
     }
 }

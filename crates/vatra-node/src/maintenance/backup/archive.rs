@@ -66,11 +66,19 @@ struct Hashing<R> {
 
 impl<R: Read> Hashing<R> {
     fn new(source: R) -> Hashing<R> {
-        Hashing { source, hash: Sha256::new(), bytes: 0 }
+        Hashing {
+            source,
+            hash: Sha256::new(),
+            bytes: 0,
+        }
     }
 
     fn finish(self, path: PathBuf) -> FileChecksum {
-        FileChecksum { path, bytes: self.bytes, sha256: hex::encode(self.hash.finalize()) }
+        FileChecksum {
+            path,
+            bytes: self.bytes,
+            sha256: hex::encode(self.hash.finalize()),
+        }
     }
 }
 
@@ -93,10 +101,16 @@ pub(super) fn write(
     now: WallMs,
     sink: impl Write,
 ) -> anyhow::Result<Manifest> {
-    ensure!(files.len() <= FILES_MAX, "the node has more than {FILES_MAX} files");
+    ensure!(
+        files.len() <= FILES_MAX,
+        "the node has more than {FILES_MAX} files"
+    );
     let recipients = config.backup_recipients.with_node(&config.key);
     let encryptor = Encryptor::with_recipients(recipients.iter().map(Box::as_ref))?;
-    let mut archive = tar::Builder::new(zstd::Encoder::new(encryptor.wrap_output(BufWriter::new(sink))?, ZSTD_LEVEL)?);
+    let mut archive = tar::Builder::new(zstd::Encoder::new(
+        encryptor.wrap_output(BufWriter::new(sink))?,
+        ZSTD_LEVEL,
+    )?);
     let mut append = |path: &Path, bytes: u64, content: &mut dyn Read| {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes);
@@ -112,8 +126,13 @@ pub(super) fn write(
         };
         let bytes = file.metadata()?.len();
         let mut content = Hashing::new(BufReader::with_capacity(1 << 18, file.take(bytes)));
-        append(&name, bytes, &mut content).with_context(|| format!("failed to archive {}", path.display()))?;
-        ensure!(content.bytes == bytes, "{} was truncated during the backup; try again", path.display());
+        append(&name, bytes, &mut content)
+            .with_context(|| format!("failed to archive {}", path.display()))?;
+        ensure!(
+            content.bytes == bytes,
+            "{} was truncated during the backup; try again",
+            path.display()
+        );
         checksums.push(content.finish(name));
     }
     let manifest = Manifest {
@@ -152,14 +171,22 @@ pub(super) fn extract(
         let entry = entry.map_err(corrupt)?;
         let name = entry.path().map_err(corrupt)?.into_owned();
         let is_plain = entry.header().entry_type().is_file() && is_inside(&name);
-        ensure!(is_plain && files.len() < FILES_MAX + 2, corrupt("it contains something other than a node's files"));
+        ensure!(
+            is_plain && files.len() < FILES_MAX + 2,
+            corrupt("it contains something other than a node's files")
+        );
         let (path, bytes, mut content) = (place(&name), entry.size(), Hashing::new(entry));
         let dir = path.parent().unwrap_or(&path);
         create_private_dir(dir).with_context(|| display_path(dir))?;
         // A running node must not lose the space for its own writes.
         super::check_space(dir, bytes)?;
-        let created = File::options().write(true).create_new(true).mode(0o600).open(&path);
-        let mut file = BufWriter::with_capacity(1 << 18, created.with_context(|| display_path(&path))?);
+        let created = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path);
+        let mut file =
+            BufWriter::with_capacity(1 << 18, created.with_context(|| display_path(&path))?);
         io::copy(&mut content, &mut file).map_err(|error| match error.raw_os_error() {
             Some(_) => anyhow!(error).context(format!("failed to extract {}", name.display())),
             None => corrupt(error),
@@ -171,28 +198,42 @@ pub(super) fn extract(
     // age authenticates the end of the file only when it is read.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(corrupt)?;
     let mut take = |name: &str| {
-        ensure!(files.pop().is_some_and(|last| last.path == Path::new(name)), corrupt("it has no manifest"));
-        let bytes = crate::config::read_file(&place(name.as_ref()), MANIFEST_BYTES_MAX).map_err(corrupt)?;
+        ensure!(
+            files.pop().is_some_and(|last| last.path == Path::new(name)),
+            corrupt("it has no manifest")
+        );
+        let bytes =
+            crate::config::read_file(&place(name.as_ref()), MANIFEST_BYTES_MAX).map_err(corrupt)?;
         Ok(fs::remove_file(place(name.as_ref())).map(|()| bytes)?)
     };
     let (signature, text) = (take(SIGNATURE_FILE)?, take(MANIFEST_FILE)?);
     let manifest = parse_manifest(&text)?;
     let signature = signature[..].try_into().map_err(corrupt)?;
-    Public::new(&manifest.node.0).and_then(|key| key.verify(SIGNATURE_LABEL, &text, &signature)).map_err(corrupt)?;
-    ensure!(manifest.files == files, corrupt("its files do not match its manifest"));
+    Public::new(&manifest.node.0)
+        .and_then(|key| key.verify(SIGNATURE_LABEL, &text, &signature))
+        .map_err(corrupt)?;
+    ensure!(
+        manifest.files == files,
+        corrupt("its files do not match its manifest")
+    );
     Ok(Some(manifest))
 }
 
 pub(super) fn parse_manifest(text: &[u8]) -> anyhow::Result<Manifest> {
     let json: serde_json::Value = serde_json::from_slice(text).map_err(corrupt)?;
     let version = &json["version"];
-    ensure!(*version == VERSION, "unsupported backup version {version}; this binary supports version {VERSION}");
+    ensure!(
+        *version == VERSION,
+        "unsupported backup version {version}; this binary supports version {VERSION}"
+    );
     serde_json::from_value(json).map_err(corrupt)
 }
 
 /// Returns whether `path` is relative and cannot lead out of a directory.
 pub(super) fn is_inside(path: &Path) -> bool {
-    path.components().all(|part| matches!(part, Component::Normal(_))) && path.file_name().is_some()
+    path.components()
+        .all(|part| matches!(part, Component::Normal(_)))
+        && path.file_name().is_some()
 }
 
 fn corrupt(cause: impl std::fmt::Display) -> anyhow::Error {

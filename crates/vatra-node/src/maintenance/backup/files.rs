@@ -27,7 +27,11 @@ pub(super) enum Location<'a> {
 
 impl Location<'_> {
     /// Runs `access` on the path `relative` inside the directory.
-    fn access<T>(self, relative: &Path, access: impl FnOnce(&Path) -> io::Result<T>) -> anyhow::Result<T> {
+    fn access<T>(
+        self,
+        relative: &Path,
+        access: impl FnOnce(&Path) -> io::Result<T>,
+    ) -> anyhow::Result<T> {
         let (Location::Configured(dir) | Location::Named(dir)) = self;
         let path = dir.join(relative);
         let access = || access(&path).with_context(|| display_path(&path));
@@ -44,10 +48,20 @@ pub(super) fn copy_store(from: Location<'_>, to: Location<'_>) -> anyhow::Result
     to.access(Path::new(".."), |parent| File::open(parent)?.sync_all())
 }
 
-fn copy_subtree(from: Location<'_>, to: Location<'_>, relative: &Path, files: &mut usize) -> anyhow::Result<()> {
+fn copy_subtree(
+    from: Location<'_>,
+    to: Location<'_>,
+    relative: &Path,
+    files: &mut usize,
+) -> anyhow::Result<()> {
     to.access(relative, create_private_dir)?;
     let mut items = from.access(relative, |dir| fs::read_dir(dir))?;
-    let mut next = |_: &Path| items.next().map(|item| item.and_then(|item| Ok((item.file_type()?, item)))).transpose();
+    let mut next = |_: &Path| {
+        items
+            .next()
+            .map(|item| item.and_then(|item| Ok((item.file_type()?, item))))
+            .transpose()
+    };
     while let Some((kind, item)) = from.access(relative, &mut next)? {
         let relative = relative.join(item.file_name());
         if kind.is_dir() {
@@ -69,14 +83,22 @@ fn copy_file(from: Location<'_>, to: Location<'_>, path: &Path) -> anyhow::Resul
     let mut source = from.access(path, |file| File::open(file))?;
     to.access(path, |file| {
         // Do not copy the mode: it could make a set-user-ID program of a file that now belongs to root.
-        let mut copy = File::options().write(true).create_new(true).mode(0o600).open(file)?;
+        let mut copy = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(file)?;
         io::copy(&mut source, &mut copy)?;
         copy.sync_all()
     })
 }
 
 /// Appends the file `path`, or the regular files below it, to `files`, each after its name relative to `name`.
-pub(super) fn list_files(path: &Path, name: &Path, files: &mut Vec<(PathBuf, PathBuf)>) -> io::Result<()> {
+pub(super) fn list_files(
+    path: &Path,
+    name: &Path,
+    files: &mut Vec<(PathBuf, PathBuf)>,
+) -> io::Result<()> {
     if fs::metadata(path)?.is_file() {
         files.push((name.to_owned(), path.to_owned()));
         return Ok(());
@@ -85,7 +107,11 @@ pub(super) fn list_files(path: &Path, name: &Path, files: &mut Vec<(PathBuf, Pat
         let item = item?;
         // A link to a directory could form a cycle.
         let is_wanted = item.path().is_file() || item.file_type().is_ok_and(|kind| kind.is_dir());
-        if is_wanted && !RUNTIME_FILES.iter().any(|runtime| item.file_name() == *runtime) {
+        if is_wanted
+            && !RUNTIME_FILES
+                .iter()
+                .any(|runtime| item.file_name() == *runtime)
+        {
             match list_files(&item.path(), &name.join(item.file_name()), files) {
                 // A running node deletes files of its inbox and audit log.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -108,14 +134,26 @@ pub(super) fn finalize_store(store: &Path) -> anyhow::Result<()> {
     }
     let mut files = Vec::new();
     list_files(store, Path::new(""), &mut files).with_context(|| display_path(store))?;
-    files.iter().try_for_each(|(_, path)| sync(path).and_then(|()| sync_parent(path)))
+    files
+        .iter()
+        .try_for_each(|(_, path)| sync(path).and_then(|()| sync_parent(path)))
 }
 
 /// Moves `staged` to `target`, atomically if the file system supports `RENAME_EXCHANGE`.
 ///
 /// An existing store at `target` is moved to `aside`, and that path is returned.
-pub(super) fn exchange(target: &Path, staged: &Path, aside: &Path) -> anyhow::Result<Option<PathBuf>> {
-    let message = || format!("failed to move {} into place at {}", staged.display(), target.display());
+pub(super) fn exchange(
+    target: &Path,
+    staged: &Path,
+    aside: &Path,
+) -> anyhow::Result<Option<PathBuf>> {
+    let message = || {
+        format!(
+            "failed to move {} into place at {}",
+            staged.display(),
+            target.display()
+        )
+    };
     if !target.try_exists().with_context(|| display_path(target))? {
         fs::rename(staged, target).with_context(message)?;
         sync_parent(target)?;
@@ -144,13 +182,17 @@ pub(super) fn sibling_path(store: &Path, suffix: &str) -> PathBuf {
 
 pub(super) fn remove_dir(dir: &Path) -> anyhow::Result<()> {
     match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).with_context(|| display_path(dir)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(error).with_context(|| display_path(dir))
+        }
         _ => Ok(()),
     }
 }
 
 pub(super) fn sync(path: &Path) -> anyhow::Result<()> {
-    File::open(path).and_then(|file| file.sync_all()).with_context(|| display_path(path))
+    File::open(path)
+        .and_then(|file| file.sync_all())
+        .with_context(|| display_path(path))
 }
 
 pub(super) fn sync_parent(path: &Path) -> anyhow::Result<()> {

@@ -17,7 +17,8 @@ use vatra_model::fork::stray_log;
 use vatra_model::pack::Packer;
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    Change, CheckedEntry, Head, Incarnation, InjectedScheme, LogId, NodeKey, Position, Seq, WallMs, codec,
+    Change, CheckedEntry, Head, Incarnation, InjectedScheme, LogId, NodeKey, Position, Seq, WallMs,
+    codec,
 };
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::entry_codec::unpack_entry;
@@ -25,8 +26,8 @@ use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::metrics::ProjectorMetrics;
 use vatra_projection::projector::Projector;
 use vatra_projection::rows::{
-    DELETION_PROGRESS, IncarnationRow, current_incarnation, stored_deletion_progress, stored_erasure_ledger,
-    stored_state,
+    DELETION_PROGRESS, IncarnationRow, current_incarnation, stored_deletion_progress,
+    stored_erasure_ledger, stored_state,
 };
 use vatra_projection::strays;
 use vatra_replica::{Batch, CheckedFork, CheckedLog, LogRow, Trust};
@@ -72,42 +73,62 @@ pub struct RepairOutcome {
 ///
 /// Fails if the node is running, the store cannot be opened, or there is not enough space for a second store. The store
 /// is then unchanged.
-pub fn repair(config: &NodeConfig, now: WallMs, progress: impl FnMut(u64, u64)) -> anyhow::Result<RepairOutcome> {
+pub fn repair(
+    config: &NodeConfig,
+    now: WallMs,
+    progress: impl FnMut(u64, u64),
+) -> anyhow::Result<RepairOutcome> {
     let store_path = &config.store.path;
     // Keep the old store open until it is replaced, so that a node cannot start on it.
     let old = boot::open(config)?;
     let staged = sibling_path(store_path, STAGED);
     remove_dir(&staged)?;
     check_staging_space(store_path, old.reader().disk_bytes())?;
-    let rebuilt = boot::open_at(config, &staged).map_err(anyhow::Error::new).and_then(|mut new| {
-        let crash_marker = Box::new(CrashMarkerFile::open(&boot::crash_marker_path(config)));
-        let owner = StoreOwner {
-            certificate: &config.certificate,
-            charter: &config.charter,
-            scheme: None,
-            keys: config.sealing.keys.clone(),
-            crash_marker,
-        };
-        let rebuilt @ (entries, lost) = rebuild(&old, &mut new, owner, now, progress)?;
-        ensure!(entries > 0 || lost == 0, "none of the {lost} entries is readable; the store is unchanged");
-        drop(new);
-        finalize_store(&staged)?;
-        Ok(rebuilt)
-    });
+    let rebuilt = boot::open_at(config, &staged)
+        .map_err(anyhow::Error::new)
+        .and_then(|mut new| {
+            let crash_marker = Box::new(CrashMarkerFile::open(&boot::crash_marker_path(config)));
+            let owner = StoreOwner {
+                certificate: &config.certificate,
+                charter: &config.charter,
+                scheme: None,
+                keys: config.sealing.keys.clone(),
+                crash_marker,
+            };
+            let rebuilt @ (entries, lost) = rebuild(&old, &mut new, owner, now, progress)?;
+            ensure!(
+                entries > 0 || lost == 0,
+                "none of the {lost} entries is readable; the store is unchanged"
+            );
+            drop(new);
+            finalize_store(&staged)?;
+            Ok(rebuilt)
+        });
     let (entries, lost) = rebuilt.inspect_err(|_| {
         // Discard the staged store. The original has not been touched.
         let _ = fs::remove_dir_all(&staged);
     })?;
     let aside = sibling_path(store_path, &format!("{KEPT}{}", now.0));
     let kept = exchange(store_path, &staged, &aside)?.unwrap_or(aside);
-    Ok(RepairOutcome { kept, entries, lost })
+    Ok(RepairOutcome {
+        kept,
+        entries,
+        lost,
+    })
 }
 
 /// Checks that a store of `bytes` bytes can be created next to `store`, on the same file system, leaving space for the
 /// node's writes.
 pub(super) fn check_staging_space(store: &Path, bytes: u64) -> anyhow::Result<()> {
-    let parent_dir = store.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).with_context(|| display_path(path));
+    let parent_dir = store
+        .parent()
+        .filter(|parent| *parent != Path::new(""))
+        .unwrap_or(Path::new("."));
+    let device = |path: &Path| {
+        fs::metadata(path)
+            .map(|metadata| metadata.dev())
+            .with_context(|| display_path(path))
+    };
     ensure!(
         device(store)? == device(parent_dir)?,
         "{} is a mount point, so it cannot be replaced by another store; move the store to a subdirectory of \
@@ -119,7 +140,10 @@ pub(super) fn check_staging_space(store: &Path, bytes: u64) -> anyhow::Result<()
 
 /// Checks that the file system of `dir` has space for `bytes` bytes plus a reserve for the node's writes.
 pub(crate) fn check_space(dir: &Path, bytes: u64) -> anyhow::Result<()> {
-    let (free, needed) = (free_space(dir).unwrap_or(u64::MAX), bytes.saturating_add(RESERVED_BYTES));
+    let (free, needed) = (
+        free_space(dir).unwrap_or(u64::MAX),
+        bytes.saturating_add(RESERVED_BYTES),
+    );
     ensure!(
         free >= needed,
         "not enough space in {} for another store: {free} bytes free, {needed} required; free up disk space",
@@ -138,9 +162,14 @@ pub(crate) fn earlier_repair(config: &NodeConfig) -> Option<PathBuf> {
         return Some(staged);
     }
     let prefix = sibling_path(&config.store.path, KEPT);
-    let siblings = fs::read_dir(prefix.parent()?).ok()?.filter_map(|item| Some(item.ok()?.path()));
+    let siblings = fs::read_dir(prefix.parent()?)
+        .ok()?
+        .filter_map(|item| Some(item.ok()?.path()));
     let name = prefix.file_name()?.as_encoded_bytes();
-    siblings.into_iter().find(|path| path.file_name().is_some_and(|other| other.as_encoded_bytes().starts_with(name)))
+    siblings.into_iter().find(|path| {
+        path.file_name()
+            .is_some_and(|other| other.as_encoded_bytes().starts_with(name))
+    })
 }
 
 /// Identity and keys of the node whose store is rebuilt.
@@ -214,15 +243,24 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
     let stored = old.counts()?.entries;
     let snapshot = old.snapshot()?;
     let charter = match snapshot.meta(MetaKey::CHARTER) {
-        Ok(Some(bytes)) if Charter::decode(&bytes).is_ok() => boot::newest_charter(old, owner.charter)?,
+        Ok(Some(bytes)) if Charter::decode(&bytes).is_ok() => {
+            boot::newest_charter(old, owner.charter)?
+        }
         _ => owner.charter.clone(),
     };
-    let fallback = IncarnationRow { number: Incarnation(0), opened: now, boot: 0 };
+    let fallback = IncarnationRow {
+        number: Incarnation(0),
+        opened: now,
+        boot: 0,
+    };
     let incarnation = current_incarnation(old).ok().flatten().unwrap_or(fallback);
     let own_log = owner.certificate.certificate().log(incarnation.number);
     let mut packer = Packer::new();
     let trust = Trust::new(charter.clone()).with_scheme(owner.scheme);
-    let own = LogDescriptor { certificate: owner.certificate.encode().into(), incarnation: incarnation.number };
+    let own = LogDescriptor {
+        certificate: owner.certificate.encode().into(),
+        incarnation: incarnation.number,
+    };
     let mut logs = recover_logs(&snapshot, &mut packer, &trust, own_log, own)?;
     let forks = strays::forks(old)?;
     for (log, fork) in &forks {
@@ -238,10 +276,18 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
     let mut lost = 0;
     for (log, recovered) in &mut logs {
         let signer = recovered.checked.writer();
-        lost += scan_log(old, *log, recovered, &times, now, &mut packer, &mut |located, entry| {
-            forgotten.apply_entry(signer, entry, &charter);
-            found.push(located);
-        })?;
+        lost += scan_log(
+            old,
+            *log,
+            recovered,
+            &times,
+            now,
+            &mut packer,
+            &mut |located, entry| {
+                forgotten.apply_entry(signer, entry, &charter);
+                found.push(located);
+            },
+        )?;
     }
     // Entries of a log whose descriptor is lost were not scanned, so also compare with the stored count.
     lost = lost.max(stored.saturating_sub(found.len() as u64));
@@ -269,16 +315,31 @@ fn replay(
     crash_marker: Box<dyn CrashMarker>,
     mut progress: impl FnMut(u64, u64),
 ) -> anyhow::Result<()> {
-    let StoreScan { charter, logs, entries: found, .. } = scan;
+    let StoreScan {
+        charter,
+        logs,
+        entries: found,
+        ..
+    } = scan;
     let snapshot = old.snapshot()?;
     let mut packer = Packer::new();
-    let mut projector = Projector::open(&store.reader(), scan.incarnation, charter, ProjectorMetrics::default())?;
+    let mut projector = Projector::open(
+        &store.reader(),
+        scan.incarnation,
+        charter,
+        ProjectorMetrics::default(),
+    )?;
     projector.crash_marker = crash_marker;
     projector.set_keys(scan.keys.clone())?;
-    let row =
-        |recovered: &RecoveredLog| LogRow { descriptor: recovered.checked.descriptor.clone(), head: recovered.head };
+    let row = |recovered: &RecoveredLog| LogRow {
+        descriptor: recovered.checked.descriptor.clone(),
+        head: recovered.head,
+    };
     let mut batch = Batch {
-        logs: logs.iter().map(|(log, recovered)| (*log, row(recovered))).collect(),
+        logs: logs
+            .iter()
+            .map(|(log, recovered)| (*log, row(recovered)))
+            .collect(),
         forks: scan.forks.clone(),
         charter: Some(charter.encode()),
         removals: Some(scan.removed.clone()),
@@ -289,26 +350,43 @@ fn replay(
     let mut rest = &found[..];
     loop {
         let received = rest.first().map_or(now, |first| first.received);
-        let is_in_window = |entry: &&RecoveredEntry| entry.received.0 - received.0 < BATCH_WINDOW_MS;
-        let (group, later) = rest.split_at(rest.iter().take(BATCH_ENTRIES_MAX).take_while(is_in_window).count());
+        let is_in_window =
+            |entry: &&RecoveredEntry| entry.received.0 - received.0 < BATCH_WINDOW_MS;
+        let (group, later) = rest.split_at(
+            rest.iter()
+                .take(BATCH_ENTRIES_MAX)
+                .take_while(is_in_window)
+                .count(),
+        );
         for entry in group {
-            let bytes = snapshot.entry(entry.stored, entry.seq)?.context("entry disappeared during the rebuild")?;
-            let checked = unpack_entry(&mut packer, &bytes)?.check(&logs[&entry.log].checked.public)?;
+            let bytes = snapshot
+                .entry(entry.stored, entry.seq)?
+                .context("entry disappeared during the rebuild")?;
+            let checked =
+                unpack_entry(&mut packer, &bytes)?.check(&logs[&entry.log].checked.public)?;
             // Use the replica's rule, which limits how far a remote timestamp can advance the local HLC.
             batch.hlc = batch.hlc.observe(checked.header().hlc, now);
             if entry.stored != entry.log {
                 batch.strays.insert(checked.hash());
             }
-            batch
-                .entries
-                .push(scan.removed.deleted(logs[&entry.log].checked.certificate.member).strip(Arc::new(checked)));
+            batch.entries.push(
+                scan.removed
+                    .deleted(logs[&entry.log].checked.certificate.member)
+                    .strip(Arc::new(checked)),
+            );
         }
         projector.write(store, &batch, scan.me, received)?;
         progress(total - later.len() as u64, total);
         if later.is_empty() {
             break;
         }
-        (rest, batch) = (later, Batch { hlc: batch.hlc, ..Batch::default() });
+        (rest, batch) = (
+            later,
+            Batch {
+                hlc: batch.hlc,
+                ..Batch::default()
+            },
+        );
     }
 
     store.commit(&carried_over(old, &snapshot))?;
@@ -325,7 +403,13 @@ fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
         incarnations::append(&mut commit, history, last);
     }
     for key in [ADDRESS_BOOK_KEY, RESOLVED_NAMES_KEY] {
-        commit.meta.extend(snapshot.meta(key).ok().flatten().map(|addresses| (key, addresses)));
+        commit.meta.extend(
+            snapshot
+                .meta(key)
+                .ok()
+                .flatten()
+                .map(|addresses| (key, addresses)),
+        );
     }
     if let Ok(mut progress) = stored_deletion_progress(old) {
         // The rebuild has applied every stored change, but only a restoration finds the entries that are missing.
@@ -335,7 +419,9 @@ fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
     if let Ok(site) = snapshot.site_rows()
         && site.corrupt.is_empty()
     {
-        commit.site.extend(site.rows.into_iter().map(|(key, row)| (key, Some(row))));
+        commit
+            .site
+            .extend(site.rows.into_iter().map(|(key, row)| (key, Some(row))));
     }
     // This node's most recent entries may be among those lost, so open a new incarnation to avoid reusing sequence
     // numbers.
@@ -352,7 +438,10 @@ fn recover_logs(
     own: LogDescriptor,
 ) -> anyhow::Result<BTreeMap<LogId, RecoveredLog>> {
     let page = snapshot.log_rows()?;
-    let corrupt = page.corrupt.iter().filter_map(|corruption| LogId::from_slice(&corruption.key));
+    let corrupt = page
+        .corrupt
+        .iter()
+        .filter_map(|corruption| LogId::from_slice(&corruption.key));
     let mut without_row: BTreeSet<LogId> = corrupt.chain([own_log]).collect();
     let mut descriptors = BTreeMap::new();
     for (log, bytes) in &page.rows {
@@ -367,23 +456,42 @@ fn recover_logs(
         }
     }
     // Fall back to a descriptor built from the node's certificate, because no other node may have these entries.
-    if snapshot.entries(own_log, Seq(0), Seq(u64::MAX), PageLimits::rows(1))?.last.is_some() {
+    if snapshot
+        .entries(own_log, Seq(0), Seq(u64::MAX), PageLimits::rows(1))?
+        .last
+        .is_some()
+    {
         descriptors.entry(own_log).or_insert(own);
     }
     let recovered = descriptors.into_iter().filter_map(|(log, descriptor)| {
-        let checked = trust.check_log(descriptor).ok().filter(|checked| checked.id == log)?;
-        Some((log, RecoveredLog { checked, end: u64::MAX, head: Head::EMPTY }))
+        let checked = trust
+            .check_log(descriptor)
+            .ok()
+            .filter(|checked| checked.id == log)?;
+        Some((
+            log,
+            RecoveredLog {
+                checked,
+                end: u64::MAX,
+                head: Head::EMPTY,
+            },
+        ))
     });
     Ok(recovered.collect())
 }
 
 /// Reads a log's descriptor from its entry 0.
-fn descriptor_from_first_entry(snapshot: &Snapshot, packer: &mut Packer, log: LogId) -> Option<LogDescriptor> {
+fn descriptor_from_first_entry(
+    snapshot: &Snapshot,
+    packer: &mut Packer,
+    log: LogId,
+) -> Option<LogDescriptor> {
     let entry = unpack_entry(packer, &snapshot.entry(log, Seq(0)).ok()??).ok()?;
     match Change::decode(entry.changes.first()?.bytes()?).ok()? {
-        Change::Open(open) => {
-            Some(LogDescriptor { certificate: open.certificate.into(), incarnation: open.incarnation })
-        }
+        Change::Open(open) => Some(LogDescriptor {
+            certificate: open.certificate.into(),
+            incarnation: open.incarnation,
+        }),
         _ => None,
     }
 }
@@ -395,7 +503,9 @@ fn receive_times(snapshot: &Snapshot, end: Position) -> BTreeMap<(LogId, Seq), (
         if let Ok(Some(row)) = snapshot.stream_row(position)
             && !row.is_notice()
         {
-            times.entry((row.log, row.seq)).or_insert((row.received, position));
+            times
+                .entry((row.log, row.seq))
+                .or_insert((row.received, position));
         }
     }
     times
@@ -416,7 +526,10 @@ fn scan_log(
 ) -> anyhow::Result<u64> {
     let mut lost = 0;
     let mut verify = |stored: LogId, seq: Seq, bytes: &[u8]| -> Option<CheckedEntry> {
-        let entry = unpack_entry(packer, bytes).ok()?.check(&recovered.checked.public).ok()?;
+        let entry = unpack_entry(packer, bytes)
+            .ok()?
+            .check(&recovered.checked.public)
+            .ok()?;
         let header = entry.header();
         if (header.log, header.seq) != (log, seq) {
             return None;
@@ -424,12 +537,24 @@ fn scan_log(
         // Without a stream row, use the entry's creation time, which is a lower bound on its arrival.
         let unlisted = (header.hlc.wall().min(now), Position(u64::MAX));
         let (received, position) = times.get(&(stored, seq)).copied().unwrap_or(unlisted);
-        on_entry(RecoveredEntry { received, position, log, stored, seq }, &entry);
+        on_entry(
+            RecoveredEntry {
+                received,
+                position,
+                log,
+                stored,
+                seq,
+            },
+            &entry,
+        );
         Some(entry)
     };
     let mut from = Seq(0);
     loop {
-        let limits = PageLimits { rows_max: PAGE_ROWS_MAX, bytes_max: PAGE_BYTES };
+        let limits = PageLimits {
+            rows_max: PAGE_ROWS_MAX,
+            bytes_max: PAGE_BYTES,
+        };
         let page = old.entries(log, from, Seq(u64::MAX), limits)?;
         lost += page.corrupt.len() as u64;
         for row in &page.rows {
@@ -437,9 +562,13 @@ fn scan_log(
                 lost += 1;
                 continue;
             };
-            let follows = row.seq.0 == recovered.head.height && entry.header().prev == recovered.head.head;
+            let follows =
+                row.seq.0 == recovered.head.height && entry.header().prev == recovered.head.head;
             if follows && row.seq.0 < recovered.end {
-                recovered.head = Head { height: row.seq.0 + 1, head: entry.hash() };
+                recovered.head = Head {
+                    height: row.seq.0 + 1,
+                    head: entry.hash(),
+                };
             }
         }
         match page.last.and_then(Seq::next) {
@@ -450,7 +579,9 @@ fn scan_log(
     if recovered.end < u64::MAX {
         for stray in strays::listed(old, log)? {
             let (stored, seq) = (stray_log(log, stray.hash), Seq(stray.seq));
-            let is_valid = old.entry(stored, seq)?.is_some_and(|bytes| verify(stored, seq, &bytes).is_some());
+            let is_valid = old
+                .entry(stored, seq)?
+                .is_some_and(|bytes| verify(stored, seq, &bytes).is_some());
             lost += u64::from(!is_valid);
         }
     }

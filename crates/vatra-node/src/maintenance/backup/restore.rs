@@ -15,16 +15,21 @@ use vatra_store::{StoreLock, create_private_dir, replace_file};
 
 use super::archive::{self, Manifest, is_inside};
 use super::files::Location::Configured;
-use super::files::{copy_store, display_path, exchange, remove_dir, sibling_path, sync, sync_parent};
+use super::files::{
+    copy_store, display_path, exchange, remove_dir, sibling_path, sync, sync_parent,
+};
 use super::latest::{LatestBackup, record_backup};
-use super::{BACKUP_INBOX, BACKUP_STORE, Restoration, STATE_FILES, check_store_owner, prepare, without_copy_path};
+use super::{
+    BACKUP_INBOX, BACKUP_STORE, Restoration, STATE_FILES, check_store_owner, prepare,
+    without_copy_path,
+};
 use crate::config::backup_keys::node_identities;
 use crate::config::directory::lock_files;
 use crate::config::keys::{Key, KeyKind};
 use crate::config::retired_keys::{self, local_secrets};
 use crate::config::{
-    ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, KEY_FILE, NodeConfig, TokensFile, read_charter, read_file,
-    sealing,
+    ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, KEY_FILE, NodeConfig, TokensFile,
+    read_charter, read_file, sealing,
 };
 use crate::core::boot::fence_path;
 use crate::maintenance::fsck;
@@ -59,9 +64,17 @@ impl Staging {
     fn new(dir: &Path, store: &Path) -> anyhow::Result<Staging> {
         let path = dir.join(STAGING);
         create_private_dir(&path).with_context(|| display_path(&path))?;
-        let (_lock, files, store) = (lock_files(&path)?, path.join("node"), sibling_path(store, STAGED_STORE));
+        let (_lock, files, store) = (
+            lock_files(&path)?,
+            path.join("node"),
+            sibling_path(store, STAGED_STORE),
+        );
         remove_dir(&files).and_then(|()| remove_dir(&store))?;
-        Ok(Staging { files, store, _lock })
+        Ok(Staging {
+            files,
+            store,
+            _lock,
+        })
     }
 }
 
@@ -117,19 +130,38 @@ pub fn verify_backup(
 /// # Errors
 /// Fails without changing the node if it is running, or if the backup cannot be decrypted, is corrupt or belongs to
 /// another node. After an I/O error during the installation, the command can be repeated.
-pub fn restore_archive(dir: &Path, source: BackupSource<'_>, now: WallMs) -> anyhow::Result<Restoration> {
-    let current = exists(&dir.join(CONFIG_FILE))?.then(|| ConfigFile::read(dir)).transpose()?;
-    let lock = |file: &ConfigFile| StoreLock::acquire(&file.store(dir)?.path).context("stop the node first");
+pub fn restore_archive(
+    dir: &Path,
+    source: BackupSource<'_>,
+    now: WallMs,
+) -> anyhow::Result<Restoration> {
+    let current = exists(&dir.join(CONFIG_FILE))?
+        .then(|| ConfigFile::read(dir))
+        .transpose()?;
+    let lock = |file: &ConfigFile| {
+        StoreLock::acquire(&file.store(dir)?.path).context("stop the node first")
+    };
     let _store_lock = current.as_ref().map(lock).transpose()?;
-    let Extracted { manifest, config: archived, entries, _staging } = extract(dir, source)?;
+    let Extracted {
+        manifest,
+        config: archived,
+        entries,
+        _staging,
+    } = extract(dir, source)?;
     let _lock = lock_files(dir)?;
     let is_new = current.is_none();
     let file = current.map_or_else(|| ConfigFile::read(&archived.dir), Ok)?;
     let (identity, store) = (file.identity()?, file.store(dir)?);
-    ensure!(store.engine == archived.store.engine, "store.engine must be {:?}", archived.store.engine.as_str());
+    ensure!(
+        store.engine == archived.store.engine,
+        "store.engine must be {:?}",
+        archived.store.engine.as_str()
+    );
     if is_new {
         let store_path = store.path.strip_prefix(dir).unwrap_or(&store.path);
-        let is_contained = [&*identity.key_file, &identity.charter_file, store_path].into_iter().all(is_inside);
+        let is_contained = [&*identity.key_file, &identity.charter_file, store_path]
+            .into_iter()
+            .all(is_inside);
         // The node could have chosen these paths, and root must not follow them.
         ensure!(
             is_contained || !rustix::process::geteuid().is_root(),
@@ -139,7 +171,8 @@ pub fn restore_archive(dir: &Path, source: BackupSource<'_>, now: WallMs) -> any
     }
     let _new_store_lock = is_new.then(|| lock(&file)).transpose()?;
 
-    ledger_file::restore_revocations(dir, &archived.dir).context("failed to restore the token revocations")?;
+    ledger_file::restore_revocations(dir, &archived.dir)
+        .context("failed to restore the token revocations")?;
     let mut installed = Vec::new();
     let mut install = |name: &Path, to: PathBuf| {
         if exists(&archived.dir.join(name))? && !exists(&to)? {
@@ -155,17 +188,23 @@ pub fn restore_archive(dir: &Path, source: BackupSource<'_>, now: WallMs) -> any
     // A node with a fence has run on this disk, so a missing file was deleted deliberately or never existed.
     let has_run = exists(&fence_path(dir))?;
     if !has_run {
-        STATE_FILES.iter().try_for_each(|name| install(name.as_ref(), dir.join(name)))?;
+        STATE_FILES
+            .iter()
+            .try_for_each(|name| install(name.as_ref(), dir.join(name)))?;
         install(retired_keys::FILE.as_ref(), dir.join(retired_keys::FILE))?;
     }
     install(BACKUP_INBOX.as_ref(), store.inbox_path())?;
-    file.tls_files().filter(|name| is_inside(name)).try_for_each(|name| install(name, dir.join(name)))?;
+    file.tls_files()
+        .filter(|name| is_inside(name))
+        .try_for_each(|name| install(name, dir.join(name)))?;
     if is_new {
         install(ADMIN_TOKEN_FILE.as_ref(), dir.join(ADMIN_TOKEN_FILE))?;
         install(CONFIG_FILE.as_ref(), dir.join(CONFIG_FILE))?;
     }
     let (own_keys, mut missing) = (sealing::node_keys(dir)?, sealing::node_keys(&archived.dir)?);
-    missing.retain(|key| !file.is_relay_only() && own_keys.iter().all(|own| own.public() != key.public()));
+    missing.retain(|key| {
+        !file.is_relay_only() && own_keys.iter().all(|own| own.public() != key.public())
+    });
     missing.truncate(SEALING_KEYS_MAX.saturating_sub(own_keys.len()));
     sealing::add(dir, &missing)?;
     installed.extend(missing.iter().map(sealing::file_name));
@@ -180,21 +219,47 @@ pub fn restore_archive(dir: &Path, source: BackupSource<'_>, now: WallMs) -> any
     let staged = sibling_path(&store.path, "restoring");
     remove_dir(&staged)?;
     move_path(&archived.store.path, &staged)?;
-    let kept = exchange(&store.path, &staged, &sibling_path(&store.path, &format!("before-restore-{}", now.0)))?;
+    let kept = exchange(
+        &store.path,
+        &staged,
+        &sibling_path(&store.path, &format!("before-restore-{}", now.0)),
+    )?;
     let mut tokens = file.tokens()?;
     TokensFile::read(dir)?.add_to(&mut tokens)?;
-    let omitted = archived.api.tokens.iter().filter(|old| tokens.iter().all(|token| token.sha256 != old.sha256));
+    let omitted = archived
+        .api
+        .tokens
+        .iter()
+        .filter(|old| tokens.iter().all(|token| token.sha256 != old.sha256));
     let omitted_tokens = omitted.map(|token| token.name.clone()).collect();
-    Ok(Restoration { store: store.path, kept, entries, manifest: Some(manifest), installed, omitted_tokens, is_new })
+    Ok(Restoration {
+        store: store.path,
+        kept,
+        entries,
+        manifest: Some(manifest),
+        installed,
+        omitted_tokens,
+        is_new,
+    })
 }
 
 fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
-    let BackupSource { file: from, identity } = source;
+    let BackupSource {
+        file: from,
+        identity,
+    } = source;
     let (mut identities, own_keys) = own_identities(dir)?;
     if let Some(path) = identity {
-        let bytes = as_owner(path, || read_file(path, IDENTITY_BYTES_MAX)).with_context(|| display_path(path))?;
-        let parsed = IdentityFile::from_buffer(&bytes[..]).with_context(|| display_path(path))?.into_identities()?;
-        identities.extend(parsed.into_iter().map(|identity| identity as Box<dyn Identity>));
+        let bytes = as_owner(path, || read_file(path, IDENTITY_BYTES_MAX))
+            .with_context(|| display_path(path))?;
+        let parsed = IdentityFile::from_buffer(&bytes[..])
+            .with_context(|| display_path(path))?
+            .into_identities()?;
+        identities.extend(
+            parsed
+                .into_iter()
+                .map(|identity| identity as Box<dyn Identity>),
+        );
     }
     ensure!(
         !identities.is_empty(),
@@ -203,12 +268,15 @@ fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
         dir.display()
     );
     let file = as_owner(from, || File::open(from)).with_context(|| display_path(from))?;
-    let store =
-        ConfigFile::read(dir).and_then(|file| file.store(dir)).map_or_else(|_| dir.join(BACKUP_STORE), |it| it.path);
+    let store = ConfigFile::read(dir)
+        .and_then(|file| file.store(dir))
+        .map_or_else(|_| dir.join(BACKUP_STORE), |it| it.path);
     let staging = Staging::new(dir, &store)?;
     let root = staging.files.clone();
-    let place =
-        |name: &Path| name.strip_prefix(BACKUP_STORE).map_or_else(|_| root.join(name), |it| staging.store.join(it));
+    let place = |name: &Path| {
+        name.strip_prefix(BACKUP_STORE)
+            .map_or_else(|_| root.join(name), |it| staging.store.join(it))
+    };
     let check = || {
         let Some(manifest) = archive::extract(file, &identities, place)? else {
             bail!(
@@ -225,19 +293,35 @@ fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
         );
         let mut config = NodeConfig::load_archived(&root)?;
         config.store.path = staging.store.clone();
-        ensure!(config.certificate.certificate().key == manifest.node, "it is not signed by the node that it contains");
+        ensure!(
+            config.certificate.certificate().key == manifest.node,
+            "it is not signed by the node that it contains"
+        );
         config.charter.admit_log(&config.certificate)?;
         if let Some(charter) = charter_path(dir).filter(|path| path.exists()) {
             let is_same = read_charter(&charter)?.founding_hash() == config.charter.founding_hash();
             ensure!(is_same, "it belongs to another federation");
         }
-        let entries = prepare(&config, &config.store.path, IncarnationRequest::Restored, check_store_owner)?;
+        let entries = prepare(
+            &config,
+            &config.store.path,
+            IncarnationRequest::Restored,
+            check_store_owner,
+        )?;
         Ok((manifest, config, entries))
     };
     match check() {
-        Ok((manifest, config, entries)) => Ok(Extracted { manifest, config, entries, _staging: staging }),
+        Ok((manifest, config, entries)) => Ok(Extracted {
+            manifest,
+            config,
+            entries,
+            _staging: staging,
+        }),
         Err(error) => {
-            let message = format!("cannot use the backup {} (the node is unchanged)", from.display());
+            let message = format!(
+                "cannot use the backup {} (the node is unchanged)",
+                from.display()
+            );
             Err(without_copy_path(&error, &root).context(message))
         }
     }
@@ -248,9 +332,16 @@ type OwnIdentities = (Vec<Box<dyn Identity>>, Vec<NodeKey>);
 
 /// Returns the identities and keys of the node in `dir`, as far as its files exist.
 fn own_identities(dir: &Path) -> anyhow::Result<OwnIdentities> {
-    let configured = exists(&dir.join(CONFIG_FILE))?.then(|| ConfigFile::read(dir)?.identity()).transpose()?;
-    let path = dir.join(configured.as_ref().map_or(Path::new(KEY_FILE), |identity| &identity.key_file));
-    let mut keys = Vec::from_iter(configured.map(|identity| identity.certificate.certificate().key));
+    let configured = exists(&dir.join(CONFIG_FILE))?
+        .then(|| ConfigFile::read(dir)?.identity())
+        .transpose()?;
+    let path = dir.join(
+        configured
+            .as_ref()
+            .map_or(Path::new(KEY_FILE), |identity| &identity.key_file),
+    );
+    let mut keys =
+        Vec::from_iter(configured.map(|identity| identity.certificate.certificate().key));
     if !exists(&path)? {
         return Ok((Vec::new(), keys));
     }
@@ -265,7 +356,9 @@ fn charter_path(dir: &Path) -> Option<PathBuf> {
 
 /// Moves a file or directory durably, copying it if `to` is on another file system.
 fn move_path(from: &Path, to: &Path) -> anyhow::Result<()> {
-    to.parent().map_or(Ok(()), create_private_dir).with_context(|| display_path(to))?;
+    to.parent()
+        .map_or(Ok(()), create_private_dir)
+        .with_context(|| display_path(to))?;
     match fs::rename(from, to) {
         Err(error) if error.kind() == std::io::ErrorKind::CrossesDevices && from.is_dir() => {
             copy_store(Configured(from), Configured(to))?;

@@ -3,7 +3,12 @@ use super::*;
 /// Creates a directory with the file layout of a store.
 fn store(dir: &Path, data: &str) {
     fs::create_dir_all(dir.join("sled")).unwrap();
-    for (name, text) in [("FORMAT", "format"), ("LOCK", "7"), ("ballast", "000"), ("sled/db", data)] {
+    for (name, text) in [
+        ("FORMAT", "format"),
+        ("LOCK", "7"),
+        ("ballast", "000"),
+        ("sled/db", data),
+    ] {
         fs::write(dir.join(name), text).unwrap();
     }
 }
@@ -19,7 +24,10 @@ fn copy_excludes_runtime_files() {
     let mut files = Vec::new();
     list_files(&from, Path::new("store"), &mut files).unwrap();
     files.sort();
-    assert_eq!(Vec::from_iter(files.iter().map(|(name, _)| name)), ["store/FORMAT", "store/sled/db"].map(Path::new));
+    assert_eq!(
+        Vec::from_iter(files.iter().map(|(name, _)| name)),
+        ["store/FORMAT", "store/sled/db"].map(Path::new)
+    );
 }
 
 #[test]
@@ -27,31 +35,61 @@ fn exchange_keeps_replaced_store() {
     let temp = tempfile::tempdir().unwrap();
     let path = |name: &str| temp.path().join(name);
     store(&path("staged"), "new");
-    assert_eq!(exchange(&path("store"), &path("staged"), &path("aside")).unwrap(), None);
+    assert_eq!(
+        exchange(&path("store"), &path("staged"), &path("aside")).unwrap(),
+        None
+    );
     store(&path("staged"), "newer");
-    assert_eq!(exchange(&path("store"), &path("staged"), &path("aside")).unwrap(), Some(path("aside")));
+    assert_eq!(
+        exchange(&path("store"), &path("staged"), &path("aside")).unwrap(),
+        Some(path("aside"))
+    );
     let data = |name: &str| fs::read_to_string(path(name).join("sled/db")).unwrap();
-    assert_eq!((data("store").as_str(), data("aside").as_str()), ("newer", "new"));
+    assert_eq!(
+        (data("store").as_str(), data("aside").as_str()),
+        ("newer", "new")
+    );
     assert!(!path("staged").exists());
 }
 
 #[test]
 fn find_store_accepts_parent_or_store_directory() {
     let temp = tempfile::tempdir().unwrap();
-    assert!(find_store(temp.path()).unwrap_err().to_string().contains("no store found in"));
+    assert!(
+        find_store(temp.path())
+            .unwrap_err()
+            .to_string()
+            .contains("no store found in")
+    );
     store(&temp.path().join("store"), "data");
     assert_eq!(find_store(temp.path()).unwrap(), temp.path().join("store"));
-    assert_eq!(find_store(&temp.path().join("store")).unwrap(), temp.path().join("store"));
+    assert_eq!(
+        find_store(&temp.path().join("store")).unwrap(),
+        temp.path().join("store")
+    );
 }
 
 #[test]
 fn unsupported_manifest_version_is_rejected() {
     let error = archive::parse_manifest(br#"{"version": 3, "layout": "new"}"#).unwrap_err();
-    assert!(error.to_string().contains("unsupported backup version 3"), "{error}");
+    assert!(
+        error.to_string().contains("unsupported backup version 3"),
+        "{error}"
+    );
 }
 
 #[test]
 fn only_plain_relative_paths_are_inside() {
-    assert!(["node.toml", "store/FORMAT"].map(Path::new).into_iter().all(is_inside));
-    assert!(!["", "/etc/hosts", "../other", "store/../.."].map(Path::new).into_iter().any(is_inside));
+    assert!(
+        ["node.toml", "store/FORMAT"]
+            .map(Path::new)
+            .into_iter()
+            .all(is_inside)
+    );
+    assert!(
+        !["", "/etc/hosts", "../other", "store/../.."]
+            .map(Path::new)
+            .into_iter()
+            .any(is_inside)
+    );
 }

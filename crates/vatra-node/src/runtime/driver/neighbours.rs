@@ -66,8 +66,8 @@ impl Driver {
         self.neighbours.reachable.0 = now;
         self.persist_peer_state(now);
         self.announce_node_changes();
-        let has_settled =
-            self.neighbours.selected_during_startup && self.neighbours.started_at.elapsed() >= STARTUP_PERIOD;
+        let has_settled = self.neighbours.selected_during_startup
+            && self.neighbours.started_at.elapsed() >= STARTUP_PERIOD;
         if has_settled || self.core.replica().reachable() != self.neighbours.reachable.1 {
             let trust = self.shared.trust.read().clone();
             self.choose_peers(&trust);
@@ -80,7 +80,11 @@ impl Driver {
         let trust = Arc::new(self.core.replica().trust().clone());
         *self.shared.trust.write() = trust.clone();
         let banned = self.neighbours.bans.active();
-        self.mesh.set_admission(self.neighbours.policy.admission(&trust, self.mesh.node(), banned));
+        self.mesh.set_admission(
+            self.neighbours
+                .policy
+                .admission(&trust, self.mesh.node(), banned),
+        );
         self.choose_peers(&trust);
     }
 
@@ -90,15 +94,26 @@ impl Driver {
         let reachable = replica.reachable();
         let neighbours = &mut self.neighbours;
         let (own, own_addresses) = (self.mesh.node(), self.mesh.interface_addresses());
-        let announced = replica.addresses(|node| are_siblings(trust, &own, node)).map(|(node, mut addresses)| {
-            // Hosts share the addresses of their container bridges.
-            addresses.retain(|address| !own_addresses.contains(address));
-            (node, addresses)
-        });
+        let announced = replica
+            .addresses(|node| are_siblings(trust, &own, node))
+            .map(|(node, mut addresses)| {
+                // Hosts share the addresses of their container bridges.
+                addresses.retain(|address| !own_addresses.contains(address));
+                (node, addresses)
+            });
         neighbours.address_book.learn(trust, announced);
         neighbours.selected_during_startup = neighbours.started_at.elapsed() < STARTUP_PERIOD;
-        let (addresses, is_starting) = (neighbours.address_book.iter(), neighbours.selected_during_startup);
-        self.mesh.set_peers(neighbours.policy.peers(trust, own, addresses, &reachable, is_starting));
+        let (addresses, is_starting) = (
+            neighbours.address_book.iter(),
+            neighbours.selected_during_startup,
+        );
+        self.mesh.set_peers(neighbours.policy.peers(
+            trust,
+            own,
+            addresses,
+            &reachable,
+            is_starting,
+        ));
         neighbours.reachable = (Instant::now(), reachable);
     }
 
@@ -108,10 +123,18 @@ impl Driver {
         if !self.core.is_writable() {
             return;
         }
-        self.neighbours.address_book.set_names(self.mesh.resolved_names());
-        let mut commit = self.neighbours.address_book.take_pending_commit(now).unwrap_or_default();
-        let (incarnation, is_complete) =
-            (self.core.replica().incarnation(), self.core.replica().has_complete_own_logs());
+        self.neighbours
+            .address_book
+            .set_names(self.mesh.resolved_names());
+        let mut commit = self
+            .neighbours
+            .address_book
+            .take_pending_commit(now)
+            .unwrap_or_default();
+        let (incarnation, is_complete) = (
+            self.core.replica().incarnation(),
+            self.core.replica().has_complete_own_logs(),
+        );
         if self.neighbours.confirmed_incarnation != Some(incarnation) && is_complete {
             mark_own_logs_complete(&mut commit, incarnation);
         }
@@ -119,7 +142,9 @@ impl Driver {
             return;
         }
         match self.core.commit_rows(&commit) {
-            Ok(()) => self.neighbours.confirmed_incarnation = Some(incarnation).filter(|_| is_complete),
+            Ok(()) => {
+                self.neighbours.confirmed_incarnation = Some(incarnation).filter(|_| is_complete)
+            }
             Err(error) => {
                 tracing::warn!(%error, "failed to save peer addresses and state; peers will announce them again");
             }

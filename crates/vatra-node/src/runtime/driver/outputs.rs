@@ -45,7 +45,9 @@ impl Driver {
             _ => None,
         });
         let before = self.published_to;
-        outputs.into_iter().for_each(|output| self.handle_output(output));
+        outputs
+            .into_iter()
+            .for_each(|output| self.handle_output(output));
         // Include trailing rows that are not events, such as the parts of a large alert. Subscribers advance over them,
         // and a cursor beyond the announced end would be rejected.
         self.published_to = self.published_to.max(self.core.last_position());
@@ -59,10 +61,17 @@ impl Driver {
             Output::Stored(batch) => self.audit_statements(&batch),
             Output::Readers(update) => {
                 self.confirm_injects(&update.events);
-                self.published_to = self.shared.publish_update(update, wall()).unwrap_or(self.published_to);
+                self.published_to = self
+                    .shared
+                    .publish_update(update, wall())
+                    .unwrap_or(self.published_to);
             }
             Output::Send { peer, message } => self.send(peer, &message),
-            Output::Push { peers, class, entries } => self.push(&peers, class, &entries),
+            Output::Push {
+                peers,
+                class,
+                entries,
+            } => self.push(&peers, class, &entries),
             Output::Serve { peer, request } => {
                 let number = match &request {
                     Request::Range(want) => want.request,
@@ -71,16 +80,28 @@ impl Driver {
                 // The peer's request queue is full. `more` tells it to repeat the request later.
                 if !self.shared.serve_queue.push(peer, request) {
                     self.shared.metrics.shed.inc();
-                    self.send(peer, &Message::Done { request: number, more: true });
+                    self.send(
+                        peer,
+                        &Message::Done {
+                            request: number,
+                            more: true,
+                        },
+                    );
                 }
             }
             Output::Close { peer, reason } => {
                 self.shared.metrics.count_rejection(&reason);
                 tracing::warn!(peer = %self.display_name(&peer), %reason, "rejected peer; closing link");
-                let truncated = reason.to_string().chars().take(REJECT_REASON_BYTES_MAX / 4).collect();
+                let truncated = reason
+                    .to_string()
+                    .chars()
+                    .take(REJECT_REASON_BYTES_MAX / 4)
+                    .collect();
                 self.send(peer, &Message::Rejected { reason: truncated });
                 let close_at = Instant::now() + CLOSE_GRACE;
-                self.neighbours.bans.add(peer, close_at, close_at + INCOMPATIBLE_BAN);
+                self.neighbours
+                    .bans
+                    .add(peer, close_at, close_at + INCOMPATIBLE_BAN);
             }
             Output::TrustChanged => self.trust_changed(),
             Output::Event(event) => self.report_event(event),
@@ -89,15 +110,29 @@ impl Driver {
                 let _ = self.callers.remove(&call).map(|reply| reply.send(results));
             }
             Output::Imported { import, result } => {
-                let _ = self.importers.remove(&import).map(|reply| reply.send(result));
+                let _ = self
+                    .importers
+                    .remove(&import)
+                    .map(|reply| reply.send(result));
             }
         }
     }
 
     fn audit_statements(&self, batch: &Batch) {
-        for entry in batch.entries.iter().filter(|entry| batch.removals.is_some() && entry.header().key.is_none()) {
-            let Some(origin) = self.shared.views.origins.get(&entry.header().log) else { continue };
-            for statement in entry.entry().changes.iter().filter_map(|slot| Statement::decode(slot.bytes()?)) {
+        for entry in batch
+            .entries
+            .iter()
+            .filter(|entry| batch.removals.is_some() && entry.header().key.is_none())
+        {
+            let Some(origin) = self.shared.views.origins.get(&entry.header().log) else {
+                continue;
+            };
+            for statement in entry
+                .entry()
+                .changes
+                .iter()
+                .filter_map(|slot| Statement::decode(slot.bytes()?))
+            {
                 let (action, subjects) = match statement {
                     Statement::Erase { changes, .. } => (
                         "applyErasure",
@@ -105,14 +140,22 @@ impl Driver {
                             .iter()
                             .take(1)
                             .map(|(change, record)| {
-                                self.shared.views.origins.masked_record(change, *record).to_string()
+                                self.shared
+                                    .views
+                                    .origins
+                                    .masked_record(change, *record)
+                                    .to_string()
                             })
                             .collect(),
                     ),
                     Statement::Checkpoint { .. } => ("applyCheckpoint", Vec::new()),
                     Statement::DeleteNow { .. } => ("applyImmediateDeletion", Vec::new()),
                 };
-                self.shared.audit.record(AuditEvent::done(format!("member {}", origin.member), action, subjects));
+                self.shared.audit.record(AuditEvent::done(
+                    format!("member {}", origin.member),
+                    action,
+                    subjects,
+                ));
             }
         }
     }
@@ -122,20 +165,31 @@ impl Driver {
         let is_inject = |event: &&StoredEvent| {
             event.event_type == EventType::AlertCreated
                 && event.summary.is_some_and(|summary| {
-                    summary.is_exercise && !summary.is_expired && summary.owner != self.core.member()
+                    summary.is_exercise
+                        && !summary.is_expired
+                        && summary.owner != self.core.member()
                 })
         };
         for event in events.iter().filter(is_inject).take(RECEIPTS_MAX) {
-            let draft = Box::new(ResponseDraft { received_at: Some(event.received_at), ..ResponseDraft::default() });
+            let draft = Box::new(ResponseDraft {
+                received_at: Some(event.received_at),
+                ..ResponseDraft::default()
+            });
             let call = DriverInput::Call {
-                ops: vec![LocalOp::Respond { record: event.record, draft }],
+                ops: vec![LocalOp::Respond {
+                    record: event.record,
+                    draft,
+                }],
                 options: CallOptions::with_clearance(Tlp::Red),
                 reply: oneshot::channel().0,
             };
             // If the node is overloaded, the report has no arrival time for this alert.
             let _ = self.shared.mailbox.try_post(
                 Urgency::Bulk,
-                Weight { changes: ROUND_CHANGES_MAX / RECEIPTS_PER_ROUND, ..Weight::SMALL },
+                Weight {
+                    changes: ROUND_CHANGES_MAX / RECEIPTS_PER_ROUND,
+                    ..Weight::SMALL
+                },
                 call,
             );
         }
@@ -163,18 +217,35 @@ impl Driver {
     fn push(&mut self, peers: &[NodeKey], class: Class, entries: &[Arc<CheckedEntry>]) {
         let shared = self.shared.clone();
         for frame in frames_of(entries) {
-            let frame = Vec::from_iter(frame.iter().map(|entry| (entry.entry(), entry.compressed_changes())));
+            let frame = Vec::from_iter(
+                frame
+                    .iter()
+                    .map(|entry| (entry.entry(), entry.compressed_changes())),
+            );
             let mut last = None;
             for peer in peers {
                 let (mesh, origins) = (&self.mesh, &*shared.views.origins);
-                let sender = &mut Sender { mesh, packer: &mut self.packer, origins, compress_harder: false };
-                match shared.links.send_entries(sender, *peer, Lane::from(class), None, &frame, &mut last) {
+                let sender = &mut Sender {
+                    mesh,
+                    packer: &mut self.packer,
+                    origins,
+                    compress_harder: false,
+                };
+                match shared.links.send_entries(
+                    sender,
+                    *peer,
+                    Lane::from(class),
+                    None,
+                    &frame,
+                    &mut last,
+                ) {
                     Ok(()) => drop(shared.metrics.pushed.inc_by(frame.len() as u64)),
                     Err(SendError::NoLink) => {}
                     Err(error) => {
                         shared.metrics.shed.inc();
                         tracing::debug!(peer = %self.display_name(peer), %error, "dropped push; catch-up will deliver it");
-                        self.late_inputs.push(CoreInput::Replica(Input::Shed { peer: *peer }));
+                        self.late_inputs
+                            .push(CoreInput::Replica(Input::Shed { peer: *peer }));
                     }
                 }
             }
@@ -183,11 +254,15 @@ impl Driver {
 
     fn report_event(&self, event: Event) {
         match event {
-            Event::Joined { peer } => tracing::info!(peer = %self.display_name(&peer), "peer connected"),
+            Event::Joined { peer } => {
+                tracing::info!(peer = %self.display_name(&peer), "peer connected")
+            }
             Event::RejectedByPeer { peer, reason } => {
                 let reason = format!("it rejected this node: {reason}");
                 tracing::warn!(peer = %self.display_name(&peer), reason, "peer rejected this node and is closing the link");
-                self.shared.links.record_rejected_by(peer, Disconnect { at: wall(), reason });
+                self.shared
+                    .links
+                    .record_rejected_by(peer, Disconnect { at: wall(), reason });
             }
             Event::Rejected { peer, reject } => {
                 self.shared.metrics.count_rejection(&reject);
@@ -196,12 +271,22 @@ impl Driver {
             }
             Event::InvalidStatement { log, seq, reason } => {
                 self.shared.metrics.count_invalid_statement(reason);
-                let signer = self.shared.views.origins.get(&log).map(|origin| self.display_name(&origin.node));
+                let signer = self
+                    .shared
+                    .views
+                    .origins
+                    .get(&log)
+                    .map(|origin| self.display_name(&origin.node));
                 tracing::warn!(%log, seq = seq.0, signer, %reason, "rejected statement");
             }
             Event::Forked { log, seq } => {
                 self.shared.metrics.forks.inc();
-                let origin_name = self.shared.views.origins.get(&log).map(|origin| self.display_name(&origin.node));
+                let origin_name = self
+                    .shared
+                    .views
+                    .origins
+                    .get(&log)
+                    .map(|origin| self.display_name(&origin.node));
                 tracing::error!(%log, seq, origin_name, "log is forked: its origin or a copy of it signed conflicting entries");
             }
             Event::Corrupt { log, seq } => {
@@ -216,7 +301,10 @@ impl Driver {
                 self.shared.metrics.fork_checks_dropped.inc();
                 tracing::debug!(%log, "skipped fork check; too many are pending");
             }
-            Event::NewIncarnation { incarnation, reason } => {
+            Event::NewIncarnation {
+                incarnation,
+                reason,
+            } => {
                 tracing::warn!(
                     incarnation = incarnations::format_incarnation(incarnation),
                     reason = incarnations::describe_reason(reason),
@@ -235,12 +323,18 @@ impl Driver {
                     charter.revocations().len(),
                     hex::encode(charter.short_state_hash())
                 );
-                self.shared.audit.record(AuditEvent::done("node".into(), "applyCharter", vec![state]));
+                self.shared.audit.record(AuditEvent::done(
+                    "node".into(),
+                    "applyCharter",
+                    vec![state],
+                ));
             }
             Event::ClockSkew { peer, ahead_ms } => {
                 tracing::warn!(peer = %self.display_name(&peer), ahead_ms, "peer clock is skewed");
             }
-            Event::FileImported { new, duplicates } => tracing::debug!(new, duplicates, "imported bundle entries"),
+            Event::FileImported { new, duplicates } => {
+                tracing::debug!(new, duplicates, "imported bundle entries")
+            }
             Event::CaughtUp { log, height } => tracing::debug!(%log, height, "caught up"),
         }
     }

@@ -1,8 +1,12 @@
 use prometheus_client::registry::Registry;
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch};
+use vatra_model::charter::{
+    Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch,
+};
 use vatra_model::wire::{EntriesFrame, LogDescriptor};
-use vatra_model::{Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, MemberCode, Secret, Seq, WallMs};
+use vatra_model::{
+    Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, MemberCode, Secret, Seq, WallMs,
+};
 use vatra_replica::SentDescriptors;
 
 use super::*;
@@ -36,7 +40,13 @@ fn ingest() -> Ingest {
     signed.sign(&root);
     let trust = Trust::new(Charter::from_first_epoch(signed).expect("all members have signed"));
     let metrics = Arc::new(Metrics::register(&mut Registry::default()));
-    Ingest::new(Arc::default(), Arc::new(RwLock::new(Arc::new(trust))), Arc::default(), metrics, Arc::new(200.into()))
+    Ingest::new(
+        Arc::default(),
+        Arc::new(RwLock::new(Arc::new(trust))),
+        Arc::default(),
+        metrics,
+        Arc::new(200.into()),
+    )
 }
 
 fn frame(plain: &[u8]) -> Vec<u8> {
@@ -44,16 +54,26 @@ fn frame(plain: &[u8]) -> Vec<u8> {
 }
 
 fn entries() -> Vec<u8> {
-    frame(&codec::encode(&Message::Entries(EntriesFrame { request: None, logs: Vec::new(), runs: Vec::new() })))
+    frame(&codec::encode(&Message::Entries(EntriesFrame {
+        request: None,
+        logs: Vec::new(),
+        runs: Vec::new(),
+    })))
 }
 
 #[test]
 fn entries_on_control_lane_are_rejected() {
     let mut ingest = ingest();
     let opened = ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &entries());
-    assert!(matches!(opened.as_deref(), Ok([(_, Input::Entries { .. })])));
+    assert!(matches!(
+        opened.as_deref(),
+        Ok([(_, Input::Entries { .. })])
+    ));
     let rejected = ingest.open_guarded(LinkId(1), Lane::Control, NODE, &entries());
-    assert!(matches!(rejected, Err(Reject::Unexpected(_))), "entries on the control lane would overtake urgent alerts");
+    assert!(
+        matches!(rejected, Err(Reject::Unexpected(_))),
+        "entries on the control lane would overtake urgent alerts"
+    );
 }
 
 #[test]
@@ -62,16 +82,28 @@ fn panicking_frame_is_rejected_and_next_frame_is_accepted() {
     let rejected = ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &frame(b"panic, please"));
     assert!(matches!(rejected, Err(Reject::Malformed { .. })));
     assert_eq!(ingest.metrics.projector.panics.get(), 1);
-    assert!(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &entries()).is_ok());
+    assert!(
+        ingest
+            .open_guarded(LinkId(1), Lane::Bulk, NODE, &entries())
+            .is_ok()
+    );
 }
 
 #[test]
 fn malformed_frames_are_rejected_without_panic() {
     let mut ingest = ingest();
     let whole = entries();
-    for bytes in [&b""[..], b"no frame", &whole[..whole.len() - 1], &frame(&[0xff; 100])] {
+    for bytes in [
+        &b""[..],
+        b"no frame",
+        &whole[..whole.len() - 1],
+        &frame(&[0xff; 100]),
+    ] {
         let rejected = ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, bytes);
-        assert!(matches!(rejected, Err(Reject::Malformed { .. })), "{bytes:?}");
+        assert!(
+            matches!(rejected, Err(Reject::Malformed { .. })),
+            "{bytes:?}"
+        );
     }
     assert_eq!(ingest.metrics.projector.panics.get(), 0);
 }
@@ -89,8 +121,13 @@ fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
     };
     let incarnation = Incarnation(1);
     let log = certificate.log(incarnation);
-    let signed = certificate.sign(&Secret::from_seed(&[9; 32])).expect("certificate names are valid");
-    let descriptor = LogDescriptor { certificate: signed.encode().into(), incarnation };
+    let signed = certificate
+        .sign(&Secret::from_seed(&[9; 32]))
+        .expect("certificate names are valid");
+    let descriptor = LogDescriptor {
+        certificate: signed.encode().into(),
+        incarnation,
+    };
     let (prev, class) = (EntryHash::ZERO, Class::Routine);
     let draft = EntryDraft {
         realm: vatra_model::Realm::OPS,
@@ -103,24 +140,42 @@ fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
         key: None,
     };
     let entry = Entry::sign(&draft, vec![b"a change".to_vec()], &origin).expect("small");
-    let entries_frame = SentDescriptors::default().frame(Some(request), [entry.entry()], |_| Some(descriptor.clone()));
-    (origin.node_key(), frame(&codec::encode(&Message::Entries(entries_frame))))
+    let entries_frame = SentDescriptors::default()
+        .frame(Some(request), [entry.entry()], |_| Some(descriptor.clone()));
+    (
+        origin.node_key(),
+        frame(&codec::encode(&Message::Entries(entries_frame))),
+    )
 }
 
 #[test]
 fn done_is_queued_behind_entries_of_its_response() {
     let mut ingest = ingest();
-    let done = |request| frame(&codec::encode(&Message::Done { request, more: false }));
+    let done = |request| {
+        frame(&codec::encode(&Message::Done {
+            request,
+            more: false,
+        }))
+    };
     let source = |opened: Result<Vec<(Weight, Input)>, Reject>| {
         let opened = opened.expect("frame is valid");
         assert_eq!(opened.len(), 1);
         opened[0].0.source
     };
     let (origin, entries) = response_frame(7);
-    assert_eq!(source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &entries)), Source::of(origin));
+    assert_eq!(
+        source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &entries)),
+        Source::of(origin)
+    );
     // A response without entries is queued under the peer itself.
-    assert_eq!(source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(8))), Source::of(NODE));
-    assert_eq!(source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(7))), Source::of(origin));
+    assert_eq!(
+        source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(8))),
+        Source::of(NODE)
+    );
+    assert_eq!(
+        source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(7))),
+        Source::of(origin)
+    );
     assert!(ingest.response_origins.is_empty());
 }
 
@@ -128,9 +183,17 @@ fn done_is_queued_behind_entries_of_its_response() {
 fn response_tracking_overflow_clears_only_offending_link() {
     let mut ingest = ingest();
     let (_, entries) = response_frame(7);
-    assert!(ingest.open_guarded(LinkId(2), Lane::Bulk, NODE, &entries).is_ok());
+    assert!(
+        ingest
+            .open_guarded(LinkId(2), Lane::Bulk, NODE, &entries)
+            .is_ok()
+    );
     for request in 0..=RESPONSES_MAX as u32 {
-        assert!(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &response_frame(request).1).is_ok());
+        assert!(
+            ingest
+                .open_guarded(LinkId(1), Lane::Bulk, NODE, &response_frame(request).1)
+                .is_ok()
+        );
     }
     let kept: Vec<_> = ingest.response_origins.keys().copied().collect();
     assert_eq!(kept, [(LinkId(1), RESPONSES_MAX as u32), (LinkId(2), 7)]);

@@ -72,7 +72,11 @@ struct Indexes {
 impl Indexer {
     pub(crate) fn new(shared: Arc<DriverHandle>, path: Option<PathBuf>) -> Indexer {
         let load_sample = (Instant::now(), *shared.durable.borrow());
-        Indexer { shared, path, load_sample }
+        Indexer {
+            shared,
+            path,
+            load_sample,
+        }
     }
 
     /// Maintains the index until it is closed. No failure of the index stops the node.
@@ -88,17 +92,27 @@ impl Indexer {
             failures += 1;
             let problem = format!("{error:#}");
             indexes = None;
-            search.update(|state| (state.searchers, state.indexed_to, state.is_corrupt) = (None, None, false));
+            search.update(|state| {
+                (state.searchers, state.indexed_to, state.is_corrupt) = (None, None, false)
+            });
             // If it was the store that failed, keep the files unless they must be purged.
             let must_delete = error.is::<IndexError>() || purges > search.state.lock().purges.1;
-            let is_deleted = must_delete && self.path.as_deref().is_none_or(|path| Index::delete(path).is_ok());
+            let is_deleted = must_delete
+                && self
+                    .path
+                    .as_deref()
+                    .is_none_or(|path| Index::delete(path).is_ok());
             search.state.lock().has_stale_files = !is_deleted;
             if failures <= 2 {
                 tracing::warn!(error = problem, "search index is unusable; rebuilding it");
             }
             if failures > 1 {
                 search.update(|state| (state.problem, state.purges.1) = (Some(problem), purges));
-                search.changed.wait_while_for(&mut search.state.lock(), |state| !state.is_closed, RETRY_INTERVAL);
+                search.changed.wait_while_for(
+                    &mut search.state.lock(),
+                    |state| !state.is_closed,
+                    RETRY_INTERVAL,
+                );
             }
         }
     }
@@ -121,7 +135,9 @@ impl Indexer {
         if let Some(Err(error)) = (has_work && purges == state.purges.1).then_some(space) {
             state.problem = Some(error.to_string());
             search.changed.notify_all();
-            search.changed.wait_while_for(&mut state, |state| !state.is_closed, POLL_INTERVAL);
+            search
+                .changed
+                .wait_while_for(&mut state, |state| !state.is_closed, POLL_INTERVAL);
             return Ok(());
         }
         let must_reconcile = state.indexed_to.is_none()
@@ -145,43 +161,74 @@ impl Indexer {
 
         let mut state = search.state.lock();
         // After a reload or a failed search in the meantime, the next step must start again.
-        state.indexed_to = Some(indexes.read_to).filter(|_| state.reloads == reloads && !state.is_corrupt);
+        state.indexed_to =
+            Some(indexes.read_to).filter(|_| state.reloads == reloads && !state.is_corrupt);
         (state.purges.1, state.has_stale_files) = (purges, false);
-        state.problem = indexes.is_full.then(|| format!("sealed alerts exceed its limit of {SEALED_BYTES_MAX} bytes"));
+        state.problem = indexes
+            .is_full
+            .then(|| format!("sealed alerts exceed its limit of {SEALED_BYTES_MAX} bytes"));
         let backlog = shared.durable.borrow().0.saturating_sub(indexes.read_to.0);
         shared.metrics.search_backlog.set(backlog.cast_signed());
         search.changed.notify_all();
         if indexes.read_to >= end {
             // A search may ask for a commit that the driver has not announced yet, so always wait a moment.
-            search.changed.wait_for(&mut state, Duration::from_millis(1));
-            let is_idle = |state: &mut super::State| !state.is_urgent() && state.indexed_to.is_some();
+            search
+                .changed
+                .wait_for(&mut state, Duration::from_millis(1));
+            let is_idle =
+                |state: &mut super::State| !state.is_urgent() && state.indexed_to.is_some();
             // Leave the CPU and memory to an import or catch-up for as long as no search needs the index.
             let (began, mut seen) = (Instant::now(), *shared.durable.borrow());
-            while search.changed.wait_while_for(&mut state, is_idle, POLL_INTERVAL).timed_out() {
+            while search
+                .changed
+                .wait_while_for(&mut state, is_idle, POLL_INTERVAL)
+                .timed_out()
+            {
                 let before = std::mem::replace(&mut seen, *shared.durable.borrow());
-                let is_busy =
-                    seen.0.saturating_sub(before.0) as f64 > BUSY_ROWS_PER_SECOND * POLL_INTERVAL.as_secs_f64();
+                let is_busy = seen.0.saturating_sub(before.0) as f64
+                    > BUSY_ROWS_PER_SECOND * POLL_INTERVAL.as_secs_f64();
                 if !is_busy || state.is_stale || began.elapsed() >= DEFERRAL_MAX {
                     break;
                 }
-                shared.metrics.search_backlog.set(seen.0.saturating_sub(indexes.read_to.0).cast_signed());
+                shared
+                    .metrics
+                    .search_backlog
+                    .set(seen.0.saturating_sub(indexes.read_to.0).cast_signed());
             }
         }
         Ok(())
     }
 
     fn open(&self) -> Result<Indexes, IndexError> {
-        let both = [self.path.as_deref().map_or_else(Index::in_memory, Index::open)?, Index::in_memory()?];
+        let both = [
+            self.path
+                .as_deref()
+                .map_or_else(Index::in_memory, Index::open)?,
+            Index::in_memory()?,
+        ];
         let (reconcile_after, verified_at) = (Instant::now(), Instant::now());
-        Ok(Indexes { both, read_to: Position(0), key_max: 0, reconcile_after, verified_at, is_full: false })
+        Ok(Indexes {
+            both,
+            read_to: Position(0),
+            key_max: 0,
+            reconcile_after,
+            verified_at,
+            is_full: false,
+        })
     }
 
     /// Fails if the disk is nearly full, because the remaining space is for alerts.
     fn check_space(&self) -> anyhow::Result<()> {
-        let Some(Ok(disk)) = self.path.as_deref().map(rustix::fs::statvfs) else { return Ok(()) };
-        let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        let Some(Ok(disk)) = self.path.as_deref().map(rustix::fs::statvfs) else {
+            return Ok(());
+        };
+        let [free, total] =
+            [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
         let reserved = RESERVED_BYTES.min(total / 8);
-        anyhow::ensure!(free >= reserved, "only {free} bytes are free, and {reserved} are reserved for the store");
+        anyhow::ensure!(
+            free >= reserved,
+            "only {free} bytes are free, and {reserved} are reserved for the store"
+        );
         Ok(())
     }
 
@@ -197,11 +244,21 @@ impl Indexer {
         let (shared, mut keys) = (self.shared.clone(), BTreeSet::new());
         let mut read_to = indexes.read_to;
         while read_to < end && read_to.0 - indexes.read_to.0 < COMMIT_ROWS_MAX as u64 {
-            let page = shared.views.reader.snapshot()?.stream_after(read_to, PAGE_ROWS_MAX)?;
+            let page = shared
+                .views
+                .reader
+                .snapshot()?
+                .stream_after(read_to, PAGE_ROWS_MAX)?;
             let listing = shared.listing.read();
-            let records = page.rows.iter().map(|row| shared.views.origins.unmasked(*row).record);
+            let records = page
+                .rows
+                .iter()
+                .map(|row| shared.views.origins.unmasked(*row).record);
             keys.extend(records.filter_map(|record| Some(listing.get(record)?.created.0)));
-            read_to = page.last.filter(|_| page.has_more).map_or(end, |last| last.min(end));
+            read_to = page
+                .last
+                .filter(|_| page.has_more)
+                .map_or(end, |last| last.min(end));
         }
         self.index(indexes, &Vec::from_iter(keys))?;
         indexes.read_to = read_to;
@@ -214,16 +271,23 @@ impl Indexer {
         let mut current = Vec::new();
         for index in &mut indexes.both {
             let mut documents = Vec::new();
-            index.searcher().for_each_document(|key, version| documents.push((key, version)))?;
+            index
+                .searcher()
+                .for_each_document(|key, version| documents.push((key, version)))?;
             for chunk in documents.chunks(ROWS_PER_LOCK) {
                 let listing = shared.listing.read();
                 let is_current = |(key, version): &&(u64, u32)| {
-                    listing.created_at(Position(*key)).is_some_and(|row| version_of(row) == *version)
+                    listing
+                        .created_at(Position(*key))
+                        .is_some_and(|row| version_of(row) == *version)
                 };
-                let (kept, outdated): (Vec<&(u64, u32)>, Vec<_>) = chunk.iter().partition(is_current);
+                let (kept, outdated): (Vec<&(u64, u32)>, Vec<_>) =
+                    chunk.iter().partition(is_current);
                 drop(listing);
                 current.extend(kept.into_iter().map(|(key, _)| *key));
-                outdated.into_iter().try_for_each(|(key, _)| index.remove(*key))?;
+                outdated
+                    .into_iter()
+                    .try_for_each(|(key, _)| index.remove(*key))?;
             }
             index.purge()?;
         }
@@ -236,7 +300,10 @@ impl Indexer {
             for row in shared.listing.read().all_after(from).take(ROWS_PER_LOCK) {
                 after = Some(row.created);
                 let is_alert = !row.is_hidden && row.summary.record_kind == RecordKind::Alert;
-                missing.extend(Some(row.created.0).filter(|key| is_alert && current.binary_search(key).is_err()));
+                missing.extend(
+                    Some(row.created.0)
+                        .filter(|key| is_alert && current.binary_search(key).is_err()),
+                );
             }
         }
         drop(current);
@@ -258,12 +325,21 @@ impl Indexer {
             let started = Instant::now();
             // Read the rows before taking the snapshot, so that no document is older than its version.
             let listing = shared.listing.read();
-            let rows = Vec::from_iter(batch.iter().filter_map(|key| listing.created_at(Position(*key)).copied()));
+            let rows = Vec::from_iter(
+                batch
+                    .iter()
+                    .filter_map(|key| listing.created_at(Position(*key)).copied()),
+            );
             drop(listing);
             let snapshot = shared.views.reader.snapshot()?;
-            for row in rows.iter().filter(|row| row.summary.record_kind == RecordKind::Alert) {
+            for row in rows
+                .iter()
+                .filter(|row| row.summary.record_kind == RecordKind::Alert)
+            {
                 let view = match shared.views.whole_view(&snapshot, row.record) {
-                    Err(error) if error.is_io() => Err(error).context("failed to read the store")?,
+                    Err(error) if error.is_io() => {
+                        Err(error).context("failed to read the store")?
+                    }
                     // A corrupt record gets a new stream row once it is repaired.
                     view => view.ok().flatten(),
                 };
@@ -291,7 +367,10 @@ impl Indexer {
 
     /// Throttles indexing during an import or catch-up, unless urgent work is pending. Returns `false` once closed.
     fn yield_to_ingestion(&mut self, worked: Duration) -> bool {
-        let (search, now) = (&self.shared.search, (Instant::now(), *self.shared.durable.borrow()));
+        let (search, now) = (
+            &self.shared.search,
+            (Instant::now(), *self.shared.durable.borrow()),
+        );
         let (since, from) = self.load_sample;
         // A large commit may take longer than one batch, so measure over at least a second.
         let seconds = now.0.duration_since(since).as_secs_f64().max(1.0);
@@ -300,7 +379,11 @@ impl Indexer {
         }
         let mut state = search.state.lock();
         if (now.1.0 - from.0) as f64 > BUSY_ROWS_PER_SECOND * seconds {
-            search.changed.wait_while_for(&mut state, |state| !state.is_urgent(), PAUSE_MAX.min(worked * PAUSE_FACTOR));
+            search.changed.wait_while_for(
+                &mut state,
+                |state| !state.is_urgent(),
+                PAUSE_MAX.min(worked * PAUSE_FACTOR),
+            );
         }
         !state.is_closed
     }
@@ -308,6 +391,11 @@ impl Indexer {
 
 /// Returns a hash that differs for every state of an alert, also between a store and its restored copy.
 fn version_of(row: &ListRow) -> u32 {
-    let state = [&row.record.0[..], &row.latest.0.to_le_bytes(), &row.latest_at.0.to_le_bytes()].concat();
+    let state = [
+        &row.record.0[..],
+        &row.latest.0.to_le_bytes(),
+        &row.latest_at.0.to_le_bytes(),
+    ]
+    .concat();
     xxhash_rust::xxh3::xxh3_64(&state) as u32
 }

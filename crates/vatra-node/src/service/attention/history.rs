@@ -5,8 +5,15 @@ use vatra_model::{Change, MemberCode, RecordId, SectionId, WallMs};
 use vatra_projection::views::Views;
 use vatra_store::Snapshot;
 
-const FIELDS: [&str; 7] =
-    ["instruction", "severity", "status", "class", "assistance", "assistance_text", "acknowledged"];
+const FIELDS: [&str; 7] = [
+    "instruction",
+    "severity",
+    "status",
+    "class",
+    "assistance",
+    "assistance_text",
+    "acknowledged",
+];
 
 /// One write of a field.
 pub(super) struct Write {
@@ -32,11 +39,18 @@ impl History {
         changes.sort_by_key(|(entry, index)| (entry.entry.header.hlc, entry.hash, *index));
         let mut writes = Vec::new();
         for (order, (entry, index)) in changes.into_iter().enumerate() {
-            let Ok(change) = entry.change(index) else { continue };
-            let (member, at) = (entry.origin.member, change.authored_at(entry.entry.header.hlc));
+            let Ok(change) = entry.change(index) else {
+                continue;
+            };
+            let (member, at) = (
+                entry.origin.member,
+                change.authored_at(entry.entry.header.hlc),
+            );
             let ops = match change {
                 Change::Create(create) => create.ops,
-                Change::Edit(edit) if [SectionId::Core, SectionId::Response(member)].contains(&edit.section) => {
+                Change::Edit(edit)
+                    if [SectionId::Core, SectionId::Response(member)].contains(&edit.section) =>
+                {
                     edit.ops
                 }
                 _ => continue,
@@ -44,11 +58,24 @@ impl History {
             for op in ops {
                 let (field, value) = match op {
                     Op::Set { field, value } if FIELDS.contains(&field.as_str()) => (field, value),
-                    Op::Add { set, key, value } if set == "cleared" => (format!("cleared:{key}"), value),
+                    Op::Add { set, key, value } if set == "cleared" => {
+                        (format!("cleared:{key}"), value)
+                    }
                     _ => continue,
                 };
-                let text = if let Value::Text(text) = value { Some(text) } else { None };
-                writes.push(Write { order, id: entry.change_id(index).short(), member, at, field, text });
+                let text = if let Value::Text(text) = value {
+                    Some(text)
+                } else {
+                    None
+                };
+                writes.push(Write {
+                    order,
+                    id: entry.change_id(index).short(),
+                    member,
+                    at,
+                    field,
+                    text,
+                });
             }
         }
         History(writes)
@@ -56,7 +83,10 @@ impl History {
 
     /// Returns the writes of `field`, by `member` if one is given, that differ from the previous one. The newest is last.
     pub(super) fn changes(&self, field: &str, member: Option<MemberCode>) -> Vec<&Write> {
-        let writes = self.0.iter().filter(|it| it.field == field && member.is_none_or(|member| it.member == member));
+        let writes = self
+            .0
+            .iter()
+            .filter(|it| it.field == field && member.is_none_or(|member| it.member == member));
         let mut writes = Vec::from_iter(writes);
         writes.dedup_by(|later, earlier| later.text == earlier.text);
         writes
@@ -64,6 +94,8 @@ impl History {
 
     /// Returns the last write by `member` to one of `fields`.
     pub(super) fn last_by(&self, member: MemberCode, fields: &[&str]) -> Option<&Write> {
-        self.0.iter().rfind(|it| it.member == member && fields.contains(&it.field.as_str()))
+        self.0
+            .iter()
+            .rfind(|it| it.member == member && fields.contains(&it.field.as_str()))
     }
 }

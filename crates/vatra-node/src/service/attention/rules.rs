@@ -49,16 +49,32 @@ impl Rules<'_> {
         }
         let acknowledged = self.response().filter(|it| it.acknowledged.is_some());
         if alert.owner != self.own && acknowledged.is_none() && self.cleared("new").is_none() {
-            let key = format!("new={}.{}.{}", alert.severity, alert.status, alert.instruction_tag());
+            let key = format!(
+                "new={}.{}.{}",
+                alert.severity,
+                alert.status,
+                alert.instruction_tag()
+            );
             let text = alert.instruction.as_deref().map(truncated);
             let is_edited = alert.modified_at.to_ms() > alert.issued_at;
-            let raised_at = is_edited.then(|| self.last_change(["severity", "class"], None)).flatten().map(|it| it.at);
-            let at = raised_at.filter(|at| *at > alert.issued_at).unwrap_or(self.received_at);
-            let item = AttentionItem { at, text, ..self.item(AttentionKind::New, key, None) };
+            let raised_at = is_edited
+                .then(|| self.last_change(["severity", "class"], None))
+                .flatten()
+                .map(|it| it.at);
+            let at = raised_at
+                .filter(|at| *at > alert.issued_at)
+                .unwrap_or(self.received_at);
+            let item = AttentionItem {
+                at,
+                text,
+                ..self.item(AttentionKind::New, key, None)
+            };
             return Vec::from_iter(is_announced(alert.class, alert.kind).then_some(item));
         }
         let answered = acknowledged.and_then(|it| it.answered.as_ref());
-        if answered.is_some_and(|it| it.version == alert.version_tag()) && alert.end_reason.is_none() {
+        if answered.is_some_and(|it| it.version == alert.version_tag())
+            && alert.end_reason.is_none()
+        {
             return Vec::new();
         }
         let mut items = Vec::from_iter(self.status_change());
@@ -71,33 +87,72 @@ impl Rules<'_> {
 
     fn status_change(&self) -> Option<AttentionItem> {
         let (alert, status) = (self.alert, self.alert.status.as_str());
-        let known = self.cleared_part("ended", 0).or(self.cleared_part("new", 1)).unwrap_or("active");
+        let known = self
+            .cleared_part("ended", 0)
+            .or(self.cleared_part("new", 1))
+            .unwrap_or("active");
         if !alert.status.is_terminal() {
-            let is_reopened = known != "active" || (alert.cancel_disputed && self.cleared("ended").is_none());
-            return is_reopened.then(|| self.item(AttentionKind::Reopened, format!("ended={status}"), None));
+            let is_reopened =
+                known != "active" || (alert.cancel_disputed && self.cleared("ended").is_none());
+            return is_reopened
+                .then(|| self.item(AttentionKind::Reopened, format!("ended={status}"), None));
         }
-        let last = self.history.changes("status", None).pop().filter(|it| it.text.as_deref() == Some(status));
+        let last = self
+            .history
+            .changes("status", None)
+            .pop()
+            .filter(|it| it.text.as_deref() == Some(status));
         let is_known = known == status || last.is_some_and(|it| it.member == self.own);
         let item = self.item(AttentionKind::Ended, format!("ended={status}"), None);
-        (!is_known).then(|| AttentionItem { text: self.reason_for_ending(), ..item })
+        (!is_known).then(|| AttentionItem {
+            text: self.reason_for_ending(),
+            ..item
+        })
     }
 
     fn raised_severity(&self, acknowledged: Option<&str>) -> Option<AttentionItem> {
         let (writes, current) = (self.history.changes("severity", None), self.alert.severity);
-        let (seen, seen_at) = self.last_seen("severity", acknowledged.or(self.cleared_part("new", 0)), str::to_owned);
-        let earlier = writes.iter().rev().nth(1).filter(|_| self.is_unseen(&writes, seen_at));
+        let (seen, seen_at) = self.last_seen(
+            "severity",
+            acknowledged.or(self.cleared_part("new", 0)),
+            str::to_owned,
+        );
+        let earlier = writes
+            .iter()
+            .rev()
+            .nth(1)
+            .filter(|_| self.is_unseen(&writes, seen_at));
         let earlier = earlier.and_then(|it| Severity::find(it.text.as_ref()?));
-        let previous = Severity::find(&seen).into_iter().chain(earlier).find(|severity| *severity < current)?;
-        let item = self.item_for(AttentionKind::SeverityRaised, format!("severity={current}"), writes.last()?);
-        Some(AttentionItem { previous_severity: Some(previous), ..item })
+        let previous = Severity::find(&seen)
+            .into_iter()
+            .chain(earlier)
+            .find(|severity| *severity < current)?;
+        let item = self.item_for(
+            AttentionKind::SeverityRaised,
+            format!("severity={current}"),
+            writes.last()?,
+        );
+        Some(AttentionItem {
+            previous_severity: Some(previous),
+            ..item
+        })
     }
 
     fn changed_instruction(&self, acknowledged: Option<&str>) -> Option<AttentionItem> {
-        let (writes, tag) = (self.history.changes("instruction", None), self.alert.instruction_tag());
-        let (seen, seen_at) =
-            self.last_seen("instruction", acknowledged.or(self.cleared_part("new", 2)), AlertView::tag_of);
+        let (writes, tag) = (
+            self.history.changes("instruction", None),
+            self.alert.instruction_tag(),
+        );
+        let (seen, seen_at) = self.last_seen(
+            "instruction",
+            acknowledged.or(self.cleared_part("new", 2)),
+            AlertView::tag_of,
+        );
         let earlier = if seen != tag {
-            writes.iter().filter_map(|it| it.text.as_deref()).find(|text| AlertView::tag_of(text) == seen)
+            writes
+                .iter()
+                .filter_map(|it| it.text.as_deref())
+                .find(|text| AlertView::tag_of(text) == seen)
         } else if self.is_unseen(&writes, seen_at) {
             // The instruction was changed and then restored. Someone may have acted on the version in between.
             writes.iter().rev().nth(1)?.text.as_deref()
@@ -108,18 +163,39 @@ impl Rules<'_> {
         Some(AttentionItem {
             text: current.map(truncated),
             diff: word_diff(earlier.unwrap_or_default(), current.unwrap_or_default()),
-            ..self.item_for(AttentionKind::InstructionChanged, format!("instruction={tag}"), writes.last()?)
+            ..self.item_for(
+                AttentionKind::InstructionChanged,
+                format!("instruction={tag}"),
+                writes.last()?,
+            )
         })
     }
 
     /// Returns the value of `field` that we last wrote, cleared or else `acknowledged`, and the order of that event.
     ///
     /// `tag` converts a written value to the form in which values are cleared.
-    fn last_seen(&self, field: &str, acknowledged: Option<&str>, tag: impl Fn(&str) -> String) -> (String, usize) {
-        let last = self.history.last_by(self.own, &[field, &format!("cleared:{field}"), "cleared:new", "acknowledged"]);
+    fn last_seen(
+        &self,
+        field: &str,
+        acknowledged: Option<&str>,
+        tag: impl Fn(&str) -> String,
+    ) -> (String, usize) {
+        let last = self.history.last_by(
+            self.own,
+            &[
+                field,
+                &format!("cleared:{field}"),
+                "cleared:new",
+                "acknowledged",
+            ],
+        );
         let value = match last.filter(|it| it.field == field) {
             Some(write) => write.text.as_deref().map(tag).unwrap_or_default(),
-            None => self.cleared_part(field, 0).or(acknowledged).unwrap_or_default().to_owned(),
+            None => self
+                .cleared_part(field, 0)
+                .or(acknowledged)
+                .unwrap_or_default()
+                .to_owned(),
         };
         (value, last.map_or(0, |it| it.order))
     }
@@ -127,30 +203,56 @@ impl Rules<'_> {
     fn is_unseen(&self, writes: &[&Write], seen_at: usize) -> bool {
         // A write from a clock that is far ahead stays last in the history, so also compare its id.
         let is_cleared = |last: &Write| self.cleared_part(&last.field, 1) == Some(&last.id);
-        writes.last().is_some_and(|last| last.order > seen_at && last.member != self.own && !is_cleared(last))
+        writes.last().is_some_and(|last| {
+            last.order > seen_at && last.member != self.own && !is_cleared(last)
+        })
     }
 
     /// Returns the questions and assistance requests that other members address to us.
     pub(super) fn requests(&self) -> Vec<AttentionItem> {
         let mut items = Vec::new();
-        for (&member, response) in self.alert.responses.iter().filter(|(member, _)| **member != self.own) {
+        for (&member, response) in self
+            .alert
+            .responses
+            .iter()
+            .filter(|(member, _)| **member != self.own)
+        {
             // A request on one's own alert goes to all its readers.
             let is_for_us = self.alert.writers.contains(&self.own) || member == self.alert.owner;
             if is_for_us && response.assistance == Some(Assistance::Requested) {
                 let last = self.last_change(["assistance", "assistance_text"], Some(member));
                 let key = format!("assistance:{member}={}", last.map_or("", |it| &it.id));
-                let (at, text) = (last.map_or(response.modified_at, |it| it.at), response.assistance_text.as_deref());
+                let (at, text) = (
+                    last.map_or(response.modified_at, |it| it.at),
+                    response.assistance_text.as_deref(),
+                );
                 let item = self.open_item(AttentionKind::Assistance, key, member);
-                items.extend(item.map(|item| AttentionItem { at, text: text.map(truncated), ..item }));
+                items.extend(item.map(|item| AttentionItem {
+                    at,
+                    text: text.map(truncated),
+                    ..item
+                }));
             }
-            let mut questions = Vec::from_iter(response.comments.iter().filter(|comment| comment.to == Some(self.own)));
+            let mut questions = Vec::from_iter(
+                response
+                    .comments
+                    .iter()
+                    .filter(|comment| comment.to == Some(self.own)),
+            );
             questions.sort_by_key(|comment| std::cmp::Reverse((comment.number, comment.at)));
             let open = questions.into_iter().filter_map(|comment| {
                 // With the hash, a question returns to the list if a modified node replaces its text.
-                let key =
-                    format!("question:{member}:{}={}", comment.id, hex::encode(&Sha256::digest(&comment.text)[..8]));
+                let key = format!(
+                    "question:{member}:{}={}",
+                    comment.id,
+                    hex::encode(&Sha256::digest(&comment.text)[..8])
+                );
                 let item = self.open_item(AttentionKind::Question, key, member)?;
-                Some(AttentionItem { at: comment.at, text: Some(truncated(&comment.text)), ..item })
+                Some(AttentionItem {
+                    at: comment.at,
+                    text: Some(truncated(&comment.text)),
+                    ..item
+                })
             });
             items.extend(open.take(QUESTIONS_MAX));
         }
@@ -158,18 +260,36 @@ impl Rules<'_> {
     }
 
     /// Returns an item for each of `readers` that has not acknowledged our alert. It applies from its time `at`.
-    pub(super) fn deadlines(&self, readers: &[MemberCode], config: AttentionConfig) -> Vec<AttentionItem> {
+    pub(super) fn deadlines(
+        &self,
+        readers: &[MemberCode],
+        config: AttentionConfig,
+    ) -> Vec<AttentionItem> {
         let alert = self.alert;
         let is_awaited = alert.owner == self.own && alert.status == AlertStatus::Active;
-        let Some(deadline_ms) = config.deadline_ms(alert.class).filter(|_| is_awaited) else { return Vec::new() };
+        let Some(deadline_ms) = config.deadline_ms(alert.class).filter(|_| is_awaited) else {
+            return Vec::new();
+        };
         let item = |&member: &MemberCode| {
-            if alert.responses.get(&member).is_some_and(|it| it.acknowledged.is_some() && !it.outdated) {
+            if alert
+                .responses
+                .get(&member)
+                .is_some_and(|it| it.acknowledged.is_some() && !it.outdated)
+            {
                 return None;
             }
-            let since = self.last_change(["severity", "class"], None).map_or(alert.issued_at, |it| it.at);
-            let item =
-                self.open_item(AttentionKind::Overdue, format!("overdue:{member}={}", alert.severity), member)?;
-            Some(AttentionItem { at: since.plus(deadline_ms), ..item })
+            let since = self
+                .last_change(["severity", "class"], None)
+                .map_or(alert.issued_at, |it| it.at);
+            let item = self.open_item(
+                AttentionKind::Overdue,
+                format!("overdue:{member}={}", alert.severity),
+                member,
+            )?;
+            Some(AttentionItem {
+                at: since.plus(deadline_ms),
+                ..item
+            })
         };
         readers.iter().filter_map(item).collect()
     }
@@ -178,13 +298,19 @@ impl Rules<'_> {
     pub(super) fn calls(&self, readers: impl Iterator<Item = MemberCode>) -> Option<Calls> {
         let (alert, version) = (self.alert, self.alert.version_tag());
         let must_know = |member: &MemberCode| {
-            let has_acknowledged = alert.responses.get(member).is_some_and(|it| it.acknowledged.is_some());
+            let has_acknowledged = alert
+                .responses
+                .get(member)
+                .is_some_and(|it| it.acknowledged.is_some());
             let is_told = self.cleared(&format!("undelivered:{member}")) == Some(&version);
             (alert.class.is_urgent() || has_acknowledged) && !is_told
         };
         let members = Vec::from_iter(readers.filter(must_know));
         let is_ours = alert.writers.contains(&self.own) && !members.is_empty();
-        is_ours.then(|| Calls { members, template: self.item(AttentionKind::Undelivered, version, None) })
+        is_ours.then(|| Calls {
+            members,
+            template: self.item(AttentionKind::Undelivered, version, None),
+        })
     }
 
     fn response(&self) -> Option<&ResponseView> {
@@ -201,23 +327,37 @@ impl Rules<'_> {
     }
 
     fn last_change(&self, fields: [&str; 2], member: Option<MemberCode>) -> Option<&Write> {
-        fields.into_iter().filter_map(|field| self.history.changes(field, member).pop()).max_by_key(|it| it.order)
+        fields
+            .into_iter()
+            .filter_map(|field| self.history.changes(field, member).pop())
+            .max_by_key(|it| it.order)
     }
 
     /// Returns an item about `write`, whose id completes the key.
     fn item_for(&self, kind: AttentionKind, key: String, write: &Write) -> AttentionItem {
-        AttentionItem { at: write.at, ..self.item(kind, format!("{key}.{}", write.id), None) }
+        AttentionItem {
+            at: write.at,
+            ..self.item(kind, format!("{key}.{}", write.id), None)
+        }
     }
 
     /// Returns the last timeline entry if it was written together with the ending.
     fn reason_for_ending(&self) -> Option<String> {
         let entry = self.alert.timeline.last()?;
-        (entry.at.0.abs_diff(self.alert.modified_at.to_ms().0) < 60_000).then(|| truncated(&entry.text))
+        (entry.at.0.abs_diff(self.alert.modified_at.to_ms().0) < 60_000)
+            .then(|| truncated(&entry.text))
     }
 
     /// Returns an item about `member`, unless its key has been cleared.
-    fn open_item(&self, kind: AttentionKind, key: String, member: MemberCode) -> Option<AttentionItem> {
-        let is_cleared = key.split_once('=').is_some_and(|(topic, value)| self.cleared(topic) == Some(value));
+    fn open_item(
+        &self,
+        kind: AttentionKind,
+        key: String,
+        member: MemberCode,
+    ) -> Option<AttentionItem> {
+        let is_cleared = key
+            .split_once('=')
+            .is_some_and(|(topic, value)| self.cleared(topic) == Some(value));
         (!is_cleared).then(|| self.item(kind, key, Some(member)))
     }
 
@@ -255,21 +395,38 @@ pub(super) struct Calls {
 impl Calls {
     pub(super) fn item(&self, member: MemberCode) -> AttentionItem {
         let key = format!("undelivered:{member}={}", self.template.key);
-        AttentionItem { key, member: Some(member), ..self.template.clone() }
+        AttentionItem {
+            key,
+            member: Some(member),
+            ..self.template.clone()
+        }
     }
 }
 
 fn truncated(text: &str) -> String {
-    text.char_indices().nth(TEXT_CHARS_MAX).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+    text.char_indices()
+        .nth(TEXT_CHARS_MAX)
+        .map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
 fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
-    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_words(old, new);
-    let (mut spans, mut same, mut removed, mut added) = (Vec::new(), String::new(), String::new(), String::new());
+    let diff = TextDiff::configure()
+        .timeout(DIFF_TIMEOUT)
+        .diff_words(old, new);
+    let (mut spans, mut same, mut removed, mut added) =
+        (Vec::new(), String::new(), String::new(), String::new());
     let mut flush = |same: &mut String, removed: &mut String, added: &mut String| {
         let runs = [DiffSpan::Removed, DiffSpan::Added, DiffSpan::Same].into_iter();
-        let texts = [std::mem::take(removed), std::mem::take(added), elided(std::mem::take(same))];
-        spans.extend(runs.zip(texts).filter(|(_, text)| !text.is_empty()).map(|(run, text)| run(text)));
+        let texts = [
+            std::mem::take(removed),
+            std::mem::take(added),
+            elided(std::mem::take(same)),
+        ];
+        spans.extend(
+            runs.zip(texts)
+                .filter(|(_, text)| !text.is_empty())
+                .map(|(run, text)| run(text)),
+        );
     };
     for change in diff.iter_all_changes() {
         if change.tag() == ChangeTag::Equal {
@@ -284,15 +441,25 @@ fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
         } else if !same.is_empty() {
             flush(&mut same, &mut removed, &mut added);
         }
-        if change.tag() == ChangeTag::Delete { &mut removed } else { &mut added }.push_str(change.value());
+        if change.tag() == ChangeTag::Delete {
+            &mut removed
+        } else {
+            &mut added
+        }
+        .push_str(change.value());
     }
     flush(&mut same, &mut removed, &mut added);
     spans
 }
 
 fn elided(text: String) -> String {
-    match (text.char_indices().nth(CONTEXT_CHARS), text.char_indices().nth_back(CONTEXT_CHARS)) {
-        (Some((head, _)), Some((tail, _))) if head < tail => format!("{} … {}", &text[..head], &text[tail..]),
+    match (
+        text.char_indices().nth(CONTEXT_CHARS),
+        text.char_indices().nth_back(CONTEXT_CHARS),
+    ) {
+        (Some((head, _)), Some((tail, _))) if head < tail => {
+            format!("{} … {}", &text[..head], &text[tail..])
+        }
         _ => text,
     }
 }
@@ -305,7 +472,10 @@ mod tests {
 
     #[test]
     fn rewritten_phrase_is_one_replacement() {
-        let spans = word_diff("Keep the link open today.", "Keep the breaker closed today.");
+        let spans = word_diff(
+            "Keep the link open today.",
+            "Keep the breaker closed today.",
+        );
         let expected = [
             DiffSpan::Same("Keep the ".into()),
             DiffSpan::Removed("link open".into()),

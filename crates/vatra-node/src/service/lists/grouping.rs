@@ -49,11 +49,20 @@ pub(super) fn group_items(
 ) -> anyhow::Result<Vec<PageItem>> {
     let mut groups = BTreeMap::new();
     if query.is_grouped {
-        groups.extend(items.iter().filter_map(|item| Some((item.view.summary.item?, Vec::new()))));
+        groups.extend(
+            items
+                .iter()
+                .filter_map(|item| Some((item.view.summary.item?, Vec::new()))),
+        );
         collect_groups(&rows.listing.read(), query, &mut groups);
     }
     let to_row = |items: PageItem| {
-        let group = items.view.summary.item.and_then(|item| groups.get(&item)).filter(|group| group.len() > 1);
+        let group = items
+            .view
+            .summary
+            .item
+            .and_then(|item| groups.get(&item))
+            .filter(|group| group.len() > 1);
         match group {
             Some(group) => group_row(rows, views, snapshot, query, group, items),
             None => Ok(items),
@@ -63,10 +72,19 @@ pub(super) fn group_items(
 }
 
 /// Collects the alerts of each group, oldest first.
-fn collect_groups(listing: &Listing, query: &ListQuery, groups: &mut BTreeMap<ItemTag, Vec<ListRow>>) {
+fn collect_groups(
+    listing: &Listing,
+    query: &ListQuery,
+    groups: &mut BTreeMap<ItemTag, Vec<ListRow>>,
+) {
     for row in listing.oldest_first(None) {
-        let is_readable = row.summary.record_kind == RecordKind::Alert && row.summary.tlp <= query.clearance;
-        let group = row.summary.item.filter(|_| is_readable).and_then(|item| groups.get_mut(&item));
+        let is_readable =
+            row.summary.record_kind == RecordKind::Alert && row.summary.tlp <= query.clearance;
+        let group = row
+            .summary
+            .item
+            .filter(|_| is_readable)
+            .and_then(|item| groups.get_mut(&item));
         if let Some(group) = group.filter(|group| group.len() <= OTHERS_MAX) {
             group.push(*row);
         }
@@ -82,19 +100,28 @@ fn group_row(
     mut item: PageItem,
 ) -> anyhow::Result<PageItem> {
     // On a tie, choose the oldest alert, so that the row stays stable as other alerts join the group.
-    let matching =
-        group.iter().rev().filter(|row| rows.includes(row) && query.matches_summary(row.record, &row.summary));
-    let is_active = |row: &ListRow| row.summary.status == AlertStatus::Active && !row.summary.is_expired;
+    let matching = group
+        .iter()
+        .rev()
+        .filter(|row| rows.includes(row) && query.matches_summary(row.record, &row.summary));
+    let is_active =
+        |row: &ListRow| row.summary.status == AlertStatus::Active && !row.summary.is_expired;
     let representative = matching.max_by_key(|row| (is_active(row), urgency(&row.summary)));
-    if let Some(representative) = representative.filter(|representative| representative.record != item.list_item.record)
+    if let Some(representative) =
+        representative.filter(|representative| representative.record != item.list_item.record)
         && let Some(more_severe) = load_item(views, snapshot, representative, query)?
         && query.filter.matches_view(&more_severe.view.json)
     {
         item = more_severe;
     }
     let mut others: Vec<Value> = Vec::new();
-    for row in group.iter().filter(|row| row.record != item.list_item.record) {
-        let Some(View::Alert(alert)) = views.view(snapshot, row.record)? else { continue };
+    for row in group
+        .iter()
+        .filter(|row| row.record != item.list_item.record)
+    {
+        let Some(View::Alert(alert)) = views.view(snapshot, row.record)? else {
+            continue;
+        };
         item.view.same_item.push((alert.id, alert.tlp));
         others.push(json!({
             "id": alert.id, "owner": alert.owner, "status": alert.status, "severity": alert.severity,

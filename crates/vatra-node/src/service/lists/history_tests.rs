@@ -15,7 +15,12 @@ fn read_history(fixture: &ProjectorFixture, record: RecordId) -> (Vec<ChangeId>,
     let (mut changes, mut totals, mut after) = (Vec::new(), Vec::new(), None);
     let clearance = vatra_model::schema::enums::Tlp::Green;
     loop {
-        let query = HistoryQuery { after, limit: 2, bytes_max: usize::MAX, clearance };
+        let query = HistoryQuery {
+            after,
+            limit: 2,
+            bytes_max: usize::MAX,
+            clearance,
+        };
         let page = history_page(&fixture.projector.views, record, query);
         let page = page.expect("readable").expect("record is visible");
         changes.extend(page.items.iter().map(|item| item.change));
@@ -31,12 +36,18 @@ fn read_history(fixture: &ProjectorFixture, record: RecordId) -> (Vec<ChangeId>,
 /// Builds a record with a valid response from LT, a forged edit from LT, and an edit from UA that depends on the forged
 /// one.
 fn record_with_forged_edit(fixture: &mut ProjectorFixture) -> (RecordId, [Arc<CheckedEntry>; 4]) {
-    let shared = Create { writers: vec![member(LT), member(UA)], ..create(1) };
+    let shared = Create {
+        writers: vec![member(LT), member(UA)],
+        ..create(1)
+    };
     let record = record_id(member(UA), &shared);
     let created = fixture.entry(UA, &[Change::Create(shared)]);
     let response = fixture.entry(LT, &[response_edit(record, "in time")]);
     let forged = fixture.entry(LT, &[title_edit(record, vec![id_of(&created)], "a lie")]);
-    let dependent = fixture.entry(UA, &[title_edit(record, vec![id_of(&forged)], "built on it")]);
+    let dependent = fixture.entry(
+        UA,
+        &[title_edit(record, vec![id_of(&forged)], "built on it")],
+    );
     let all = [created, response, forged, dependent];
     fixture.ingest(all.to_vec());
     (record, all)
@@ -55,8 +66,14 @@ fn history_omits_revoked_change_and_its_dependants() {
     // UA repeats its edit, this time depending only on valid changes.
     let again = fixture.entry(UA, &[title_edit(record, vec![ids[0]], "again")]);
     fixture.ingest(vec![again.clone()]);
-    assert_eq!(read_history(&fixture, record).0, [ids[0], ids[1], id_of(&again)]);
-    assert_eq!(read_history(&fixture, record).0.len() as u64, read_history(&fixture, record).1[0]);
+    assert_eq!(
+        read_history(&fixture, record).0,
+        [ids[0], ids[1], id_of(&again)]
+    );
+    assert_eq!(
+        read_history(&fixture, record).0.len() as u64,
+        read_history(&fixture, record).1[0]
+    );
 }
 
 #[test]
@@ -65,10 +82,23 @@ fn corrupt_entry_past_revocation_does_not_break_history() {
     let (record, [created, response, forged, _]) = record_with_forged_edit(&mut fixture);
     let charter = revoking_charter(LT, Some(&response));
     fixture.ingest_charter(&charter);
-    let row = EntryRow { log: log_of(LT), seq: forged.header().seq, bytes: b"damaged".to_vec() };
-    fixture.store.commit(&Commit { entries: vec![row], ..Commit::default() }).expect("in-memory commit succeeds");
+    let row = EntryRow {
+        log: log_of(LT),
+        seq: forged.header().seq,
+        bytes: b"damaged".to_vec(),
+    };
+    fixture
+        .store
+        .commit(&Commit {
+            entries: vec![row],
+            ..Commit::default()
+        })
+        .expect("in-memory commit succeeds");
     fixture.restart(&charter);
-    assert_eq!(read_history(&fixture, record).0, [id_of(&created), id_of(&response)]);
+    assert_eq!(
+        read_history(&fixture, record).0,
+        [id_of(&created), id_of(&response)]
+    );
 }
 
 /// A change whose record was retracted is re-emitted when the record is created again, and appears only once in the
@@ -76,12 +106,18 @@ fn corrupt_entry_past_revocation_does_not_break_history() {
 #[test]
 fn reemitted_change_appears_once_at_latest_position() {
     let mut fixture = ProjectorFixture::new();
-    let named = Create { id_source: IdSource::External("kev:1".into()), ..create(1) };
+    let named = Create {
+        id_source: IdSource::External("kev:1".into()),
+        ..create(1)
+    };
     let record = record_id(member(UA), &named);
     let past = fixture.entry(UA, &[Change::Create(named.clone())]);
     let response = fixture.entry(LT, &[response_edit(record, "seen")]);
     fixture.ingest(vec![past.clone(), response.clone()]);
-    assert_eq!(read_history(&fixture, record).0, [id_of(&past), id_of(&response)]);
+    assert_eq!(
+        read_history(&fixture, record).0,
+        [id_of(&past), id_of(&response)]
+    );
     fixture.ingest_charter(&revoking_charter(UA, None));
     let again = batch_from_another_node(named);
     let made = again.entries[0].clone();

@@ -39,7 +39,9 @@ pub(super) struct Report {
 
 /// Returns untrusted `text` as one line of at most `bytes_max` bytes that needs no escapes in JSON.
 fn excerpt(text: &str, bytes_max: usize) -> String {
-    let kept = text.char_indices().take_while(|(at, character)| at + character.len_utf8() <= bytes_max);
+    let kept = text
+        .char_indices()
+        .take_while(|(at, character)| at + character.len_utf8() <= bytes_max);
     let plain = |(_, character): (usize, char)| match character {
         '"' => '\'',
         _ if character == '\\' || character.is_control() => ' ',
@@ -60,9 +62,13 @@ impl Report {
     /// Records a problem with `item`, in place of an earlier one.
     pub(super) fn add_problem(&mut self, item: &str, reason: &str, at: WallMs) {
         self.clear_problem(item);
-        let (item, reason) = (excerpt(item, ITEM_BYTES_MAX), excerpt(reason, REASON_BYTES_MAX));
+        let (item, reason) = (
+            excerpt(item, ITEM_BYTES_MAX),
+            excerpt(reason, REASON_BYTES_MAX),
+        );
         self.problems.push(SourceProblem { item, reason, at });
-        self.problems.drain(..self.problems.len().saturating_sub(PROBLEMS_MAX));
+        self.problems
+            .drain(..self.problems.len().saturating_sub(PROBLEMS_MAX));
     }
 
     pub(super) fn clear_problem(&mut self, item: &str) {
@@ -71,11 +77,17 @@ impl Report {
     }
 
     pub(super) fn expire_problems(&mut self, now: WallMs) {
-        self.problems.retain(|problem| problem.at.plus(PROBLEM_RETENTION_MS) > now);
+        self.problems
+            .retain(|problem| problem.at.plus(PROBLEM_RETENTION_MS) > now);
     }
 
     /// Records the result of a poll, and schedules the next one.
-    pub(super) fn finish(&mut self, result: &Result<(), PollError>, interval: Duration, now: WallMs) {
+    pub(super) fn finish(
+        &mut self,
+        result: &Result<(), PollError>,
+        interval: Duration,
+        now: WallMs,
+    ) {
         let delay = match result {
             Ok(()) => {
                 (self.failing, self.failures, self.last_success) = (None, 0, Some(now));
@@ -83,13 +95,24 @@ impl Report {
             }
             Err(error) => {
                 let since = self.failing.as_ref().map_or(now, |failure| failure.since);
-                self.failing =
-                    Some(Failure { since, reason: excerpt(&error.reason, REASON_BYTES_MAX), withdrawal: None });
-                let backoff = BACKOFF_MIN.min(interval).saturating_mul(2_u32.saturating_pow(self.failures));
+                self.failing = Some(Failure {
+                    since,
+                    reason: excerpt(&error.reason, REASON_BYTES_MAX),
+                    withdrawal: None,
+                });
+                let backoff = BACKOFF_MIN
+                    .min(interval)
+                    .saturating_mul(2_u32.saturating_pow(self.failures));
                 self.failures = self.failures.saturating_add(1);
                 // One broken document must not delay the new ones.
-                let backoff_max = if error.is_partial { interval } else { interval.max(BACKOFF_MAX) };
-                backoff.min(backoff_max).max(error.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX))
+                let backoff_max = if error.is_partial {
+                    interval
+                } else {
+                    interval.max(BACKOFF_MAX)
+                };
+                backoff
+                    .min(backoff_max)
+                    .max(error.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX))
             }
         };
         self.next_poll = Some(now.plus(delay.as_secs() * 1000));
@@ -109,10 +132,16 @@ mod tests {
         };
         let mut error = PollError::temporary("down");
         let delays = Vec::from_iter((0..100).map(|_| delay_seconds(Err(error.clone()))));
-        assert_eq!((&delays[..7], delays[99]), (&[30, 60, 120, 240, 480, 900, 900][..], 900));
+        assert_eq!(
+            (&delays[..7], delays[99]),
+            (&[30, 60, 120, 240, 480, 900, 900][..], 900)
+        );
         error.is_partial = true;
         assert_eq!(delay_seconds(Err(error.clone())), 300);
-        assert_eq!([delay_seconds(Ok(())), delay_seconds(Err(error.clone()))], [300, 30]);
+        assert_eq!(
+            [delay_seconds(Ok(())), delay_seconds(Err(error.clone()))],
+            [300, 30]
+        );
         error.retry_after = Some(Duration::MAX);
         assert_eq!(delay_seconds(Err(error)), 3600);
     }
@@ -120,9 +149,17 @@ mod tests {
     #[test]
     fn report_fits_into_site_state() {
         let (mut report, text) = (Report::default(), "\"\\\nї".repeat(1_000));
-        (0..100).for_each(|number| report.add_problem(&format!("{number}{text}"), &text, WallMs(0)));
-        report.finish(&Err(PollError::temporary(&text)), Duration::from_secs(1), WallMs(0));
-        assert!(report.problems.len() == PROBLEMS_MAX && report.encode().len() + 200 <= vatra_site::REPORT_BYTES_MAX);
+        (0..100)
+            .for_each(|number| report.add_problem(&format!("{number}{text}"), &text, WallMs(0)));
+        report.finish(
+            &Err(PollError::temporary(&text)),
+            Duration::from_secs(1),
+            WallMs(0),
+        );
+        assert!(
+            report.problems.len() == PROBLEMS_MAX
+                && report.encode().len() + 200 <= vatra_site::REPORT_BYTES_MAX
+        );
         report.expire_problems(WallMs(PROBLEM_RETENTION_MS));
         assert!(report.problems.is_empty());
     }

@@ -25,8 +25,14 @@ impl TestSite {
         let lab = tempfile::tempdir().unwrap();
         let dirs = testing::lab(lab.path(), &["UA"], 4100, PeerSource::Charter);
         let root = Key::load(&testing::root_key(lab.path(), "ua"), KeyKind::Root).unwrap();
-        let NodeConfig { mut charter, member, .. } = NodeConfig::load(&dirs[0]).unwrap();
-        charter.rekey(member, public_key(&NEW_KEY), &root.secret(), WallMs(1)).unwrap();
+        let NodeConfig {
+            mut charter,
+            member,
+            ..
+        } = NodeConfig::load(&dirs[0]).unwrap();
+        charter
+            .rekey(member, public_key(&NEW_KEY), &root.secret(), WallMs(1))
+            .unwrap();
         TestSite { lab, root, charter }
     }
 
@@ -43,7 +49,8 @@ impl TestSite {
             engine: EngineKind::Memory,
         };
         let dir = self.lab.path().join(name);
-        plan.create(&dir, "UA".parse().unwrap(), &self.root, WallMs(1)).unwrap();
+        plan.create(&dir, "UA".parse().unwrap(), &self.root, WallMs(1))
+            .unwrap();
         let config = NodeConfig::load(&dir).unwrap();
         SinkAuthority {
             own: Arc::new(own_keys(&dir, &config.key)),
@@ -58,21 +65,47 @@ impl TestSite {
 fn sink(node: &SinkAuthority, key: Option<[u8; 32]>) -> Subscription {
     let config = json!({"kind": "webhook", "url": "https://soar.example/MARKER", "tlp": "red", "secrets": ["MARKER"]});
     let config: Connector = serde_json::from_value(config).unwrap();
-    let mut sink = Subscription { version: Version::after(0, WallMs(5)), ..Subscription::default() };
-    node.create("soar", &mut sink, Vec::new(), &config, &node.config.api.tokens[0]);
+    let mut sink = Subscription {
+        version: Version::after(0, WallMs(5)),
+        ..Subscription::default()
+    };
+    node.create(
+        "soar",
+        &mut sink,
+        Vec::new(),
+        &config,
+        &node.config.api.tokens[0],
+    );
     let mut settings = Settings::of(&sink);
     settings.sink.as_mut().unwrap().is_local = key.is_none();
-    node.sign("soar", &mut sink, settings, &config, key.map(|key| public_key(&key).id()));
+    node.sign(
+        "soar",
+        &mut sink,
+        settings,
+        &config,
+        key.map(|key| public_key(&key).id()),
+    );
     sink
 }
 
 #[test]
 fn only_nodes_with_the_sealing_key_read_and_deliver_a_sink() {
     let site = TestSite::new();
-    let (first, second, relay) = (site.node("a", &[NEW_KEY]), site.node("b", &[NEW_KEY]), site.node("relay", &[]));
+    let (first, second, relay) = (
+        site.node("a", &[NEW_KEY]),
+        site.node("b", &[NEW_KEY]),
+        site.node("relay", &[]),
+    );
     let sink = sink(&first, Some(NEW_KEY));
-    assert_eq!([&first, &second, &relay].map(|node| node.inspect("soar", &sink, false).rank), [2, 2, 0]);
-    assert!(!codec::encode_serde(&sink).windows(6).any(|window| window == b"MARKER"));
+    assert_eq!(
+        [&first, &second, &relay].map(|node| node.inspect("soar", &sink, false).rank),
+        [2, 2, 0]
+    );
+    assert!(
+        !codec::encode_serde(&sink)
+            .windows(6)
+            .any(|window| window == b"MARKER")
+    );
 }
 
 #[test]
@@ -80,25 +113,60 @@ fn sink_written_or_altered_without_the_sealing_key_is_not_delivered() {
     let site = TestSite::new();
     let (reader, relay) = (site.node("a", &[NEW_KEY]), site.node("relay", &[]));
     let genuine = sink(&reader, Some(NEW_KEY));
-    let mut paused = Subscription { paused: Some("by admin".into()), ..genuine.clone() };
-    reader.authenticate("soar", &mut paused, reader.inspect("soar", &genuine, false).opened.as_ref().unwrap());
+    let mut paused = Subscription {
+        paused: Some("by admin".into()),
+        ..genuine.clone()
+    };
+    reader.authenticate(
+        "soar",
+        &mut paused,
+        reader
+            .inspect("soar", &genuine, false)
+            .opened
+            .as_ref()
+            .unwrap(),
+    );
     assert!(reader.inspect("soar", &paused, false).opened.is_some());
     let forgeries = [
         ("created as a local sink", sink(&relay, None)),
         ("created with another key", sink(&relay, Some(NEW_KEY))),
-        ("replayed after its removal", Subscription { version: Version::after(9, WallMs(9)), ..genuine.clone() }),
-        ("resumed", Subscription { paused: None, ..paused }),
+        (
+            "replayed after its removal",
+            Subscription {
+                version: Version::after(9, WallMs(9)),
+                ..genuine.clone()
+            },
+        ),
+        (
+            "resumed",
+            Subscription {
+                paused: None,
+                ..paused
+            },
+        ),
         (
             "given a filter",
-            Subscription { settings: genuine.settings.replace("[]", r#"["tlp=red"]"#), ..genuine.clone() },
+            Subscription {
+                settings: genuine.settings.replace("[]", r#"["tlp=red"]"#),
+                ..genuine.clone()
+            },
         ),
         (
             "marked as local",
-            Subscription { settings: genuine.settings.replace(r#"local":false"#, r#"local":true"#), ..genuine.clone() },
+            Subscription {
+                settings: genuine
+                    .settings
+                    .replace(r#"local":false"#, r#"local":true"#),
+                ..genuine.clone()
+            },
         ),
     ];
     for (description, forged) in forgeries {
-        assert_eq!(reader.inspect("soar", &forged, false).rank, 0, "{description}");
+        assert_eq!(
+            reader.inspect("soar", &forged, false).rank,
+            0,
+            "{description}"
+        );
     }
     assert_eq!(reader.inspect("other", &genuine, false).rank, 0, "renamed");
 }
@@ -108,7 +176,12 @@ fn reading_node_cannot_name_another_node_as_creator() {
     let site = TestSite::new();
     let (honest, mut thief) = (site.node("a", &[NEW_KEY]), site.node("b", &[NEW_KEY]));
     Arc::make_mut(&mut thief.config).certificate = honest.config.certificate.clone();
-    assert!(honest.inspect("soar", &sink(&thief, Some(NEW_KEY)), false).opened.is_none());
+    assert!(
+        honest
+            .inspect("soar", &sink(&thief, Some(NEW_KEY)), false)
+            .opened
+            .is_none()
+    );
 }
 
 #[test]
@@ -117,23 +190,42 @@ fn creator_pauses_sink_of_revoked_token_even_without_the_sealing_key() {
     let (mut creator, other) = (site.node("a", &[NEW_KEY]), site.node("b", &[NEW_KEY]));
     let sink = sink(&creator, Some(NEW_KEY));
     creator.sealing.clear();
-    assert!(creator.revision("soar", &sink, &creator.inspect("soar", &sink, false)).is_none());
+    assert!(
+        creator
+            .revision("soar", &sink, &creator.inspect("soar", &sink, false))
+            .is_none()
+    );
     Arc::make_mut(&mut creator.config).api.tokens[0].sha256 = [0; 32];
-    let paused = creator.revision("soar", &sink, &creator.inspect("soar", &sink, false)).unwrap();
+    let paused = creator
+        .revision("soar", &sink, &creator.inspect("soar", &sink, false))
+        .unwrap();
     let inspection = other.inspect("soar", &paused, true);
-    assert_eq!((inspection.rank, inspection.hold.as_deref()), (0, Some(TOKEN_REVOKED)));
+    assert_eq!(
+        (inspection.rank, inspection.hold.as_deref()),
+        (0, Some(TOKEN_REVOKED))
+    );
 }
 
 #[test]
 fn replaced_sealing_key_authorises_no_new_sink() {
     let site = TestSite::new();
-    let (reader, demoted) = (site.node("a", &[OLD_KEY, NEW_KEY]), site.node("b", &[OLD_KEY]));
+    let (reader, demoted) = (
+        site.node("a", &[OLD_KEY, NEW_KEY]),
+        site.node("b", &[OLD_KEY]),
+    );
     let sink = sink(&demoted, Some(OLD_KEY));
     let unknown = reader.inspect("soar", &sink, false);
     assert!(unknown.rank == 0 && reader.revision("soar", &sink, &unknown).is_none());
 
     // A sink that the node accepted before the key was replaced moves to the new key.
-    let moved = reader.revision("soar", &sink, &reader.inspect("soar", &sink, true)).unwrap();
-    assert_eq!(site.node("c", &[NEW_KEY]).inspect("soar", &moved, false).rank, 2);
+    let moved = reader
+        .revision("soar", &sink, &reader.inspect("soar", &sink, true))
+        .unwrap();
+    assert_eq!(
+        site.node("c", &[NEW_KEY])
+            .inspect("soar", &moved, false)
+            .rank,
+        2
+    );
     assert!(demoted.inspect("soar", &moved, true).opened.is_none());
 }

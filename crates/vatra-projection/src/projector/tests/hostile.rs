@@ -58,15 +58,28 @@ fn pending_flood_does_not_block_other_members() {
     assert_eq!(fixture.ingest(floods).0, []);
     let first = fixture.entry(UA, &[title_edit(record, vec![created], "first")]);
     let second = fixture.entry(UA, &[title_edit(record, vec![id_of(&first)], "second")]);
-    assert_eq!(fixture.ingest(vec![second]).0, [], "the second edit must wait for the first");
+    assert_eq!(
+        fixture.ingest(vec![second]).0,
+        [],
+        "the second edit must wait for the first"
+    );
     assert_eq!(fixture.ingest(vec![first]).0.len(), 2);
     assert_eq!(fixture.alert(record).title, "second");
-    let loaded = fixture
-        .projector
-        .views
-        .record(&fixture.store.reader().snapshot().expect("in-memory store should not fail"), record);
-    let loaded = loaded.expect("store should be readable").expect("record should exist");
-    assert!(loaded.waiting_count() <= PENDING_CHANGES_MAX, "excess pending changes must be kept only in the store");
+    let loaded = fixture.projector.views.record(
+        &fixture
+            .store
+            .reader()
+            .snapshot()
+            .expect("in-memory store should not fail"),
+        record,
+    );
+    let loaded = loaded
+        .expect("store should be readable")
+        .expect("record should exist");
+    assert!(
+        loaded.waiting_count() <= PENDING_CHANGES_MAX,
+        "excess pending changes must be kept only in the store"
+    );
 }
 
 #[test]
@@ -75,12 +88,16 @@ fn backlog_resumes_after_restart() {
     let mut fixture = ProjectorFixture::new();
     let alert = create(1);
     let record = record_id(member(UA), &alert);
-    let early: Vec<_> =
-        (0..count).map(|number| fixture.entry(LT, &[response_edit(record, &format!("note {number}"))])).collect();
+    let early: Vec<_> = (0..count)
+        .map(|number| fixture.entry(LT, &[response_edit(record, &format!("note {number}"))]))
+        .collect();
     assert_eq!(fixture.ingest(early.clone()).0, []);
     let first = fixture.entry(UA, &[Change::Create(alert)]);
     let emitted = fixture.ingest(vec![first.clone()]).0.len();
-    assert!(emitted <= CHUNK_UNBLOCKED_MAX + 1, "{emitted} events in one commit");
+    assert!(
+        emitted <= CHUNK_UNBLOCKED_MAX + 1,
+        "{emitted} events in one commit"
+    );
     assert!(!fixture.projector.backlog.is_empty());
 
     fixture.projector = projector(&fixture.store, fixture.projector.state);
@@ -89,8 +106,14 @@ fn backlog_resumes_after_restart() {
         rest += fixture.process_backlog();
     }
     assert_eq!(emitted + rest, count + 1);
-    assert_eq!((fixture.history_len(record), fixture.pending_count(record)), (count + 1, 0));
-    let mut other = ProjectorFixture { heads: fixture.heads.clone(), ..ProjectorFixture::new() };
+    assert_eq!(
+        (fixture.history_len(record), fixture.pending_count(record)),
+        (count + 1, 0)
+    );
+    let mut other = ProjectorFixture {
+        heads: fixture.heads.clone(),
+        ..ProjectorFixture::new()
+    };
     other.ingest([first].into_iter().chain(early).collect());
     assert_eq!(other.projector.state.digest, fixture.projector.state.digest);
 }
@@ -104,8 +127,14 @@ fn poison_entry_is_stored_but_not_applied() {
     fixture.projector.crash_marker = Box::new(Poisoned(poison.hash()));
     let good = fixture.entry(UA, &[Change::Create(create(2))]);
     let (events, commits) = fixture.ingest(vec![poison.clone(), good]);
-    assert_eq!(events, [(EventType::AlertCreated, record_id(member(UA), &create(2)))]);
-    assert_eq!(commits, 2, "entries must be committed one at a time after a crash");
+    assert_eq!(
+        events,
+        [(EventType::AlertCreated, record_id(member(UA), &create(2)))]
+    );
+    assert_eq!(
+        commits, 2,
+        "entries must be committed one at a time after a crash"
+    );
     assert_eq!(fixture.quarantined(), [(WHOLE_ENTRY, Reason::Crashed)]);
     assert!(
         fixture
@@ -122,7 +151,10 @@ fn poison_entry_is_stored_but_not_applied() {
     fixture.projector = projector(&fixture.store, fixture.projector.state);
     assert_eq!(fixture.quarantined(), [(WHOLE_ENTRY, Reason::Crashed)]);
     assert!(fixture.projector.quarantine.take_retries().is_empty());
-    assert_eq!(fixture.ingest(vec![poison]).0, [(EventType::AlertCreated, record)]);
+    assert_eq!(
+        fixture.ingest(vec![poison]).0,
+        [(EventType::AlertCreated, record)]
+    );
 }
 
 #[test]
@@ -143,7 +175,10 @@ fn origin_with_repeated_crashes_is_quarantined() {
         [EventType::AlertCreated],
         "other origins must be unaffected"
     );
-    assert_eq!(fixture.quarantined()[0], (WHOLE_ENTRY, Reason::OriginBlocked));
+    assert_eq!(
+        fixture.quarantined()[0],
+        (WHOLE_ENTRY, Reason::OriginBlocked)
+    );
 }
 
 /// Returns interdependent valid and invalid entries from two members.
@@ -151,18 +186,51 @@ fn mixed_entries(fixture: &mut ProjectorFixture) -> Vec<Arc<CheckedEntry>> {
     let alert = create(1);
     let record = record_id(member(UA), &alert);
     let created = fixture.entry(UA, &[Change::Create(alert)]);
-    let first = fixture.entry(UA, &[title_edit(record, vec![id_of(&created)], "first"), Change::Create(create(2))]);
-    let second = fixture.entry(UA, &[title_edit(record, vec![ChangeId::derive(&first.hash(), 0)], "second")]);
+    let first = fixture.entry(
+        UA,
+        &[
+            title_edit(record, vec![id_of(&created)], "first"),
+            Change::Create(create(2)),
+        ],
+    );
+    let second = fixture.entry(
+        UA,
+        &[title_edit(
+            record,
+            vec![ChangeId::derive(&first.hash(), 0)],
+            "second",
+        )],
+    );
     let aside = fixture.entry(UA, &[title_edit(record, vec![id_of(&created)], "aside")]);
-    let forged =
-        fixture.entry(LT, &[title_edit(record, vec![id_of(&created)], "forged"), response_edit(record, "seen")]);
-    let other =
-        fixture.entry(LT, &[edit(record, SectionId::Response(member(UA)), Vec::new(), text("note", "not mine"))]);
-    let lost =
-        fixture.entry(LT, &[title_edit(record, vec![ChangeId([9; 16])], "never"), response_edit(record, "again")]);
+    let forged = fixture.entry(
+        LT,
+        &[
+            title_edit(record, vec![id_of(&created)], "forged"),
+            response_edit(record, "seen"),
+        ],
+    );
+    let other = fixture.entry(
+        LT,
+        &[edit(
+            record,
+            SectionId::Response(member(UA)),
+            Vec::new(),
+            text("note", "not mine"),
+        )],
+    );
+    let lost = fixture.entry(
+        LT,
+        &[
+            title_edit(record, vec![ChangeId([9; 16])], "never"),
+            response_edit(record, "again"),
+        ],
+    );
     let panics = fixture.entry(
         UA,
-        &[Change::Create(Create { ops: vec![text("title", "panic in the projector, please")], ..create(3) })],
+        &[Change::Create(Create {
+            ops: vec![text("title", "panic in the projector, please")],
+            ..create(3)
+        })],
     );
     vec![created, first, second, aside, forged, other, lost, panics]
 }

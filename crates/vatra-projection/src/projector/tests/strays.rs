@@ -9,12 +9,30 @@ fn panic_in_stray_quarantines_only_the_stray_and_survives_restart() {
     twin.heads = fixture.heads.clone();
     fixture.ingest(vec![first]);
     let harmless = fixture.entry(UA, &[Change::Create(create(2))]);
-    let poison = Create { ops: vec![text("title", "panic in the projector, please")], ..create(3) };
+    let poison = Create {
+        ops: vec![text("title", "panic in the projector, please")],
+        ..create(3)
+    };
     let stray = twin.entry(UA, &[Change::Create(poison)]);
-    let batch = Batch { strays: [stray.hash()].into(), entries: vec![harmless, stray], ..Batch::default() };
-    let created = Vec::from_iter(fixture.commit_chunk(&batch).into_iter().map(|event| event.record));
+    let batch = Batch {
+        strays: [stray.hash()].into(),
+        entries: vec![harmless, stray],
+        ..Batch::default()
+    };
+    let created = Vec::from_iter(
+        fixture
+            .commit_chunk(&batch)
+            .into_iter()
+            .map(|event| event.record),
+    );
     assert_eq!(created, [record_id(member(UA), &create(2))]);
-    let (snapshot, origins) = (fixture.store.reader().snapshot().expect("readable"), &fixture.projector.views.origins);
+    let (snapshot, origins) = (
+        fixture.store.reader().snapshot().expect("readable"),
+        &fixture.projector.views.origins,
+    );
     let reloaded = Quarantine::load(&snapshot, origins).expect("readable");
-    assert_eq!((reloaded.newest().len(), reloaded.newest()), (1, fixture.projector.quarantine.newest()));
+    assert_eq!(
+        (reloaded.newest().len(), reloaded.newest()),
+        (1, fixture.projector.quarantine.newest())
+    );
 }

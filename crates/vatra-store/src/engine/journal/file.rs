@@ -56,7 +56,15 @@ impl JournalFile {
         if let Err(error) = &file {
             tracing::warn!(file = %path.display(), %error, "failed to open the write-ahead log for writing; committing directly to the engine");
         }
-        Ok((JournalFile { path: path.to_path_buf(), file: file.ok(), len, salt: 0 }, records))
+        Ok((
+            JournalFile {
+                path: path.to_path_buf(),
+                file: file.ok(),
+                len,
+                salt: 0,
+            },
+            records,
+        ))
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -68,15 +76,24 @@ impl JournalFile {
     }
 
     pub(super) fn has_capacity(&self, batch: &Batch) -> bool {
-        let needed = FILE_HEADER_BYTES + RECORD_HEADER_BYTES + batch.len() * OP_HEADER_BYTES + batch.byte_len();
+        let needed = FILE_HEADER_BYTES
+            + RECORD_HEADER_BYTES
+            + batch.len() * OP_HEADER_BYTES
+            + batch.byte_len();
         self.file.is_some() && self.len + needed as u64 <= JOURNAL_BYTES
     }
 
     /// Appends a commit and calls fsync. After an error, the commit may be on disk until the file is cleared.
     pub(super) fn append(&mut self, number: u64, batch: &Batch) -> io::Result<()> {
-        let file = self.file.as_ref().ok_or(io::ErrorKind::ReadOnlyFilesystem)?;
+        let file = self
+            .file
+            .as_ref()
+            .ok_or(io::ErrorKind::ReadOnlyFilesystem)?;
         let mut bytes = Vec::with_capacity(
-            FILE_HEADER_BYTES + RECORD_HEADER_BYTES + batch.len() * OP_HEADER_BYTES + batch.byte_len(),
+            FILE_HEADER_BYTES
+                + RECORD_HEADER_BYTES
+                + batch.len() * OP_HEADER_BYTES
+                + batch.byte_len(),
         );
         if self.len == 0 {
             self.salt = new_salt();
@@ -95,7 +112,12 @@ impl JournalFile {
         }
         let rows = &bytes[begin + RECORD_HEADER_BYTES..];
         let (len, sum) = (rows.len() as u32, checksum(self.salt, number, rows));
-        let head = [&len.to_be_bytes()[..], &number.to_be_bytes(), &sum.to_be_bytes()].concat();
+        let head = [
+            &len.to_be_bytes()[..],
+            &number.to_be_bytes(),
+            &sum.to_be_bytes(),
+        ]
+        .concat();
         bytes[begin..begin + RECORD_HEADER_BYTES].copy_from_slice(&head);
         let at = self.len;
         // Mark the file as not clear before writing, because a failed write may leave data behind.
@@ -109,7 +131,9 @@ impl JournalFile {
     /// Overwrites the stale records in a cleared file with zeros.
     pub(super) fn wipe(&mut self) -> io::Result<()> {
         if !self.is_clear() {
-            return Err(io::Error::other("the write-ahead log contains commits that are not checkpointed"));
+            return Err(io::Error::other(
+                "the write-ahead log contains commits that are not checkpointed",
+            ));
         }
         // Drop the handle first, so that the file is reopened after a failure.
         self.file = None;
@@ -143,11 +167,18 @@ impl Record {
         std::iter::from_fn(move || {
             let [space, has_value] = fields.take()?;
             let space = Space::ALL.into_iter().find(|known| *known as u8 == space)?;
-            let (key_len, value_len) = (u32::from_be_bytes(fields.take()?), u32::from_be_bytes(fields.take()?));
+            let (key_len, value_len) = (
+                u32::from_be_bytes(fields.take()?),
+                u32::from_be_bytes(fields.take()?),
+            );
             let (key, rest) = fields.0.split_at_checked(key_len as usize)?;
             let (value, rest) = rest.split_at_checked(value_len as usize)?;
             fields.0 = rest;
-            Some(OpRef { space, key, value: (has_value != 0).then_some(value) })
+            Some(OpRef {
+                space,
+                key,
+                value: (has_value != 0).then_some(value),
+            })
         })
     }
 }
@@ -159,7 +190,9 @@ fn read_records(bytes: &[u8]) -> (Vec<Record>, u64) {
     if fields.take() != Some(*MAGIC) {
         return (records, 0);
     }
-    let Some(salt) = fields.u64() else { return (records, 0) };
+    let Some(salt) = fields.u64() else {
+        return (records, 0);
+    };
     let mut end = FILE_HEADER_BYTES;
     while let Some(record) = read_record(&mut fields, salt) {
         end += RECORD_HEADER_BYTES + record.rows.len();
@@ -169,10 +202,17 @@ fn read_records(bytes: &[u8]) -> (Vec<Record>, u64) {
 }
 
 fn read_record(fields: &mut FieldReader<'_>, salt: u64) -> Option<Record> {
-    let (len, number, sum) = (u32::from_be_bytes(fields.take()?), fields.u64()?, fields.u64()?);
+    let (len, number, sum) = (
+        u32::from_be_bytes(fields.take()?),
+        fields.u64()?,
+        fields.u64()?,
+    );
     let (rows, rest) = fields.0.split_at_checked(len as usize)?;
     fields.0 = rest;
-    (checksum(salt, number, rows) == sum).then(|| Record { number, rows: rows.to_vec() })
+    (checksum(salt, number, rows) == sum).then(|| Record {
+        number,
+        rows: rows.to_vec(),
+    })
 }
 
 fn checksum(salt: u64, number: u64, rows: &[u8]) -> u64 {
@@ -187,15 +227,23 @@ fn new_salt() -> u64 {
 
 /// Opens the file for writing, and zero-fills it from offset `len` to its full size.
 fn prepare(path: &Path, len: u64) -> io::Result<File> {
-    let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
+    let file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)?;
     if len < JOURNAL_BYTES {
         // Write page by page. One large write makes the kernel allocate large folios, and each fsync would have to
         // process a whole one.
         let zeros = [0; 4096];
-        let fill = |at| file.write_all_at(&zeros[..zeros.len().min((JOURNAL_BYTES - at) as usize)], at);
+        let fill =
+            |at| file.write_all_at(&zeros[..zeros.len().min((JOURNAL_BYTES - at) as usize)], at);
         let filled = (len..JOURNAL_BYTES).step_by(zeros.len()).try_for_each(fill);
         // On failure, release the partial allocation.
-        filled.and_then(|()| file.sync_all()).inspect_err(|_| drop(file.set_len(len)))?;
+        filled
+            .and_then(|()| file.sync_all())
+            .inspect_err(|_| drop(file.set_len(len)))?;
         sync_parent(path)?;
     }
     Ok(file)
@@ -207,7 +255,11 @@ mod tests {
 
     fn batch(number: u64) -> Batch {
         let mut batch = Batch::new();
-        batch.put(Space::Entries, &number.to_be_bytes(), &vec![7; number as usize]);
+        batch.put(
+            Space::Entries,
+            &number.to_be_bytes(),
+            &vec![7; number as usize],
+        );
         batch.delete(Space::Meta, b"gone");
         batch
     }
@@ -216,7 +268,14 @@ mod tests {
     fn replay_stops_at_first_invalid_record() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journal");
-        let numbers = || JournalFile::open(&path).unwrap().1.iter().map(|record| record.number).collect::<Vec<_>>();
+        let numbers = || {
+            JournalFile::open(&path)
+                .unwrap()
+                .1
+                .iter()
+                .map(|record| record.number)
+                .collect::<Vec<_>>()
+        };
         let (mut file, found) = JournalFile::open(&path).unwrap();
         assert!(found.is_empty() && file.is_clear());
         for number in 1..=5 {
@@ -252,7 +311,10 @@ mod tests {
         let (mut file, _) = JournalFile::open(&path).unwrap();
         // Make writes fail with a read-only handle.
         file.file = Some(File::open(&path).unwrap());
-        assert!(file.append(1, &batch(1)).is_err() && !file.is_clear(), "a failed append may have left data");
+        assert!(
+            file.append(1, &batch(1)).is_err() && !file.is_clear(),
+            "a failed append may have left data"
+        );
         assert!(file.clear().is_err() && !file.is_clear());
         // The next attempt reopens the file and succeeds.
         file.clear().unwrap();

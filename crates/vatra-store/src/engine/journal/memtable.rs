@@ -36,7 +36,10 @@ impl Memtable {
         self.last = number;
         let spaces = Arc::make_mut(&mut self.spaces);
         for op in ops {
-            let row = Row { number, value: op.value.map(<[u8]>::to_vec) };
+            let row = Row {
+                number,
+                value: op.value.map(<[u8]>::to_vec),
+            };
             spaces[op.space.slot()].insert_mut(op.key.to_vec(), row);
         }
     }
@@ -44,7 +47,10 @@ impl Memtable {
     /// Evicts the rows that were last written by commit `number` or an earlier one.
     pub(super) fn evict_through(&mut self, number: u64) {
         if self.last <= number {
-            *self = Memtable { last: self.last, ..Memtable::default() };
+            *self = Memtable {
+                last: self.last,
+                ..Memtable::default()
+            };
             return;
         }
         for space in Arc::make_mut(&mut self.spaces) {
@@ -104,7 +110,11 @@ impl EngineSnapshot for MemtableSnapshot {
         self.base.scan(space, range, direction, &mut |key, value| {
             while let Some((recent_key, row)) = head {
                 let order = recent_key.as_slice().cmp(key);
-                let order = if direction == Direction::Forward { order } else { order.reverse() };
+                let order = if direction == Direction::Forward {
+                    order
+                } else {
+                    order.reverse()
+                };
                 if order == Ordering::Greater {
                     break;
                 }
@@ -125,7 +135,10 @@ impl EngineSnapshot for MemtableSnapshot {
         })?;
         while let Some((key, row)) = head.filter(|_| !is_stopped) {
             head = next();
-            is_stopped = row.value.as_ref().is_some_and(|value| visit(key, value).is_break());
+            is_stopped = row
+                .value
+                .as_ref()
+                .is_some_and(|value| visit(key, value).is_break());
         }
         Ok(())
     }

@@ -34,7 +34,9 @@ pub(super) fn remove_copy(path: &Path) {
 
 pub(super) fn queue_commit(queue: &mut Option<Vec<Batch>>, batch: &Batch) {
     queue.take_if(|batches| batches.iter().map(Batch::byte_len).sum::<usize>() > QUEUED_BYTES_MAX);
-    queue.iter_mut().for_each(|batches| batches.push(batch.clone()));
+    queue
+        .iter_mut()
+        .for_each(|batches| batches.push(batch.clone()));
 }
 
 impl RedbEngine {
@@ -52,7 +54,9 @@ impl RedbEngine {
     fn copy_and_replace(&self, path: &Path) -> Result<Handle, EngineError> {
         let (new, writer) = (path.with_extension(EXTENSION), || self.writer.lock());
         let file = fs::File::create_new(&new).map_err(from_io)?;
-        fs::metadata(path).and_then(|old| file.set_permissions(old.permissions())).map_err(from_io)?;
+        fs::metadata(path)
+            .and_then(|old| file.set_permissions(old.permissions()))
+            .map_err(from_io)?;
         let copy = Database::builder()
             .set_cache_size(self.cache_bytes)
             .create_with_backend(FileBackend::new(file).map_err(classify)?)
@@ -65,26 +69,44 @@ impl RedbEngine {
         let snapshot = self.snapshot()?;
         let (mut batch, mut added) = (Batch::new(), Ok(()));
         for space in Space::ALL {
-            snapshot.scan(space, KeyRange::ALL, Direction::Forward, &mut |key, value| {
-                if (space, key) != (Space::Meta, MetaKey::GARBAGE.as_bytes()) {
-                    batch.put(space, key, value);
-                }
-                if batch.byte_len() >= COPY_BATCH_BYTES && added.is_ok() {
-                    added = add(&std::mem::take(&mut batch));
-                }
-                if added.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })?;
+            snapshot.scan(
+                space,
+                KeyRange::ALL,
+                Direction::Forward,
+                &mut |key, value| {
+                    if (space, key) != (Space::Meta, MetaKey::GARBAGE.as_bytes()) {
+                        batch.put(space, key, value);
+                    }
+                    if batch.byte_len() >= COPY_BATCH_BYTES && added.is_ok() {
+                        added = add(&std::mem::take(&mut batch));
+                    }
+                    if added.is_ok() {
+                        ControlFlow::Continue(())
+                    } else {
+                        ControlFlow::Break(())
+                    }
+                },
+            )?;
         }
         added.and_then(|()| add(&batch))?;
 
         // Apply most queued commits while writers continue, and block writers only for the remainder.
-        let too_busy =
-            || EngineError::Io(io::Error::other("compaction aborted: too much data was written during the copy"));
+        let too_busy = || {
+            EngineError::Io(io::Error::other(
+                "compaction aborted: too much data was written during the copy",
+            ))
+        };
         let most = writer().as_mut().map(std::mem::take).ok_or_else(too_busy)?;
         most.iter().try_for_each(add)?;
         let mut writer = writer();
-        writer.take().ok_or_else(too_busy)?.iter().try_for_each(add)?;
-        let old = self.shared.replace(copy, || fs::rename(&new, path).map_err(from_io))?;
+        writer
+            .take()
+            .ok_or_else(too_busy)?
+            .iter()
+            .try_for_each(add)?;
+        let old = self
+            .shared
+            .replace(copy, || fs::rename(&new, path).map_err(from_io))?;
         if let Err(error) = sync_parent(path) {
             // Reject further writes: a power failure could undo the rename and lose them.
             self.breaker.trip(ReadOnlyReason::Corrupt);

@@ -55,7 +55,12 @@ impl RedbFile {
         match open_database(&open, access) {
             Ok(database) => {
                 let handle = RwLock::new(Handle::new(database, access, 1));
-                Ok(RedbFile { open, handle, dead_generation: AtomicU64::new(0), pending_rollback: Mutex::default() })
+                Ok(RedbFile {
+                    open,
+                    handle,
+                    dead_generation: AtomicU64::new(0),
+                    pending_rollback: Mutex::default(),
+                })
             }
             Err(error) => Err((open, error)),
         }
@@ -77,7 +82,11 @@ impl RedbFile {
         }
         drop(handle);
         let handle = self.read();
-        if self.is_usable(&handle) { Ok(handle) } else { Err(EngineError::Closed) }
+        if self.is_usable(&handle) {
+            Ok(handle)
+        } else {
+            Err(EngineError::Closed)
+        }
     }
 
     /// Returns a writable handle, reopening the file if necessary.
@@ -100,7 +109,11 @@ impl RedbFile {
         drop(handle);
         let handle = self.read();
         // A reader may have invalidated the handle in the meantime.
-        if self.is_usable(&handle) && handle.access == Access::Write { Ok(handle) } else { Err(EngineError::Closed) }
+        if self.is_usable(&handle) && handle.access == Access::Write {
+            Ok(handle)
+        } else {
+            Err(EngineError::Closed)
+        }
     }
 
     /// Invalidates `handle` after a failed commit, and schedules `inverse` to be applied when the file is reopened.
@@ -128,8 +141,12 @@ impl RedbFile {
     /// Applies the pending rollback, if any, to a newly opened file.
     fn roll_back(&self, handle: &Handle) -> Result<(), EngineError> {
         let pending = self.pending_rollback();
-        let Some(inverse) = &*pending else { return Ok(()) };
-        let result = guarded("the database file", || handle.write(inverse).map_err(|failed| failed.error));
+        let Some(inverse) = &*pending else {
+            return Ok(());
+        };
+        let result = guarded("the database file", || {
+            handle.write(inverse).map_err(|failed| failed.error)
+        });
         if result.is_err() {
             self.mark_dead(handle.generation);
         }
@@ -137,7 +154,8 @@ impl RedbFile {
     }
 
     fn is_usable(&self, handle: &Handle) -> bool {
-        handle.database.is_some() && self.dead_generation.load(Ordering::Acquire) < handle.generation
+        handle.database.is_some()
+            && self.dead_generation.load(Ordering::Acquire) < handle.generation
     }
 
     fn pending_rollback(&self) -> MutexGuard<'_, Option<Batch>> {
@@ -182,8 +200,13 @@ impl Handle {
         if let Some(view) = &*cached {
             return Ok(Arc::clone(view));
         }
-        let transaction = guarded("the database file", || self.database().begin_read().map_err(classify))?;
-        Ok(Arc::clone(cached.insert(Arc::new(ReadView { transaction, tables: Default::default() }))))
+        let transaction = guarded("the database file", || {
+            self.database().begin_read().map_err(classify)
+        })?;
+        Ok(Arc::clone(cached.insert(Arc::new(ReadView {
+            transaction,
+            tables: Default::default(),
+        }))))
     }
 
     /// Commits `batch` and invalidates the cached view, so that new snapshots see it.
@@ -200,7 +223,9 @@ impl Handle {
 
     /// Returns the database. [`RedbFile`] only hands out handles that have one.
     fn database(&self) -> &Database {
-        self.database.as_ref().expect("usable handle should have a database")
+        self.database
+            .as_ref()
+            .expect("usable handle should have a database")
     }
 
     /// Closes the file and releases its lock. Its snapshots return `Reopened` from then on.

@@ -38,16 +38,31 @@ impl<B: StorageBackend> Overlay<B> {
         let len = base.len()?;
         if len == 0 {
             // redb would initialise a new database, and an empty store would be served.
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the file is empty"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the file is empty",
+            ));
         }
-        let state = State { len, base_len: len, blocks: BTreeMap::new(), is_closed: false };
-        Ok(Overlay { base, state: RwLock::new(state) })
+        let state = State {
+            len,
+            base_len: len,
+            blocks: BTreeMap::new(),
+            is_closed: false,
+        };
+        Ok(Overlay {
+            base,
+            state: RwLock::new(state),
+        })
     }
 
     /// Locks the state for a whole read, so that no read is in progress once the file is closed and may change.
     fn open_state(&self) -> io::Result<RwLockReadGuard<'_, State>> {
         let state = self.state.read();
-        if state.is_closed { Err(io::Error::other("the file is closed")) } else { Ok(state) }
+        if state.is_closed {
+            Err(io::Error::other("the file is closed"))
+        } else {
+            Ok(state)
+        }
     }
 
     fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
@@ -56,19 +71,29 @@ impl<B: StorageBackend> Overlay<B> {
 
     /// Reads from the base file, and fills the bytes past `base_len` with zeros.
     fn read_base(&self, base_len: u64, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let available = usize::try_from(base_len.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
+        let available = usize::try_from(base_len.saturating_sub(offset))
+            .unwrap_or(usize::MAX)
+            .min(out.len());
         let (own, past) = out.split_at_mut(available);
         past.fill(0);
-        if own.is_empty() { Ok(()) } else { self.base.read(offset, own) }
+        if own.is_empty() {
+            Ok(())
+        } else {
+            self.base.read(offset, own)
+        }
     }
 }
 
 /// Splits a byte range at block boundaries. Yields the block number, the offset in it and the range in the buffer.
-fn split_by_block(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
+fn split_by_block(
+    offset: u64,
+    len: usize,
+) -> impl Iterator<Item = (u64, usize, std::ops::Range<usize>)> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let at = offset + done as u64;
-        let within = usize::try_from(at % BLOCK_BYTES as u64).expect("offset should be less than the block size");
+        let within = usize::try_from(at % BLOCK_BYTES as u64)
+            .expect("offset should be less than the block size");
         let count = (BLOCK_BYTES - within).min(len - done);
         let piece = (at / BLOCK_BYTES as u64, within, done..done + count);
         done += count;
@@ -83,11 +108,15 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let state = self.open_state()?;
-        if offset.checked_add(out.len() as u64).is_none_or(|end| end > state.len) {
+        if offset
+            .checked_add(out.len() as u64)
+            .is_none_or(|end| end > state.len)
+        {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         // Skip the disk if the overlay covers the range, so that the read succeeds even if the disk fails reads.
-        let is_covered = split_by_block(offset, out.len()).all(|(number, ..)| state.blocks.contains_key(&number));
+        let is_covered = split_by_block(offset, out.len())
+            .all(|(number, ..)| state.blocks.contains_key(&number));
         if !is_covered {
             self.read_base(state.base_len, offset, out)?;
         }
@@ -107,7 +136,9 @@ impl<B: StorageBackend> StorageBackend for Overlay<B> {
             state.blocks.split_off(&kept);
             let (last, within) = (len / BLOCK_BYTES as u64, len % BLOCK_BYTES as u64);
             if let Some(block) = state.blocks.get_mut(&last) {
-                block[usize::try_from(within).expect("offset should be less than the block size")..].fill(0);
+                block
+                    [usize::try_from(within).expect("offset should be less than the block size")..]
+                    .fill(0);
             }
             state.base_len = state.base_len.min(len);
         }
@@ -162,7 +193,9 @@ mod tests {
     /// Applies the same modifications to a plain file and to an overlay, and compares their contents.
     #[test]
     fn overlay_matches_plain_file_and_leaves_base_unchanged() {
-        let base: Vec<u8> = (0..5 * BLOCK_BYTES).map(|index| (index % 251) as u8).collect();
+        let base: Vec<u8> = (0..5 * BLOCK_BYTES)
+            .map(|index| (index % 251) as u8)
+            .collect();
         let file = |bytes: &[u8]| {
             let file = InMemoryBackend::new();
             file.set_len(bytes.len() as u64).unwrap();
@@ -188,7 +221,10 @@ mod tests {
         same("untouched");
         both(&|file| file.write(10, &[7; 300]).unwrap());
         same("partial block");
-        both(&|file| file.write(BLOCK_BYTES as u64 - 3, &[8; 2 * BLOCK_BYTES]).unwrap());
+        both(&|file| {
+            file.write(BLOCK_BYTES as u64 - 3, &[8; 2 * BLOCK_BYTES])
+                .unwrap()
+        });
         same("across blocks");
         both(&|file| file.set_len(2 * BLOCK_BYTES as u64 + 5).unwrap());
         same("truncated");
@@ -202,7 +238,10 @@ mod tests {
         let mut past = [0; 2];
         assert!(overlay.read(7 * BLOCK_BYTES as u64 - 1, &mut past).is_err());
         overlay.close().unwrap();
-        assert!(overlay.read(0, &mut past).is_err(), "reads must fail after close");
+        assert!(
+            overlay.read(0, &mut past).is_err(),
+            "reads must fail after close"
+        );
     }
 
     #[test]

@@ -62,7 +62,11 @@ impl FaultDisk {
         }
         // Assume that length changes are journalled in order, as on ext4.
         image.resize(state.visible.len().max(image.len()), 0);
-        let state = FaultState { durable: image.clone(), visible: image, ..FaultState::default() };
+        let state = FaultState {
+            durable: image.clone(),
+            visible: image,
+            ..FaultState::default()
+        };
         FaultDisk(Arc::new(Mutex::new(state)))
     }
 }
@@ -73,7 +77,9 @@ impl FaultState {
         if let Some(kind) = self.write_error {
             return Err(kind.into());
         }
-        if self.failing_change == Some(self.changes) || self.power_until.is_some_and(|until| self.changes > until) {
+        if self.failing_change == Some(self.changes)
+            || self.power_until.is_some_and(|until| self.changes > until)
+        {
             return Err(io::Error::other("simulated write failure"));
         }
         Ok(())
@@ -99,7 +105,10 @@ impl redb::StorageBackend for FaultDisk {
         if state.reads_fail {
             return Err(io::Error::other("simulated read failure"));
         }
-        let bytes = state.visible.get(offset..offset + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let bytes = state
+            .visible
+            .get(offset..offset + out.len())
+            .ok_or(io::ErrorKind::UnexpectedEof)?;
         out.copy_from_slice(bytes);
         Ok(())
     }
@@ -123,7 +132,10 @@ impl redb::StorageBackend for FaultDisk {
         let offset = usize::try_from(offset).unwrap();
         let mut state = self.state();
         state.change()?;
-        if state.capacity.is_some_and(|capacity| offset + data.len() > capacity) {
+        if state
+            .capacity
+            .is_some_and(|capacity| offset + data.len() > capacity)
+        {
             return Err(io::ErrorKind::StorageFull.into());
         }
         write_at(&mut state.visible, offset, data);
@@ -157,7 +169,12 @@ fn numbered(number: u64) -> Batch {
 }
 
 fn value(number: u64) -> Vec<u8> {
-    number.to_le_bytes().into_iter().cycle().take(100 + usize::try_from(number % 5).unwrap() * 3000).collect()
+    number
+        .to_le_bytes()
+        .into_iter()
+        .cycle()
+        .take(100 + usize::try_from(number % 5).unwrap() * 3000)
+        .collect()
 }
 
 /// Returns the number of stored batches, and asserts that each is complete.
@@ -166,12 +183,23 @@ fn count_complete_batches(engine: &RedbEngine) -> u64 {
     let count = snapshot.len(Space::Entries).unwrap();
     for number in 0..count {
         let scattered = number.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_be_bytes();
-        assert_eq!(snapshot.get(Space::Entries, &number.to_be_bytes()).unwrap(), Some(value(number)));
-        assert_eq!(snapshot.get(Space::Ids, &scattered).unwrap(), Some(number.to_be_bytes().to_vec()));
+        assert_eq!(
+            snapshot.get(Space::Entries, &number.to_be_bytes()).unwrap(),
+            Some(value(number))
+        );
+        assert_eq!(
+            snapshot.get(Space::Ids, &scattered).unwrap(),
+            Some(number.to_be_bytes().to_vec())
+        );
     }
     assert_eq!(snapshot.len(Space::Ids).unwrap(), count);
     let latest = snapshot.get(Space::Meta, b"latest").unwrap();
-    assert_eq!(latest, count.checked_sub(1).map(|latest| latest.to_be_bytes().to_vec()));
+    assert_eq!(
+        latest,
+        count
+            .checked_sub(1)
+            .map(|latest| latest.to_be_bytes().to_vec())
+    );
     assert_eq!(snapshot.len(Space::Index).unwrap(), count.min(1));
     count
 }
@@ -196,10 +224,16 @@ fn power_failure_preserves_acknowledged_commits_and_atomicity() {
         let image = disk.after_power_cut(&mut rng);
         drop(engine);
         let count = count_complete_batches(&image.engine().unwrap());
-        assert!(count == acknowledged || count == acknowledged + 1, "seed {seed}: {count} of {acknowledged}");
+        assert!(
+            count == acknowledged || count == acknowledged + 1,
+            "seed {seed}: {count} of {acknowledged}"
+        );
         in_flight_survived += count - acknowledged;
     }
-    assert!(in_flight_survived > 0, "some failures must occur after the in-flight commit is durable");
+    assert!(
+        in_flight_survived > 0,
+        "some failures must occur after the in-flight commit is durable"
+    );
 }
 
 #[test]
@@ -231,15 +265,28 @@ fn commit_that_fails_at_any_write_is_never_visible() {
                 3,
                 "change {failing}: reads must continue without the failed batch"
             );
-            assert!(matches!(engine.health(), Health::ReadOnly { reason: ReadOnlyReason::Io, .. }));
+            assert!(matches!(
+                engine.health(),
+                Health::ReadOnly {
+                    reason: ReadOnlyReason::Io,
+                    ..
+                }
+            ));
             let rejected = engine.commit(&numbered(3));
-            assert!(matches!(rejected, Err(EngineError::ReadOnly(ReadOnlyReason::Io))), "{rejected:?}");
+            assert!(
+                matches!(rejected, Err(EngineError::ReadOnly(ReadOnlyReason::Io))),
+                "{rejected:?}"
+            );
             engine.breaker.probe_now();
             engine.commit(&numbered(3)).unwrap();
             engine.commit(&numbered(4)).unwrap();
             assert_eq!(engine.health(), Health::Writable);
             drop(engine);
-            assert_eq!(count_complete_batches(&disk.engine().unwrap()), 5, "change {failing}");
+            assert_eq!(
+                count_complete_batches(&disk.engine().unwrap()),
+                5,
+                "change {failing}"
+            );
         }
         assert!(failures > 5, "a commit must make several writes");
     }
@@ -268,7 +315,10 @@ fn failed_commit_that_reached_disk_is_rolled_back() {
             landed += count_complete_batches(&disk.engine().unwrap()) - 1;
         }
     }
-    assert!(landed > 0, "no failed batch reached the disk, so the rollback was not exercised");
+    assert!(
+        landed > 0,
+        "no failed batch reached the disk, so the rollback was not exercised"
+    );
 }
 
 #[test]
@@ -298,7 +348,13 @@ fn full_disk_rejects_commits_serves_reads_and_recovers() {
         assert!(matches!(error, EngineError::Full(_)), "{error:?}");
         assert_eq!(count_complete_batches(&engine), count);
     }
-    assert!(matches!(engine.health(), Health::ReadOnly { reason: ReadOnlyReason::Full, .. }));
+    assert!(matches!(
+        engine.health(),
+        Health::ReadOnly {
+            reason: ReadOnlyReason::Full,
+            ..
+        }
+    ));
     disk.state().capacity = None;
     engine.breaker.probe_now();
     engine.commit(&numbered(count)).unwrap();
@@ -332,17 +388,31 @@ fn unwritable_disk_serves_reads_and_recovers() {
             let snapshot = engine.snapshot().unwrap();
             let written = disk.state().visible.clone();
             for _ in 0..3 {
-                assert!(matches!(engine.health(), Health::ReadOnly { reason, .. } if reason == expected), "{kind}");
+                assert!(
+                    matches!(engine.health(), Health::ReadOnly { reason, .. } if reason == expected),
+                    "{kind}"
+                );
                 engine.breaker.probe_now();
                 engine.commit(&numbered(3)).unwrap_err();
                 assert_eq!(count_complete_batches(&engine), 3, "{kind}");
             }
-            assert_eq!(snapshot.len(Space::Entries).unwrap(), 3, "a write attempt must not invalidate snapshots");
-            assert!(written == disk.state().visible, "the file must not change under readers");
+            assert_eq!(
+                snapshot.len(Space::Entries).unwrap(),
+                3,
+                "a write attempt must not invalidate snapshots"
+            );
+            assert!(
+                written == disk.state().visible,
+                "the file must not change under readers"
+            );
             disk.state().write_error = None;
             engine.breaker.probe_now();
             engine.commit(&Batch::new()).unwrap();
-            assert_eq!((engine.health(), count_complete_batches(&engine)), (Health::Writable, 3), "{kind}");
+            assert_eq!(
+                (engine.health(), count_complete_batches(&engine)),
+                (Health::Writable, 3),
+                "{kind}"
+            );
         }
         engine.commit(&numbered(3)).unwrap();
         drop(engine);
@@ -400,8 +470,17 @@ fn reads_are_monotonic_across_failed_commits() {
             let reader = scope.spawn(|| {
                 let mut seen = 0;
                 while !is_done.load(Ordering::Acquire) {
-                    match engine.snapshot().and_then(|snapshot| snapshot.len(Space::Entries)) {
-                        Ok(count) => seen = if count < seen { return Err((seen, count)) } else { count },
+                    match engine
+                        .snapshot()
+                        .and_then(|snapshot| snapshot.len(Space::Entries))
+                    {
+                        Ok(count) => {
+                            seen = if count < seen {
+                                return Err((seen, count));
+                            } else {
+                                count
+                            }
+                        }
                         Err(EngineError::Reopened | EngineError::Closed) => {}
                         Err(error) => panic!("{error}"),
                     }
@@ -420,7 +499,11 @@ fn reads_are_monotonic_across_failed_commits() {
                 }
             }
             is_done.store(true, Ordering::Release);
-            assert_eq!(reader.join().unwrap(), Ok(()), "a rejected batch was visible");
+            assert_eq!(
+                reader.join().unwrap(),
+                Ok(()),
+                "a rejected batch was visible"
+            );
         });
         assert_eq!(count_complete_batches(&engine), 3);
     }
@@ -462,12 +545,19 @@ fn bit_flips_and_truncation_cause_errors_not_panics() {
             let byte = rng.below(image.len().min(400 * 1024));
             image[byte] ^= 1 << rng.below(8);
         }
-        let state = FaultState { durable: image.clone(), visible: image, ..FaultState::default() };
+        let state = FaultState {
+            durable: image.clone(),
+            visible: image,
+            ..FaultState::default()
+        };
         let disk = FaultDisk(Arc::new(Mutex::new(state)));
         let engine = match disk.engine() {
             Ok(engine) => engine,
             Err(error) => {
-                assert!(matches!(error, EngineError::Corrupt { .. } | EngineError::Io(_)), "{error}");
+                assert!(
+                    matches!(error, EngineError::Corrupt { .. } | EngineError::Io(_)),
+                    "{error}"
+                );
                 errors += 1;
                 continue;
             }
@@ -478,25 +568,39 @@ fn bit_flips_and_truncation_cause_errors_not_panics() {
                 continue;
             };
             let mut ignore = |_: &[u8], _: &[u8]| ControlFlow::Continue(());
-            errors += usize::from(snapshot.scan(space, KeyRange::ALL, Direction::Forward, &mut ignore).is_err());
+            errors += usize::from(
+                snapshot
+                    .scan(space, KeyRange::ALL, Direction::Forward, &mut ignore)
+                    .is_err(),
+            );
         }
         let _ = engine.commit(&numbered(40));
     }
-    assert!(errors > 0, "some corruption must hit the engine's data structures");
+    assert!(
+        errors > 0,
+        "some corruption must hit the engine's data structures"
+    );
 }
 
 #[test]
 fn cursor_is_not_used_after_corrupt_last_row() {
-    let database = Database::builder().create_with_backend(redb::backends::InMemoryBackend::new()).unwrap();
+    let database = Database::builder()
+        .create_with_backend(redb::backends::InMemoryBackend::new())
+        .unwrap();
     let transaction = database.begin_write().unwrap();
     let mut table = transaction.open_table(table(Space::Stream)).unwrap();
     let mut append = |first: u8, is_intact: bool| {
         let mut batch = Batch::new();
-        (first..first + 20).for_each(|key| crate::recent::put_checksummed(&mut batch, Space::Stream, &[key], b"row"));
+        (first..first + 20).for_each(|key| {
+            crate::recent::put_checksummed(&mut batch, Space::Stream, &[key], b"row")
+        });
         if !is_intact {
             batch.put(Space::Stream, &[first + 19], b"row without a checksum");
         }
         try_append(&mut table, &batch.sorted()).unwrap()
     };
-    assert_eq!([append(0, true), append(20, false), append(40, true)], [true, true, false]);
+    assert_eq!(
+        [append(0, true), append(20, false), append(40, true)],
+        [true, true, false]
+    );
 }

@@ -36,7 +36,11 @@ pub(super) struct SyncedFiles {
 impl SyncedFiles {
     /// Opens the log file, and syncs the configuration file, the blobs and the directories once.
     pub(super) fn open(path: &Path) -> io::Result<SyncedFiles> {
-        let mut files = SyncedFiles { log: File::open(path.join("db"))?, blobs: BTreeSet::new(), blobs_changed: None };
+        let mut files = SyncedFiles {
+            log: File::open(path.join("db"))?,
+            blobs: BTreeSet::new(),
+            blobs_changed: None,
+        };
         File::open(path.join("conf"))?.sync_all()?;
         files.sync(path)?;
         durable_file::sync_directory(path)?;
@@ -71,7 +75,10 @@ impl SyncedFiles {
 }
 
 /// Opens or creates the database, and the files that must be synced with it.
-pub(super) fn open_database(path: &Path, cache_bytes: usize) -> Result<(sled::Db, SyncedFiles), EngineError> {
+pub(super) fn open_database(
+    path: &Path,
+    cache_bytes: usize,
+) -> Result<(sled::Db, SyncedFiles), EngineError> {
     await_lock(&path.join("db"), || thread::sleep(LOCK_RETRY));
     let database = guarded("the database directory", || {
         sled::Config::new()
@@ -104,14 +111,21 @@ fn await_lock(log: &Path, mut sleep: impl FnMut()) {
 pub(super) fn check_free_space(path: &Path) -> Result<(), EngineError> {
     let space = rustix::fs::statvfs(path).map_err(|error| from_io(error.into()))?;
     let free = space.f_bavail.saturating_mul(space.f_frsize);
-    if free >= FREE_BYTES_MIN { Ok(()) } else { Err(from_io(io::ErrorKind::StorageFull.into())) }
+    if free >= FREE_BYTES_MIN {
+        Ok(())
+    } else {
+        Err(from_io(io::ErrorKind::StorageFull.into()))
+    }
 }
 
 /// Returns the disk usage in bytes of the entries of `directory`, without recursing into subdirectories.
 pub(super) fn allocated_bytes(directory: &Path) -> u64 {
     const BLOCK_BYTES: u64 = 512;
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.metadata().ok()).map(|metadata| metadata.blocks() * BLOCK_BYTES).sum()
+    entries
+        .filter_map(|entry| entry.metadata().ok())
+        .map(|metadata| metadata.blocks() * BLOCK_BYTES)
+        .sum()
 }
 
 #[cfg(test)]

@@ -33,38 +33,73 @@ impl Driver {
         let previous = std::mem::replace(&mut self.desired, self.shared.desired().clone());
         let own = self.shared.node();
         let allowed = self.desired.admission.allowed.iter().copied();
-        let admitted = allowed.filter(|node| *node != own && !self.desired.cut.contains(*node)).collect();
+        let admitted = allowed
+            .filter(|node| *node != own && !self.desired.cut.contains(*node))
+            .collect();
         let before = std::mem::replace(&mut self.admitted, admitted);
         let linked: BTreeSet<NodeKey> = self.state.values().map(|state| state.link.node).collect();
         for node in linked {
             let was_allowed = before.contains(&node) && !self.admitted.contains(&node);
             if was_allowed || !self.may_link(node) {
-                let reason = if self.desired.cut.contains(node) { DownReason::Cut } else { DownReason::Revoked };
+                let reason = if self.desired.cut.contains(node) {
+                    DownReason::Cut
+                } else {
+                    DownReason::Revoked
+                };
                 let actions = self.selector.end_node(node, &reason);
                 self.perform(actions);
             }
         }
-        self.histories.retain(|node, _| self.admitted.contains(node));
+        self.histories
+            .retain(|node, _| self.admitted.contains(node));
         self.plan_dials();
-        self.dialer.expedite(Instant::now(), self.admitted.iter().copied().filter(|node| previous.cut.contains(*node)));
+        self.dialer.expedite(
+            Instant::now(),
+            self.admitted
+                .iter()
+                .copied()
+                .filter(|node| previous.cut.contains(*node)),
+        );
     }
 
     /// Returns whether `node` may link, either because it is allowed or provisionally.
     fn may_link(&self, node: NodeKey) -> bool {
-        let Admission { denied, admits_others, .. } = &self.desired.admission;
-        let is_other = || node != self.shared.node() && !denied.contains(&node) && !self.desired.cut.contains(node);
+        let Admission {
+            denied,
+            admits_others,
+            ..
+        } = &self.desired.admission;
+        let is_other = || {
+            node != self.shared.node()
+                && !denied.contains(&node)
+                && !self.desired.cut.contains(node)
+        };
         self.admitted.contains(&node) || (*admits_others && is_other())
     }
 
     /// Returns the reason to reject a connection from `node`, if any. Checked before any stream is accepted.
     pub(super) fn reject_reason(&self, node: NodeKey) -> Option<RejectReason> {
         if !self.may_link(node) {
-            return Some(if self.desired.cut.contains(node) { RejectReason::Cut } else { RejectReason::NotAllowed });
+            return Some(if self.desired.cut.contains(node) {
+                RejectReason::Cut
+            } else {
+                RejectReason::NotAllowed
+            });
         }
-        let of_peer = self.state.values().filter(|state| state.link.node == node).count();
+        let of_peer = self
+            .state
+            .values()
+            .filter(|state| state.link.node == node)
+            .count();
         let is_full = of_peer >= CONNECTIONS_PER_PEER_MAX
-            || self.state.len() >= self.limits.links_max.saturating_mul(2).saturating_add(CONNECTIONS_SPARE)
-            || (!self.admitted.contains(&node) && self.provisional_links().count() >= PROVISIONAL_LINKS_MAX);
+            || self.state.len()
+                >= self
+                    .limits
+                    .links_max
+                    .saturating_mul(2)
+                    .saturating_add(CONNECTIONS_SPARE)
+            || (!self.admitted.contains(&node)
+                && self.provisional_links().count() >= PROVISIONAL_LINKS_MAX);
         is_full.then_some(RejectReason::Limit)
     }
 
@@ -73,7 +108,10 @@ impl Driver {
         let mut plan: BTreeMap<Destination, Vec<DialAddress>> = BTreeMap::new();
         let mut configured = BTreeSet::new();
         for peer in &self.desired.peers {
-            let to = match peer.node.or_else(|| self.learned.get(&peer.address).copied()) {
+            let to = match peer
+                .node
+                .or_else(|| self.learned.get(&peer.address).copied())
+            {
                 Some(node) if node == self.shared.node() || !self.may_link(node) => continue,
                 Some(node) => {
                     configured.insert(node);
@@ -90,18 +128,37 @@ impl Driver {
             }
         }
         self.selector.reserve_for(configured);
-        let resolved = self.network.resolver.export(|_| true).into_values().flatten();
-        let dialled = Vec::from_iter(self.desired.peers.iter().filter_map(|peer| peer.address.ip()).chain(resolved));
+        let resolved = self
+            .network
+            .resolver
+            .export(|_| true)
+            .into_values()
+            .flatten();
+        let dialled = Vec::from_iter(
+            self.desired
+                .peers
+                .iter()
+                .filter_map(|peer| peer.address.ip())
+                .chain(resolved),
+        );
         self.quic_handshakes.set_dialled(&dialled);
         self.tcp_handshakes.set_dialled(&dialled);
-        self.shared.failed_dials().retain(|to, _| plan.contains_key(to));
+        self.shared
+            .failed_dials()
+            .retain(|to, _| plan.contains_key(to));
         self.dials.cancel(|to| !plan.contains_key(to));
-        self.dialer.set_targets(Instant::now(), plan, &self.selector.connected());
+        self.dialer
+            .set_targets(Instant::now(), plan, &self.selector.connected());
     }
 
     /// Records the key of the node at an address that was configured without a key.
     pub(super) fn record_learned_key(&mut self, address: DialAddress, node: NodeKey) {
-        self.learned.retain(|address, _| self.desired.peers.iter().any(|peer| peer.address == *address));
+        self.learned.retain(|address, _| {
+            self.desired
+                .peers
+                .iter()
+                .any(|peer| peer.address == *address)
+        });
         self.learned.insert(address, node);
         self.plan_dials();
     }
@@ -114,11 +171,21 @@ impl Driver {
             return tracing::debug!(%node, %remote, "rejected excess connection");
         }
         increment(&self.shared.totals.rejected);
-        let Some(rejections) = self.rejections.record(Instant::now(), node) else { return };
+        let Some(rejections) = self.rejections.record(Instant::now(), node) else {
+            return;
+        };
         tracing::debug!(%node, %remote, %reason, count = rejections, "rejected connection");
-        let event = LinkEvent::Rejected { node, remote, reason, count: rejections };
+        let event = LinkEvent::Rejected {
+            node,
+            remote,
+            reason,
+            count: rejections,
+        };
         if self.pending_events.len() < PENDING_EVENTS_MAX {
-            self.pending_events.push_back(PendingEvent { event, starts: None });
+            self.pending_events.push_back(PendingEvent {
+                event,
+                starts: None,
+            });
         }
     }
 }

@@ -36,7 +36,9 @@ impl From<&CloseReason> for CloseCode {
                 DownReason::Revoked | DownReason::NotAdmitted => CloseCode::NotAllowed,
                 DownReason::Cut => CloseCode::Cut,
                 DownReason::Replaced => CloseCode::Duplicate,
-                DownReason::FrameTooLarge { .. } | DownReason::Protocol { .. } => CloseCode::Protocol,
+                DownReason::FrameTooLarge { .. } | DownReason::Protocol { .. } => {
+                    CloseCode::Protocol
+                }
                 DownReason::Lost { .. } | DownReason::Shutdown => CloseCode::Done,
             },
         }
@@ -48,32 +50,58 @@ impl ConnectionState {
     ///
     /// One process changes its address whenever it changes its route, and a restarted process keeps it.
     fn is_contested_by(&self, new: &ConnectionState) -> bool {
-        let is_same_process = self.link.process.get().is_some_and(|process| new.link.process.get() == Some(process));
-        self.link.remote != new.link.remote && !is_same_process && !new.is_migration && self.liveness.is_recently_seen()
+        let is_same_process = self
+            .link
+            .process
+            .get()
+            .is_some_and(|process| new.link.process.get() == Some(process));
+        self.link.remote != new.link.remote
+            && !is_same_process
+            && !new.is_migration
+            && self.liveness.is_recently_seen()
     }
 }
 
 impl Driver {
     /// Returns whether the live link to the peer of the connection `id` is protected against a takeover by it.
     pub(super) fn protects_link(&self, now: Instant, id: LinkId) -> bool {
-        let Some(new) = self.state.get(&id) else { return false };
-        let selected = self.selector.selected(&new.link.node).and_then(|link| self.state.get(&link));
-        selected.is_some_and(|state| state.is_contested_by(new)) && self.takeovers.protects(now, &new.link.node)
+        let Some(new) = self.state.get(&id) else {
+            return false;
+        };
+        let selected = self
+            .selector
+            .selected(&new.link.node)
+            .and_then(|link| self.state.get(&link));
+        selected.is_some_and(|state| state.is_contested_by(new))
+            && self.takeovers.protects(now, &new.link.node)
     }
 
     /// Records a takeover if `actions` replace a live link with the connection `id` of another process.
     pub(super) fn record_takeover(&mut self, now: Instant, id: LinkId, actions: &[Action]) {
-        let Some(new) = self.state.get(&id).filter(|new| self.admitted.contains(&new.link.node)) else { return };
+        let Some(new) = self
+            .state
+            .get(&id)
+            .filter(|new| self.admitted.contains(&new.link.node))
+        else {
+            return;
+        };
         let lost = actions.iter().find_map(|action| match action {
             Action::Down(link, DownReason::Replaced) => self.state.get(link),
             _ => None,
         });
-        let Some(before) = lost.filter(|held| held.is_contested_by(new)) else { return };
+        let Some(before) = lost.filter(|held| held.is_contested_by(new)) else {
+            return;
+        };
         let (node, holders) = (new.link.node, [before.link.remote, new.link.remote]);
         // Every peer derives its rank from the same key order, so adjacent peers favour different processes.
         let own = self.shared.node();
-        let rank = self.admitted.iter().filter(|key| **key != node && **key < own).count();
-        self.takeovers.record(now, node, holders, rank.is_multiple_of(2));
+        let rank = self
+            .admitted
+            .iter()
+            .filter(|key| **key != node && **key < own)
+            .count();
+        self.takeovers
+            .record(now, node, holders, rank.is_multiple_of(2));
         if let Some(holders) = self.takeovers.holders(now, &node) {
             self.report_shared_key(node, holders, None);
         }
@@ -81,14 +109,23 @@ impl Driver {
 
     /// Handles a peer's report that another process is using this node's key.
     pub(super) fn on_own_key_shared(&mut self, link: LinkId, holders: Holders) {
-        let Some(reporter) = self.state.get(&link).map(|state| state.link.node) else { return };
+        let Some(reporter) = self.state.get(&link).map(|state| state.link.node) else {
+            return;
+        };
         self.report_shared_key(self.shared.node(), holders, Some(reporter));
     }
 
     fn report_shared_key(&mut self, node: NodeKey, holders: Holders, reported_by: Option<NodeKey>) {
         if self.shared.record_shared_key(node, holders, reported_by) {
-            let event = LinkEvent::KeyShared { node, holders, reported_by };
-            self.pending_events.push_back(PendingEvent { event, starts: None });
+            let event = LinkEvent::KeyShared {
+                node,
+                holders,
+                reported_by,
+            };
+            self.pending_events.push_back(PendingEvent {
+                event,
+                starts: None,
+            });
         }
     }
 
@@ -100,7 +137,10 @@ impl Driver {
             && !is_linked
             && self.dialer.is_target(&to)
         {
-            self.shared.failed_dials().insert(to, format!("{} over {}: {code}", link.remote, link.transport));
+            self.shared.failed_dials().insert(
+                to,
+                format!("{} over {}: {code}", link.remote, link.transport),
+            );
         }
     }
 }

@@ -33,7 +33,10 @@ pub(super) enum DialResult {
 impl Dials {
     /// Cancels the attempts to the destinations that `is_obsolete` selects.
     pub(super) fn cancel(&mut self, is_obsolete: impl Fn(&Destination) -> bool) {
-        self.cancellations.iter().filter(|(to, _)| is_obsolete(to)).for_each(|(_, token)| token.cancel());
+        self.cancellations
+            .iter()
+            .filter(|(to, _)| is_obsolete(to))
+            .for_each(|(_, token)| token.cancel());
         self.cancellations.retain(|_, token| !token.is_cancelled());
     }
 }
@@ -42,10 +45,15 @@ impl Driver {
     pub(super) fn dial(&mut self, attempt: Attempt) {
         increment(&self.shared.totals.dials);
         let race = self.race(&attempt.to, attempt.addresses.clone(), attempt.effort);
-        let cancellation = self.dials.cancellations.entry(attempt.to.clone()).or_default().clone();
-        self.dials
-            .tasks
-            .spawn(async move { DialResult::Attempt(attempt, cancellation.run_until_cancelled(race.run()).await) });
+        let cancellation = self
+            .dials
+            .cancellations
+            .entry(attempt.to.clone())
+            .or_default()
+            .clone();
+        self.dials.tasks.spawn(async move {
+            DialResult::Attempt(attempt, cancellation.run_until_cancelled(race.run()).await)
+        });
     }
 
     fn race(&self, to: &Destination, addresses: Vec<DialAddress>, effort: Effort) -> Race {
@@ -56,17 +64,32 @@ impl Driver {
         let history = expected.map(|node| self.history(node)).unwrap_or_default();
         let prefers_tcp = history.prefers_tcp() && self.network.upgrader.is_some();
         let (network, segment_bytes) = (self.network.clone(), history.segment_bytes());
-        Race { network, expected, addresses, effort, prefers_tcp, segment_bytes, current: None }
+        Race {
+            network,
+            expected,
+            addresses,
+            effort,
+            prefers_tcp,
+            segment_bytes,
+            current: None,
+        }
     }
 
     /// Tries better routes for the links that are due, which keep working in the meantime.
     pub(super) fn start_migrations(&mut self, now: Instant) {
-        let due = self.state.iter().filter(|(_, state)| state.next_migration.is_some_and(|at| at <= now));
+        let due = self
+            .state
+            .iter()
+            .filter(|(_, state)| state.next_migration.is_some_and(|at| at <= now));
         for id in Vec::from_iter(due.map(|(id, _)| *id)) {
             let race = self.migration(&self.state[&id]);
             if race.has_routes() {
-                self.state.entry(id).and_modify(|state| state.next_migration = None);
-                self.dials.tasks.spawn(async move { DialResult::Migration(id, race.run().await) });
+                self.state
+                    .entry(id)
+                    .and_modify(|state| state.next_migration = None);
+                self.dials
+                    .tasks
+                    .spawn(async move { DialResult::Migration(id, race.run().await) });
             } else {
                 self.schedule_migration(id);
             }
@@ -92,17 +115,26 @@ impl Driver {
     }
 
     pub(super) fn schedule_migration(&mut self, id: LinkId) {
-        let Some(history) = self.state.get(&id).map(|state| self.history(state.link.node)) else { return };
+        let Some(history) = self
+            .state
+            .get(&id)
+            .map(|state| self.history(state.link.node))
+        else {
+            return;
+        };
         self.state.entry(id).and_modify(|state| {
-            state.next_migration =
-                Some(Instant::now() + history.migration_delay(state.migrations, state.dialled.is_some()));
+            state.next_migration = Some(
+                Instant::now() + history.migration_delay(state.migrations, state.dialled.is_some()),
+            );
             state.migrations = state.migrations.saturating_add(1);
         });
     }
 
     pub(super) fn on_dialed(&mut self, result: DialResult) {
         match result {
-            DialResult::Attempt(attempt, None) => self.dialer.attempt_ended(&attempt.to, Outcome::Failed),
+            DialResult::Attempt(attempt, None) => {
+                self.dialer.attempt_ended(&attempt.to, Outcome::Failed)
+            }
             DialResult::Attempt(Attempt { to, .. }, Some(Ok((peer, route)))) => {
                 self.dialer.attempt_ended(&to, Outcome::Connected);
                 if let Destination::Address(address) = to {
@@ -110,7 +142,9 @@ impl Driver {
                 }
                 self.on_authenticated(peer, Some(route), false);
             }
-            DialResult::Attempt(attempt, Some(Err(failures))) => self.on_dial_failed(attempt, &failures),
+            DialResult::Attempt(attempt, Some(Err(failures))) => {
+                self.on_dial_failed(attempt, &failures)
+            }
             DialResult::Migration(id, result) => {
                 self.schedule_migration(id);
                 match (result, self.state.get_mut(&id)) {
@@ -119,8 +153,12 @@ impl Driver {
                         self.on_authenticated(peer, Some(route), is_migration);
                     }
                     (Err(failures), Some(state)) => {
-                        let foreign = failures.iter().filter(|failure| matches!(failure.cause, DialError::WrongKey(_)));
-                        state.foreign_addresses.extend(foreign.map(|failure| failure.address.clone()));
+                        let foreign = failures
+                            .iter()
+                            .filter(|failure| matches!(failure.cause, DialError::WrongKey(_)));
+                        state
+                            .foreign_addresses
+                            .extend(foreign.map(|failure| failure.address.clone()));
                         state.link.set_route_failure(describe(&failures));
                     }
                     (Err(_), None) => {}
@@ -131,16 +169,29 @@ impl Driver {
 
     fn on_dial_failed(&mut self, Attempt { to, effort, .. }: Attempt, failures: &[DialFailure]) {
         tracing::debug!(?to, ?failures, "dial failed");
-        let is_slow =
-            |failure: &DialFailure| matches!(failure.cause, DialError::HandshakeTimeout | DialError::PacketSize);
-        self.dialer.attempt_ended(&to, if failures.iter().any(is_slow) { Outcome::TimedOut } else { Outcome::Failed });
+        let is_slow = |failure: &DialFailure| {
+            matches!(
+                failure.cause,
+                DialError::HandshakeTimeout | DialError::PacketSize
+            )
+        };
+        self.dialer.attempt_ended(
+            &to,
+            if failures.iter().any(is_slow) {
+                Outcome::TimedOut
+            } else {
+                Outcome::Failed
+            },
+        );
         increment(&self.shared.totals.dials_failed);
         let other = failures.iter().find_map(|failure| match failure.cause {
             DialError::WrongKey(node) => Some((node, failure.remote)),
             _ => None,
         });
         match (&to, other) {
-            (Destination::Address(address), Some((own, _))) => return self.record_learned_key(address.clone(), own),
+            (Destination::Address(address), Some((own, _))) => {
+                return self.record_learned_key(address.clone(), own);
+            }
             (Destination::Node(expected), Some((node, remote))) => {
                 let known = self.learned.len();
                 self.learned.retain(|_, answered| answered != expected);
@@ -148,7 +199,13 @@ impl Driver {
                     // A learned address now belongs to a different node.
                     self.plan_dials();
                 } else if let Some(remote) = remote {
-                    self.reject(node, remote, RejectReason::WrongKey { expected: *expected });
+                    self.reject(
+                        node,
+                        remote,
+                        RejectReason::WrongKey {
+                            expected: *expected,
+                        },
+                    );
                 }
             }
             (_, None) => {}

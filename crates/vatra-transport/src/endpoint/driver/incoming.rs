@@ -34,14 +34,24 @@ pub(super) struct IncomingTcp {
 impl TcpListeners {
     /// Waits for the next connection on any listener. This method is cancel safe.
     pub(super) async fn accept(&self) -> IncomingTcp {
-        let (tls_listener, tls) = self.tls.as_ref().map(|(listener, tls)| (listener, tls)).unzip();
+        let (tls_listener, tls) = self
+            .tls
+            .as_ref()
+            .map(|(listener, tls)| (listener, tls))
+            .unzip();
         loop {
             let (accepted, tls) = tokio::select! {
                 accepted = accept(self.plain.as_ref()) => (accepted, None),
                 accepted = accept(tls_listener) => (accepted, tls.cloned()),
             };
             match accepted {
-                Ok((stream, remote)) => return IncomingTcp { stream, remote, tls },
+                Ok((stream, remote)) => {
+                    return IncomingTcp {
+                        stream,
+                        remote,
+                        tls,
+                    };
+                }
                 Err(error) => tracing::debug!(%error, "failed to accept TCP connection"),
             }
             tokio::time::sleep(ACCEPT_RETRY).await;
@@ -62,10 +72,20 @@ impl Driver {
     /// From half of the total limit, or at the limit of its source, the peer must first validate its address with a QUIC
     /// Retry. At the total limit, a known peer displaces another handshake, and any other connection is ignored.
     pub(super) fn on_incoming_quic(&mut self, incoming: quinn::Incoming) {
-        let (handshakes, pending_max) = (&mut self.quic_handshakes, self.limits.pending_incoming_max as usize);
-        let source = handshakes.source(incoming.remote_address(), incoming.remote_address_validated());
-        let (is_allowed, pending) = (handshakes.allows(Instant::now(), source), handshakes.pending());
-        let has_room = pending < pending_max || handshakes.is_known(handshakes.source(incoming.remote_address(), true));
+        let (handshakes, pending_max) = (
+            &mut self.quic_handshakes,
+            self.limits.pending_incoming_max as usize,
+        );
+        let source = handshakes.source(
+            incoming.remote_address(),
+            incoming.remote_address_validated(),
+        );
+        let (is_allowed, pending) = (
+            handshakes.allows(Instant::now(), source),
+            handshakes.pending(),
+        );
+        let has_room = pending < pending_max
+            || handshakes.is_known(handshakes.source(incoming.remote_address(), true));
         if has_room && (!is_allowed || pending * 2 >= pending_max) && incoming.may_retry() {
             // `retry` fails only if `may_retry` is false.
             drop(incoming.retry());
@@ -81,8 +101,19 @@ impl Driver {
     }
 
     /// Handles an incoming TCP connection. At the total limit, it displaces another handshake.
-    pub(super) fn on_incoming_tcp(&mut self, IncomingTcp { stream, remote, tls }: IncomingTcp) {
-        let (handshakes, Some(upgrader)) = (&mut self.tcp_handshakes, self.network.upgrader.clone()) else { return };
+    pub(super) fn on_incoming_tcp(
+        &mut self,
+        IncomingTcp {
+            stream,
+            remote,
+            tls,
+        }: IncomingTcp,
+    ) {
+        let (handshakes, Some(upgrader)) =
+            (&mut self.tcp_handshakes, self.network.upgrader.clone())
+        else {
+            return;
+        };
         let source = handshakes.source(remote, true);
         if !handshakes.allows(Instant::now(), source) {
             return increment(&self.shared.totals.handshakes_rejected);

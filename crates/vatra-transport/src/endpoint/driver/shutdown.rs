@@ -21,7 +21,8 @@ impl Driver {
     pub(super) async fn drain_and_close(&mut self) {
         let links = self.shared.links();
         self.shared.remove_all_links();
-        self.dialer.set_targets(Instant::now(), BTreeMap::new(), &BTreeMap::new());
+        self.dialer
+            .set_targets(Instant::now(), BTreeMap::new(), &BTreeMap::new());
         self.dials.tasks.abort_all();
         self.quic_handshakes.abort_all();
         self.tcp_handshakes.abort_all();
@@ -30,12 +31,21 @@ impl Driver {
             self.poll_reports(Duration::from_millis(5)).await;
         }
         // Closing discards unacknowledged data, so allow two round trips for the written frames to arrive.
-        let rtt_max = links.values().map(|link| link.info().rtt).max().unwrap_or_default();
-        let arrived = Instant::now() + (rtt_max * 2).clamp(Duration::from_millis(20), DELIVERY_TIMEOUT);
+        let rtt_max = links
+            .values()
+            .map(|link| link.info().rtt)
+            .max()
+            .unwrap_or_default();
+        let arrived =
+            Instant::now() + (rtt_max * 2).clamp(Duration::from_millis(20), DELIVERY_TIMEOUT);
         while !links.is_empty() && Instant::now() < arrived {
             self.poll_reports(Duration::from_millis(5)).await;
         }
-        let closed = join_all(self.state.values().map(|state| state.connection.close(CloseCode::Done)));
+        let closed = join_all(
+            self.state
+                .values()
+                .map(|state| state.connection.close(CloseCode::Done)),
+        );
         let nodes: Vec<NodeKey> = self.state.values().map(|state| state.link.node).collect();
         for node in nodes {
             let actions = self.selector.end_node(node, &DownReason::Shutdown);

@@ -25,7 +25,12 @@ struct Outcome {
 }
 
 /// Simulates `senders` for `seconds`. `change` may modify the bottleneck as time passes.
-fn run(mut bottleneck: Bottleneck, senders: usize, seconds: u64, change: impl Fn(u64, &mut Bottleneck)) -> Outcome {
+fn run(
+    mut bottleneck: Bottleneck,
+    senders: usize,
+    seconds: u64,
+    change: impl Fn(u64, &mut Bottleneck),
+) -> Outcome {
     let start = Instant::now();
     let end = start + Duration::from_secs(seconds);
     let mut controllers = vec![BdpController::new(start, MTU as u16); senders];
@@ -41,11 +46,13 @@ fn run(mut bottleneck: Bottleneck, senders: usize, seconds: u64, change: impl Fn
                 in_flight[sender] += MTU;
                 count += 1;
                 let queue_delay = free_at.saturating_duration_since(now);
-                let is_lost = queue_delay.as_secs_f64() * bottleneck.bytes_per_second > bottleneck.queue_bytes
+                let is_lost = queue_delay.as_secs_f64() * bottleneck.bytes_per_second
+                    > bottleneck.queue_bytes
                     || (bottleneck.lost_one_in > 0
                         && ((count * 2_654_435_761) >> 7).is_multiple_of(bottleneck.lost_one_in));
                 if !is_lost {
-                    free_at = free_at.max(now) + Duration::from_secs_f64(MTU as f64 / bottleneck.bytes_per_second);
+                    free_at = free_at.max(now)
+                        + Duration::from_secs_f64(MTU as f64 / bottleneck.bytes_per_second);
                     if now > start + (end - start) / 2 {
                         queued_max = queued_max.max(queue_delay);
                     }
@@ -53,11 +60,22 @@ fn run(mut bottleneck: Bottleneck, senders: usize, seconds: u64, change: impl Fn
                 // A loss is detected shortly after the following packet is acknowledged.
                 let feedback_at = free_at.max(now)
                     + bottleneck.round_trip
-                    + if is_lost { bottleneck.round_trip / 8 } else { Duration::ZERO };
-                events.push((end.saturating_duration_since(feedback_at), sender, now, !is_lost));
+                    + if is_lost {
+                        bottleneck.round_trip / 8
+                    } else {
+                        Duration::ZERO
+                    };
+                events.push((
+                    end.saturating_duration_since(feedback_at),
+                    sender,
+                    now,
+                    !is_lost,
+                ));
             }
         }
-        let Some((left, sender, sent, has_arrived)) = events.pop() else { break };
+        let Some((left, sender, sent, has_arrived)) = events.pop() else {
+            break;
+        };
         now = end - left;
         in_flight[sender] -= MTU;
         if has_arrived {
@@ -72,29 +90,61 @@ fn run(mut bottleneck: Bottleneck, senders: usize, seconds: u64, change: impl Fn
     }
     let total: u64 = arrived.iter().sum();
     let possible = bottleneck.bytes_per_second * seconds as f64 / 2.0;
-    let shares = arrived.iter().map(|bytes| *bytes as f64 / total as f64).collect();
-    Outcome { utilisation: total as f64 / possible, queued_max, shares }
+    let shares = arrived
+        .iter()
+        .map(|bytes| *bytes as f64 / total as f64)
+        .collect();
+    Outcome {
+        utilisation: total as f64 / possible,
+        queued_max,
+        shares,
+    }
 }
 
 fn satellite() -> Bottleneck {
     let round_trip = Duration::from_millis(600);
-    Bottleneck { bytes_per_second: 32_000.0, round_trip, queue_bytes: 65_536.0, lost_one_in: 66 }
+    Bottleneck {
+        bytes_per_second: 32_000.0,
+        round_trip,
+        queue_bytes: 65_536.0,
+        lost_one_in: 66,
+    }
 }
 
 #[test]
 fn satellite_link_is_saturated_with_short_queue() {
     for lost_one_in in [0, 66, 20] {
-        let outcome = run(Bottleneck { lost_one_in, ..satellite() }, 1, 240, |_, _| {});
-        assert!(outcome.utilisation > 0.9, "one in {lost_one_in} lost: {outcome:?}");
-        assert!(outcome.queued_max < Duration::from_millis(500), "one in {lost_one_in} lost: {outcome:?}");
+        let outcome = run(
+            Bottleneck {
+                lost_one_in,
+                ..satellite()
+            },
+            1,
+            240,
+            |_, _| {},
+        );
+        assert!(
+            outcome.utilisation > 0.9,
+            "one in {lost_one_in} lost: {outcome:?}"
+        );
+        assert!(
+            outcome.queued_max < Duration::from_millis(500),
+            "one in {lost_one_in} lost: {outcome:?}"
+        );
     }
 }
 
 #[test]
 fn two_senders_share_bottleneck() {
     let outcome = run(satellite(), 2, 240, |_, _| {});
-    assert!(outcome.utilisation > 0.9 && outcome.shares.iter().all(|share| *share > 0.1), "{outcome:?}");
-    assert!(outcome.queued_max < Duration::from_millis(1_200), "{outcome:?}");
+    assert!(
+        outcome.utilisation > 0.9 && outcome.shares.iter().all(|share| *share > 0.1),
+        "{outcome:?}"
+    );
+    assert!(
+        outcome.queued_max < Duration::from_millis(1_200),
+        "{outcome:?}"
+    );
 }
 
 #[test]
@@ -106,8 +156,16 @@ fn fast_links_are_saturated() {
             queue_bytes: 1e6,
             lost_one_in: 100,
         };
-        let outcome = run(bottleneck, 1, if milliseconds == 1 { 4 } else { 60 }, |_, _| {});
-        assert!(outcome.utilisation > 0.85, "{megabytes} MB/s, {milliseconds} ms: {outcome:?}");
+        let outcome = run(
+            bottleneck,
+            1,
+            if milliseconds == 1 { 4 } else { 60 },
+            |_, _| {},
+        );
+        assert!(
+            outcome.utilisation > 0.85,
+            "{megabytes} MB/s, {milliseconds} ms: {outcome:?}"
+        );
     }
 }
 
@@ -116,7 +174,10 @@ fn controller_adapts_to_rtt_and_bandwidth_changes() {
     let longer = run(satellite(), 1, 240, |second, bottleneck| {
         bottleneck.round_trip = Duration::from_millis(if second < 60 { 100 } else { 600 });
     });
-    assert!(longer.utilisation > 0.85 && longer.queued_max < Duration::from_millis(700), "longer: {longer:?}");
+    assert!(
+        longer.utilisation > 0.85 && longer.queued_max < Duration::from_millis(700),
+        "longer: {longer:?}"
+    );
     let faster = run(satellite(), 1, 240, |second, bottleneck| {
         bottleneck.bytes_per_second = if second < 60 { 32_000.0 } else { 320_000.0 };
     });
@@ -125,7 +186,16 @@ fn controller_adapts_to_rtt_and_bandwidth_changes() {
 
 #[test]
 fn throughput_stays_high_with_shallow_queue() {
-    let outcome = run(Bottleneck { queue_bytes: 3_000.0, lost_one_in: 0, ..satellite() }, 1, 240, |_, _| {});
+    let outcome = run(
+        Bottleneck {
+            queue_bytes: 3_000.0,
+            lost_one_in: 0,
+            ..satellite()
+        },
+        1,
+        240,
+        |_, _| {},
+    );
     assert!(outcome.utilisation > 0.8, "{outcome:?}");
 }
 
@@ -137,7 +207,10 @@ fn app_limited_sender_keeps_initial_window() {
         let now = start + Duration::from_secs(second);
         controller.acknowledged(now, now - Duration::from_millis(600), 60 + second % 50);
         controller.end_acks(now, true);
-        assert!(controller.window() >= INITIAL_WINDOW_PACKETS * MTU, "after {second} s: {controller:?}");
+        assert!(
+            controller.window() >= INITIAL_WINDOW_PACKETS * MTU,
+            "after {second} s: {controller:?}"
+        );
     }
 }
 
@@ -154,6 +227,9 @@ fn stale_rate_samples_expire() {
         controller.window()
     };
     assert!(send(10, 100_000, false) > 300_000, "10 MB/s");
-    assert!(send(20_000, 100, true) > 300_000, "the rate estimate must still be valid");
+    assert!(
+        send(20_000, 100, true) > 300_000,
+        "the rate estimate must still be valid"
+    );
     assert!(send(60_000, 100, true) < 20_000);
 }

@@ -44,34 +44,60 @@ pub(crate) struct DownloadArgs {
     out: PathBuf,
 }
 
-pub(super) fn attach(args: &AttachArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let name = args.file.file_name().and_then(|name| name.to_str()).context("the file name is not valid UTF-8")?;
+pub(super) fn attach(
+    args: &AttachArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let name = args
+        .file
+        .file_name()
+        .and_then(|name| name.to_str())
+        .context("the file name is not valid UTF-8")?;
     let content = input::read_bounded(&args.file, FILE_BYTES_MAX as u64)?;
     let api = target.connect()?;
     let (id, bytes) = (api.alert_id(args.id)?, content.len() as u64);
-    let request = UploadAttachment { id, name: name.to_owned(), sha256: Some(hex::encode(Sha256::digest(&content))) };
+    let request = UploadAttachment {
+        id,
+        name: name.to_owned(),
+        sha256: Some(hex::encode(Sha256::digest(&content))),
+    };
     let bar = progress_bar(bytes);
-    let receipt = wait(api.attach(request, &args.media_type, body_from(bar.wrap_read(Cursor::new(content))), bytes));
+    let receipt = wait(api.attach(
+        request,
+        &args.media_type,
+        body_from(bar.wrap_read(Cursor::new(content))),
+        bytes,
+    ));
     bar.finish_and_clear();
     print_receipt(&receipt?, &format!("attached {name} to {id}"), out)
 }
 
 pub(super) fn list(args: &IdArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let attachments = api.call(ListAttachments { id: api.alert_id(args.id)? })?;
+    let attachments = api.call(ListAttachments {
+        id: api.alert_id(args.id)?,
+    })?;
     if out.is_json() {
         out.json(&attachments)?;
         return Ok(Exit::Success);
     }
     let row = |file: &AttachmentStatus| {
         let percent = |bytes: u64| format!("{}%", bytes * 100 / file.size.max(1));
-        let incomplete = file.delivered.iter().filter(|(_, bytes)| **bytes < file.size);
+        let incomplete = file
+            .delivered
+            .iter()
+            .filter(|(_, bytes)| **bytes < file.size);
         vec![
             file.sha256.chars().take(12).collect(),
             print::truncate(&file.name, 40),
             HumanBytes(file.size).to_string(),
-            file.uploaded_by.map_or_else(|| "not uploaded".to_owned(), |_| percent(file.received)),
-            Vec::from_iter(incomplete.map(|(member, bytes)| format!("{member} {}", percent(*bytes)))).join(", "),
+            file.uploaded_by
+                .map_or_else(|| "not uploaded".to_owned(), |_| percent(file.received)),
+            Vec::from_iter(
+                incomplete.map(|(member, bytes)| format!("{member} {}", percent(*bytes))),
+            )
+            .join(", "),
         ]
     };
     out.line(&tlp::heading(attachments.tlp))?;
@@ -82,10 +108,17 @@ pub(super) fn list(args: &IdArgs, target: &Target, out: &mut Printer) -> anyhow:
     Ok(Exit::Success)
 }
 
-pub(super) fn download(args: &DownloadArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(super) fn download(
+    args: &DownloadArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let path: &Path = &args.out;
     if as_owner(path, || path.symlink_metadata()).is_ok() {
-        return Err(usage(format!("--out {} already exists; choose another path", path.display())));
+        return Err(usage(format!(
+            "--out {} already exists; choose another path",
+            path.display()
+        )));
     }
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
@@ -97,12 +130,23 @@ pub(super) fn download(args: &DownloadArgs, target: &Target, out: &mut Printer) 
             "{count} attachments match {name:?}; use a hash from `vatra alert attachments {id}`"
         )));
     };
-    let mut response = wait(api.download(DownloadAttachment { id, sha256: file.sha256.clone() }))?;
+    let mut response = wait(api.download(DownloadAttachment {
+        id,
+        sha256: file.sha256.clone(),
+    }))?;
     let content = wait(response.bytes(FILE_BYTES_MAX))?;
-    ensure!(hex::encode(Sha256::digest(&content)) == file.sha256, "the download does not have the attachment's hash");
+    ensure!(
+        hex::encode(Sha256::digest(&content)) == file.sha256,
+        "the download does not have the attachment's hash"
+    );
     let mut saved = AtomicFile::create(path)?;
-    saved.write_all(&content).with_context(|| path.display().to_string())?;
+    saved
+        .write_all(&content)
+        .with_context(|| path.display().to_string())?;
     saved.commit()?;
-    out.json_or_line(file, &format!("saved {} ({})", path.display(), HumanBytes(file.size)))?;
+    out.json_or_line(
+        file,
+        &format!("saved {} ({})", path.display(), HumanBytes(file.size)),
+    )?;
     Ok(Exit::Success)
 }

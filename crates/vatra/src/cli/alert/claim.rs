@@ -32,20 +32,42 @@ pub(super) fn claim(args: &ClaimArgs, target: &Target, out: &mut Printer) -> any
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
     // A takeover must name the token of the claim that it replaces.
-    let replaced = if args.take_over { api.call(ReadAlert { id })?.claim } else { None };
-    let body = ClaimBody { by: args.by.clone(), takes_over: replaced.map(|claim| claim.token) };
+    let replaced = if args.take_over {
+        api.call(ReadAlert { id })?.claim
+    } else {
+        None
+    };
+    let body = ClaimBody {
+        by: args.by.clone(),
+        takes_over: replaced.map(|claim| claim.token),
+    };
     let claim = api.call(ClaimAlert { id, body })?;
-    out.json_or_line(&claim, &format!("assigned {id} to {} until {}", claim.by, format_time(claim.until)))?;
+    out.json_or_line(
+        &claim,
+        &format!(
+            "assigned {id} to {} until {}",
+            claim.by,
+            format_time(claim.until)
+        ),
+    )?;
     Ok(Exit::Success)
 }
 
-pub(super) fn release(args: &ReleaseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(super) fn release(
+    args: &ReleaseArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
     match api.call(ReadAlert { id })?.claim {
-        Some(claim) => {
-            out.json_or_line(&api.call(ReleaseAlert { id, token: claim.token })?, &format!("unassigned {id}"))?
-        }
+        Some(claim) => out.json_or_line(
+            &api.call(ReleaseAlert {
+                id,
+                token: claim.token,
+            })?,
+            &format!("unassigned {id}"),
+        )?,
         None => out.line(&format!("{id} is not assigned"))?,
     }
     Ok(Exit::Success)

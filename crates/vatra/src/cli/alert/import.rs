@@ -17,7 +17,8 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use sha2::{Digest as _, Sha256};
 use vatra_api_types::routes::ReadCharter;
 use vatra_formats::import::{
-    DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, ImportedItem, Importer, ProblemCause, detect, import,
+    DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, ImportedItem, Importer,
+    ProblemCause, detect, import,
 };
 use vatra_formats::origin::federation_id;
 use vatra_model::MemberCode;
@@ -66,11 +67,18 @@ pub(crate) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
     if args.by_name && args.file == Path::new("-") {
         return Err(usage("--by-name requires a file, not standard input"));
     }
-    let api = if args.dry_run { None } else { Some(target.connect()?) };
+    let api = if args.dry_run {
+        None
+    } else {
+        Some(target.connect()?)
+    };
     let (tally, sent) = import_file(args, &args.file, api.as_ref())?;
     tally.print(args.dry_run, out)?;
     sent.with_context(|| {
-        format!("import interrupted (alerts imported so far: {}); run the command again to resume", tally.imported())
+        format!(
+            "import interrupted (alerts imported so far: {}); run the command again to resume",
+            tally.imported()
+        )
     })?;
     Ok(tally.exit())
 }
@@ -79,15 +87,31 @@ pub(crate) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
 ///
 /// Returns the tally together with the result of sending, so that the counts are available even if the node fails
 /// midway.
-fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Result<(Tally, anyhow::Result<()>)> {
+fn import_file(
+    args: &ImportArgs,
+    file: &Path,
+    api: Option<&Api>,
+) -> anyhow::Result<(Tally, anyhow::Result<()>)> {
     let bytes = input::read_bounded(file, INPUT_BYTES_MAX as u64)?;
     let head = bytes.get(..DETECT_HEAD_BYTES).unwrap_or(&bytes);
-    let Some(format) = args.format.or_else(|| detect(head, &file.to_string_lossy())) else {
+    let Some(format) = args
+        .format
+        .or_else(|| detect(head, &file.to_string_lossy()))
+    else {
         let supported = Format::ALL.map(Format::as_str).join(", ");
-        anyhow::bail!("cannot detect the format of {}; specify it with --format ({supported})", file.display());
+        anyhow::bail!(
+            "cannot detect the format of {}; specify it with --format ({supported})",
+            file.display()
+        );
     };
-    let may_be_export = matches!(format, Format::Misp | Format::Stix | Format::Csaf | Format::Cap);
-    let charter = api.filter(|_| may_be_export).map(|api| api.call(ReadCharter {})).transpose()?;
+    let may_be_export = matches!(
+        format,
+        Format::Misp | Format::Stix | Format::Csaf | Format::Cap
+    );
+    let charter = api
+        .filter(|_| may_be_export)
+        .map(|api| api.call(ReadCharter {}))
+        .transpose()?;
     let defaults = ImportDefaults {
         federation: charter.map(|charter| federation_id(&charter.founding_hash)),
         accepted_markings: args.policy.accepted_markings.clone(),
@@ -98,14 +122,18 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
         writers: args.writers.clone(),
         audience: args.to.audience.clone(),
         include_unpublished: args.policy.include_unpublished,
-        file_name: file.file_name().filter(|name| *name != "-").map(|name| name.to_string_lossy().into_owned()),
+        file_name: file
+            .file_name()
+            .filter(|name| *name != "-")
+            .map(|name| name.to_string_lossy().into_owned()),
     };
     let bar = progress_bar(|| import(&bytes, format, &defaults).count());
     let mut tally = Tally::new(bar.clone());
     let mut importer = import(&bytes, format, &defaults);
     // Unrelated lists often share a name such as `iocs.txt`, and must not replace each other.
     let is_by_content = matches!(format, Format::List | Format::Csv) && !args.by_name;
-    let content_id = is_by_content.then(|| format!("list:{}", hex::encode(&Sha256::digest(&bytes)[..16])));
+    let content_id =
+        is_by_content.then(|| format!("list:{}", hex::encode(&Sha256::digest(&bytes)[..16])));
     let sent = send_all(&mut importer, content_id.as_deref(), api, &mut tally);
     tally.add_unmapped(importer.skipped().clone());
     bar.finish_and_clear();
@@ -127,28 +155,42 @@ fn send_all(
     let mut seen_ids = BTreeSet::new();
     for item in importer.by_ref() {
         tally.bar.inc(1);
-        let item_ref =
-            ItemRef { location: item.location, external_id: content_id.map_or(item.external_id, str::to_owned) };
+        let item_ref = ItemRef {
+            location: item.location,
+            external_id: content_id.map_or(item.external_id, str::to_owned),
+        };
         for problem in &item.invalid_indicators {
-            tally.warn(&item_ref, problem, "correct the invalid indicators at the source, then import the file again");
+            tally.warn(
+                &item_ref,
+                problem,
+                "correct the invalid indicators at the source, then import the file again",
+            );
         }
         match item.result {
             Ok(ImportedItem::Alert(mut draft)) => {
                 seen_ids.insert(item_ref.external_id.clone());
                 draft.external_id = content_id.map(str::to_owned).or(draft.external_id);
                 draft.source_modified = item.source_modified.or(draft.source_modified);
-                let line = serde_json::to_vec(&draft).context("failed to serialise alert as JSON")?;
+                let line =
+                    serde_json::to_vec(&draft).context("failed to serialise alert as JSON")?;
                 if !batch.has_capacity_for(&line) {
                     flush(&mut batch, api, tally)?;
                 }
                 batch.push(item_ref, &line);
             }
-            Ok(ImportedItem::Withdrawn { reason }) => withdrawn.push((item_ref, item.source_modified, reason)),
-            Err(problem) if problem.cause == ProblemCause::Unpublished => tally.skip_unpublished(problem.remedy),
+            Ok(ImportedItem::Withdrawn { reason }) => {
+                withdrawn.push((item_ref, item.source_modified, reason))
+            }
+            Err(problem) if problem.cause == ProblemCause::Unpublished => {
+                tally.skip_unpublished(problem.remedy)
+            }
             Err(problem) => {
                 let is_restricted = vatra_formats::reconciliation::is_restricted(&problem);
                 tally.reject(&item_ref, &problem.to_string(), problem.remedy);
-                if is_restricted && !item_ref.external_id.is_empty() && restricted.len() < RESTRICTED_MAX {
+                if is_restricted
+                    && !item_ref.external_id.is_empty()
+                    && restricted.len() < RESTRICTED_MAX
+                {
                     restricted.push(item_ref);
                 }
             }
@@ -179,7 +221,11 @@ fn flush(batch: &mut Batch, api: Option<&Api>, tally: &mut Tally) -> anyhow::Res
         tally.new += batch.len();
         return Ok(());
     };
-    if batch.len() == 0 { Ok(()) } else { batch.send(api, |item, outcome| tally.record(item, outcome)) }
+    if batch.len() == 0 {
+        Ok(())
+    } else {
+        batch.send(api, |item, outcome| tally.record(item, outcome))
+    }
 }
 
 /// Returns a progress bar, which is hidden unless standard error is a terminal.

@@ -27,37 +27,83 @@ pub(crate) struct IndicatorsArgs {
 }
 
 /// Prints all indicators of an alert. Returns `Exit::Partial` (exit code 3) if some have not yet reached the node.
-pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn run(
+    args: &IndicatorsArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     if args.csv && out.is_json() {
         return Err(usage("--csv cannot be used with --json"));
     }
     let api = target.connect()?;
-    let IndicatorPage { tlp, items, total, missing, .. } = fetch_all(api.alert_id(args.id)?, &api)?;
+    let IndicatorPage {
+        tlp,
+        items,
+        total,
+        missing,
+        ..
+    } = fetch_all(api.alert_id(args.id)?, &api)?;
     if out.is_json() {
         out.json(&json!({"tlp": tlp, "items": items, "total": total, "missing": missing}))?;
     } else if args.csv {
         let mut text =
             "iid,type,value,pattern,valid_from,valid_until,to_ids,tlp,first_seen,last_seen,comment\n".to_owned();
-        for Indicator { iid, kind, value, pattern, valid_from, valid_until, to_ids, first_seen, last_seen, comment } in
-            &items
+        for Indicator {
+            iid,
+            kind,
+            value,
+            pattern,
+            valid_from,
+            valid_until,
+            to_ids,
+            first_seen,
+            last_seen,
+            comment,
+        } in &items
         {
-            let cells =
-                [flat(iid), flat(kind), flat(value), flat(pattern), flat(valid_from), flat(valid_until), flat(to_ids)];
-            let details = [flat(first_seen), flat(last_seen), flat(comment)].map(csv_cell).join(",");
-            text += &format!("{},{},{details}\n", cells.map(csv_cell).join(","), tlp_label(tlp));
+            let cells = [
+                flat(iid),
+                flat(kind),
+                flat(value),
+                flat(pattern),
+                flat(valid_from),
+                flat(valid_until),
+                flat(to_ids),
+            ];
+            let details = [flat(first_seen), flat(last_seen), flat(comment)]
+                .map(csv_cell)
+                .join(",");
+            text += &format!(
+                "{},{},{details}\n",
+                cells.map(csv_cell).join(","),
+                tlp_label(tlp)
+            );
         }
         out.raw(text.as_bytes())?;
     } else {
         let to_row = |item: &Indicator| {
-            let (value, to_ids) = (item.value.as_ref().or(item.pattern.as_ref()), item.to_ids != Some(false));
-            vec![item.iid.clone(), item.kind.clone(), flat(&value), flat(&to_ids)]
+            let (value, to_ids) = (
+                item.value.as_ref().or(item.pattern.as_ref()),
+                item.to_ids != Some(false),
+            );
+            vec![
+                item.iid.clone(),
+                item.kind.clone(),
+                flat(&value),
+                flat(&to_ids),
+            ]
         };
         out.line(&tlp::heading(tlp))?;
-        out.table(&["iid", "type", "value", "to_ids"], items.iter().map(to_row).collect())?;
+        out.table(
+            &["iid", "type", "value", "to_ids"],
+            items.iter().map(to_row).collect(),
+        )?;
         print::note(&format!("{} indicators", items.len()));
     }
     if missing > 0 {
-        print::warning(&format!("{missing} of {total} indicators have not been replicated to this node yet"));
+        print::warning(&format!(
+            "{missing} of {total} indicators have not been replicated to this node yet"
+        ));
         return Ok(Exit::Partial);
     }
     Ok(Exit::Success)
@@ -65,14 +111,25 @@ pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> 
 
 /// Joins all pages. The result has the strictest label that the alert had while they were read.
 pub(super) fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<IndicatorPage> {
-    let fetch = |cursor| api.call(ReadAlertIndicators { id, limit: Some(PageLimit(PAGE_ITEMS)), cursor });
+    let fetch = |cursor| {
+        api.call(ReadAlertIndicators {
+            id,
+            limit: Some(PageLimit(PAGE_ITEMS)),
+            cursor,
+        })
+    };
     let mut all = fetch(None)?;
     while let Some(cursor) = all.next {
         let page = fetch(Some(cursor.clone()))?;
         all.items.extend(page.items);
         // Stop if the cursor does not advance, which would otherwise loop forever.
         let next = page.next.filter(|next| *next != cursor);
-        all = IndicatorPage { tlp: all.tlp.max(page.tlp), items: all.items, next, ..page };
+        all = IndicatorPage {
+            tlp: all.tlp.max(page.tlp),
+            items: all.items,
+            next,
+            ..page
+        };
     }
     Ok(all)
 }
@@ -82,7 +139,11 @@ fn csv_cell(mut text: String) -> String {
     if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
         text.insert(0, '\'');
     }
-    if text.contains(['"', ',', '\n', '\r']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
+    if text.contains(['"', ',', '\n', '\r']) {
+        format!("\"{}\"", text.replace('"', "\"\""))
+    } else {
+        text
+    }
 }
 
 #[cfg(test)]
@@ -91,7 +152,14 @@ mod tests {
 
     #[test]
     fn csv_cells_are_quoted_and_formulas_escaped() {
-        let cells = [json!("a"), json!("a,\"b\""), json!("=1+1"), json!(null), json!(true), json!("@x\ny")];
+        let cells = [
+            json!("a"),
+            json!("a,\"b\""),
+            json!("=1+1"),
+            json!(null),
+            json!(true),
+            json!("@x\ny"),
+        ];
         let expected = ["a", "\"a,\"\"b\"\"\"", "'=1+1", "", "true", "\"'@x\ny\""];
         assert_eq!(cells.map(|value| csv_cell(flat(&value))), expected);
     }

@@ -43,16 +43,28 @@ impl PasteArgs {
     ///
     /// Fails if the text is unreadable or larger than [`EXTRACT_BYTES_MAX`], or if both inputs are standard input.
     pub(super) fn read(&self, json_file: Option<&Path>) -> anyhow::Result<Option<Paste>> {
-        let Some(path) = self.paste.as_deref() else { return Ok(None) };
+        let Some(path) = self.paste.as_deref() else {
+            return Ok(None);
+        };
         if path == Path::new("-") && json_file == Some(path) {
             return Err(usage("--paste and --file cannot both read standard input"));
         }
-        let extraction = extract(&String::from_utf8_lossy(&input::read_bounded(path, EXTRACT_BYTES_MAX as u64)?));
+        let extraction = extract(&String::from_utf8_lossy(&input::read_bounded(
+            path,
+            EXTRACT_BYTES_MAX as u64,
+        )?));
         if extraction.found.is_empty() && extraction.vulnerabilities.is_empty() {
             rejections(&extraction).for_each(|line| print::note(&line));
-            bail!("{}: found no valid indicator or CVE ID; nothing was changed", path.display());
+            bail!(
+                "{}: found no valid indicator or CVE ID; nothing was changed",
+                path.display()
+            );
         }
-        Ok(Some(Paste { extraction, listed: BTreeSet::new(), is_accepted: self.yes }))
+        Ok(Some(Paste {
+            extraction,
+            listed: BTreeSet::new(),
+            is_accepted: self.yes,
+        }))
     }
 }
 
@@ -63,19 +75,34 @@ impl Paste {
     }
 
     fn new_values(&self) -> impl Iterator<Item = &Found> {
-        self.extraction.found.iter().filter(|found| !self.listed.contains(&found.observable))
+        self.extraction
+            .found
+            .iter()
+            .filter(|found| !self.listed.contains(&found.observable))
     }
 
     /// Returns the elements to add to an alert, each with the name of its list field.
     pub(super) fn elements(&self) -> impl Iterator<Item = (String, Value)> {
-        let indicators = self.new_values().map(|Found { observable, warning, .. }| {
-            let mut indicator = json!({"type": observable.type_name(), "value": observable.to_string()});
-            if warning.is_some() {
-                indicator["to_ids"] = json!(false);
-            }
-            ("indicators".to_owned(), indicator)
-        });
-        indicators.chain(self.extraction.vulnerabilities.iter().map(|id| ("vulnerabilities".to_owned(), json!(id))))
+        let indicators = self.new_values().map(
+            |Found {
+                 observable,
+                 warning,
+                 ..
+             }| {
+                let mut indicator =
+                    json!({"type": observable.type_name(), "value": observable.to_string()});
+                if warning.is_some() {
+                    indicator["to_ids"] = json!(false);
+                }
+                ("indicators".to_owned(), indicator)
+            },
+        );
+        indicators.chain(
+            self.extraction
+                .vulnerabilities
+                .iter()
+                .map(|id| ("vulnerabilities".to_owned(), json!(id))),
+        )
     }
 
     /// Appends the elements to the lists of a new alert.
@@ -93,30 +120,55 @@ impl Paste {
 
     /// Prints what was extracted. It goes to standard error if the user must see it or if the output is JSON.
     pub(super) fn print_preview(&self, out: &mut Printer) -> anyhow::Result<()> {
-        let row = |Found { observable, line, warning, .. }: &Found| {
+        let row = |Found {
+                       observable,
+                       line,
+                       warning,
+                       ..
+                   }: &Found| {
             let note = match warning {
-                _ if self.listed.contains(observable) => "already in the alert, unchanged".to_owned(),
+                _ if self.listed.contains(observable) => {
+                    "already in the alert, unchanged".to_owned()
+                }
                 Some(warning) => format!("context only: {warning}"),
                 None => String::new(),
             };
-            vec![line.to_string(), observable.type_name().to_owned(), observable.to_string(), note]
+            vec![
+                line.to_string(),
+                observable.type_name().to_owned(),
+                observable.to_string(),
+                note,
+            ]
         };
-        let Extraction { found, vulnerabilities, .. } = &self.extraction;
-        let mut lines = vec![print::wide_table(&["line", "type", "value", "warning"], found.iter().map(row).collect())];
+        let Extraction {
+            found,
+            vulnerabilities,
+            ..
+        } = &self.extraction;
+        let mut lines = vec![print::wide_table(
+            &["line", "type", "value", "warning"],
+            found.iter().map(row).collect(),
+        )];
         lines.extend(rejections(&self.extraction));
         if !vulnerabilities.is_empty() {
             lines.push(format!("vulnerabilities: {}", vulnerabilities.join(", ")));
         }
-        let context = self.new_values().filter(|found| found.warning.is_some()).count();
+        let context = self
+            .new_values()
+            .filter(|found| found.warning.is_some())
+            .count();
         let detection = self.new_values().count() - context;
-        lines.push(format!("{detection} for detection, {context} as context only (to_ids false, never blocked)"));
+        lines.push(format!(
+            "{detection} for detection, {context} as context only (to_ids false, never blocked)"
+        ));
         let preview = print::sanitize(&lines.join("\n"));
         if out.is_json() || print::stderr_is_terminal() {
             print::note(&preview);
             return Ok(());
         }
         // A closed pipe must not be reported as success, because nothing has been sent yet.
-        out.line(&preview).map_err(|error| anyhow!("failed to display the preview: {error}"))
+        out.line(&preview)
+            .map_err(|error| anyhow!("failed to display the preview: {error}"))
     }
 
     /// Prints the preview and, without `--yes`, asks `question` at the terminal.
@@ -129,12 +181,16 @@ impl Paste {
         if self.is_accepted {
             return Ok(());
         }
-        let no_terminal = "no terminal to confirm at; nothing was changed, so check the preview and add --yes";
+        let no_terminal =
+            "no terminal to confirm at; nothing was changed, so check the preview and add --yes";
         ensure!(print::stderr_is_terminal(), no_terminal);
         let is_confirmed = if io::stdin().is_terminal() {
             input::confirm(question, io::stdin())?
         } else {
-            input::confirm(question, File::open("/dev/tty").map_err(|_| anyhow!(no_terminal))?)?
+            input::confirm(
+                question,
+                File::open("/dev/tty").map_err(|_| anyhow!(no_terminal))?,
+            )?
         };
         ensure!(is_confirmed, "not confirmed; nothing was changed");
         Ok(())
@@ -142,8 +198,10 @@ impl Paste {
 }
 
 fn rejections(extraction: &Extraction) -> impl Iterator<Item = String> {
-    extraction
-        .rejected
-        .iter()
-        .map(|value| format!("rejected on line {}: {} ({})", value.line, value.text, value.reason))
+    extraction.rejected.iter().map(|value| {
+        format!(
+            "rejected on line {}: {} ({})",
+            value.line, value.text, value.reason
+        )
+    })
 }

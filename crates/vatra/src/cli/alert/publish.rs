@@ -23,8 +23,13 @@ use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
 /// Required alert fields, each with the option that sets it.
-const REQUIRED: [(&str, &str); 5] =
-    [("kind", "--kind"), ("title", "--title"), ("severity", "--severity"), ("sectors", "--sector"), ("tlp", "--tlp")];
+const REQUIRED: [(&str, &str); 5] = [
+    ("kind", "--kind"),
+    ("title", "--title"),
+    ("severity", "--severity"),
+    ("sectors", "--sector"),
+    ("tlp", "--tlp"),
+];
 
 #[derive(Debug, Args)]
 pub(crate) struct PublishArgs {
@@ -88,7 +93,11 @@ pub(crate) struct UpdateArgs {
 }
 
 /// Publishes an alert, or previews its audience with `--dry-run`.
-pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn publish(
+    args: &PublishArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let paste = args.pasted.read(args.file.as_deref())?;
     let mut alert = input::read_object(args.file.as_deref())?;
     alert.extend(args.fields.to_json()?);
@@ -108,26 +117,48 @@ pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) ->
         return Ok(Exit::Success);
     }
     if let Some(paste) = paste {
-        paste.confirm(&format!("Publish the alert as {}?", tlp_label(body.tlp)), out)?;
+        paste.confirm(
+            &format!("Publish the alert as {}?", tlp_label(body.tlp)),
+            out,
+        )?;
     }
-    let key = args.idempotency_key.clone().unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
-    let request =
-        CreateAlert { key: Some(IdempotencyKey(key.clone())), preview: false, republish: args.republish, body };
+    let key = args
+        .idempotency_key
+        .clone()
+        .unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
+    let request = CreateAlert {
+        key: Some(IdempotencyKey(key.clone())),
+        preview: false,
+        republish: args.republish,
+        body,
+    };
     let outcome = api.call(request).inspect_err(|error| {
         // The node may have committed the alert before the connection failed, so a retry needs the same key.
         if matches!(error, Error::Unreachable { .. }) {
-            print::note(&format!("to retry without publishing twice, add --idempotency-key {key}"));
+            print::note(&format!(
+                "to retry without publishing twice, add --idempotency-key {key}"
+            ));
         }
     })?;
     let CreateOutcome::Published(receipt) = outcome else {
-        return Err(api.unexpected("it is a preview instead of a receipt").into());
+        return Err(api
+            .unexpected("it is a preview instead of a receipt")
+            .into());
     };
-    let verb = if receipt.created { "published" } else { "already published:" };
+    let verb = if receipt.created {
+        "published"
+    } else {
+        "already published:"
+    };
     print_receipt(&receipt, &format!("{verb} {}", receipt.id), out)
 }
 
 /// Updates fields of an alert.
-pub(crate) fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn update(
+    args: &UpdateArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let mut paste = args.pasted.read(args.file.as_deref())?;
     let mut fields = input::read_object(args.file.as_deref())?;
     fields.extend(args.fields.to_json()?);
@@ -135,7 +166,11 @@ pub(crate) fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> a
     let mut add = args.add.clone();
     if let Some(paste) = &mut paste {
         paste.keep(&indicators::fetch_all(api.alert_id(args.id)?, &api)?.items);
-        add.extend(paste.elements().filter(|element| !args.add.contains(element)));
+        add.extend(
+            paste
+                .elements()
+                .filter(|element| !args.add.contains(element)),
+        );
         if fields.is_empty() && add.is_empty() && args.clear.is_empty() && args.remove.is_empty() {
             paste.print_preview(out)?;
             anyhow::bail!("the alert already has every value in the text; nothing was changed");
@@ -147,32 +182,69 @@ pub(crate) fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> a
     if let Some(paste) = paste {
         paste.confirm(&format!("Update alert {id}?"), out)?;
     }
-    print_receipt(&api.call(UpdateAlert { id, if_match: IfMatch::default(), body })?, &format!("updated {id}"), out)
+    print_receipt(
+        &api.call(UpdateAlert {
+            id,
+            if_match: IfMatch::default(),
+            body,
+        })?,
+        &format!("updated {id}"),
+        out,
+    )
 }
 
 /// Replaces an alert with a new alert for a different audience.
-pub(crate) fn readdress(args: &ReaddressArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn readdress(
+    args: &ReaddressArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let body = ReaddressRequest { audience: args.to.clone(), tlp: args.tlp, reason: args.reason.clone() };
-    let result = api.call(ReaddressAlert { id, if_match: IfMatch::default(), body })?;
+    let body = ReaddressRequest {
+        audience: args.to.clone(),
+        tlp: args.tlp,
+        reason: args.reason.clone(),
+    };
+    let result = api.call(ReaddressAlert {
+        id,
+        if_match: IfMatch::default(),
+        body,
+    })?;
     print_warnings(&result.receipt);
-    out.json_or_line(&result, &format!("{} replaces {id} at position {}", result.receipt.id, result.receipt.position))?;
+    out.json_or_line(
+        &result,
+        &format!(
+            "{} replaces {id} at position {}",
+            result.receipt.id, result.receipt.position
+        ),
+    )?;
     if !result.left_out.is_empty() {
-        print::warning(&format!("the new alert omits what other members wrote in: {}", result.left_out.join(", ")));
+        print::warning(&format!(
+            "the new alert omits what other members wrote in: {}",
+            result.left_out.join(", ")
+        ));
     }
     if !result.already_delivered_to.is_empty() {
         let members = print::flat(&result.already_delivered_to);
-        print::warning(&format!("already delivered to {members}: the old version cannot be recalled"));
+        print::warning(&format!(
+            "already delivered to {members}: the old version cannot be recalled"
+        ));
     }
     Ok(Exit::Success)
 }
 
 fn check_required_fields(alert: &Map<String, Value>) -> anyhow::Result<()> {
-    let missing: Vec<&str> =
-        REQUIRED.iter().filter(|(field, _)| !alert.contains_key(*field)).map(|(_, option)| *option).collect();
+    let missing: Vec<&str> = REQUIRED
+        .iter()
+        .filter(|(field, _)| !alert.contains_key(*field))
+        .map(|(_, option)| *option)
+        .collect();
     if missing.is_empty() {
         return Ok(());
     }
-    Err(usage(format!("missing required options: {} (or use --file)", missing.join(", "))))
+    Err(usage(format!(
+        "missing required options: {} (or use --file)",
+        missing.join(", ")
+    )))
 }

@@ -19,7 +19,9 @@ pub(crate) struct ReachArgs {
 /// Prints which members and nodes have received an alert.
 pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let reach = api.call(ReadAlertReach { id: api.alert_id(args.id)? })?;
+    let reach = api.call(ReadAlertReach {
+        id: api.alert_id(args.id)?,
+    })?;
     if out.is_json() {
         out.json(&reach)?;
         return Ok(Exit::Success);
@@ -33,8 +35,14 @@ pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> any
         members.into_iter().flat_map(rows).collect(),
     )?;
     if !relays.is_empty() {
-        let codes: Vec<String> = relays.iter().map(|member| member.member.to_string()).collect();
-        out.line(&print::sanitize(&format!("relayed encrypted by: {}", codes.join(", "))))?;
+        let codes: Vec<String> = relays
+            .iter()
+            .map(|member| member.member.to_string())
+            .collect();
+        out.line(&print::sanitize(&format!(
+            "relayed encrypted by: {}",
+            codes.join(", ")
+        )))?;
     }
     Ok(Exit::Success)
 }
@@ -44,10 +52,22 @@ fn rows(member: &MemberReach) -> Vec<Vec<String>> {
     let code = member.member.to_string();
     if member.delivery.is_empty() {
         let state = if member.holds { "delivered" } else { "unknown" };
-        return vec![vec![code, "no known node".into(), state.into(), "-".into(), last_seen(member.heard_at)]];
+        return vec![vec![
+            code,
+            "no known node".into(),
+            state.into(),
+            "-".into(),
+            last_seen(member.heard_at),
+        ]];
     }
     let row = |node: &NodeReach| {
-        vec![code.clone(), node.name.clone(), delivery_state(node), reachability(node), last_seen(node.heard_at)]
+        vec![
+            code.clone(),
+            node.name.clone(),
+            delivery_state(node),
+            reachability(node),
+            last_seen(node.heard_at),
+        ]
     };
     member.delivery.iter().map(row).collect()
 }
@@ -73,7 +93,10 @@ fn reachability(node: &NodeReach) -> String {
         Reachability::Linked => "linked".to_owned(),
         Reachability::Relayed => "relayed".to_owned(),
         Reachability::Unreachable => {
-            format!("unreachable since {}", node.since.map_or_else(|| "startup".to_owned(), format_time))
+            format!(
+                "unreachable since {}",
+                node.since.map_or_else(|| "startup".to_owned(), format_time)
+            )
         }
     }
 }
@@ -114,7 +137,10 @@ mod tests {
             heard_at: None,
             delivery,
         };
-        let rows: Vec<String> = rows(&member).into_iter().map(|row| row.join(" | ")).collect();
+        let rows: Vec<String> = rows(&member)
+            .into_iter()
+            .map(|row| row.join(" | "))
+            .collect();
         assert_eq!(
             rows,
             [
@@ -125,7 +151,15 @@ mod tests {
                 "LT | n | unknown | unreachable since startup | never",
             ]
         );
-        let unknown = MemberReach { member: "PL".parse().unwrap(), holds: false, delivery: Vec::new(), ..member };
-        assert_eq!(super::rows(&unknown), [["PL", "no known node", "unknown", "-", "never"].map(str::to_owned)]);
+        let unknown = MemberReach {
+            member: "PL".parse().unwrap(),
+            holds: false,
+            delivery: Vec::new(),
+            ..member
+        };
+        assert_eq!(
+            super::rows(&unknown),
+            [["PL", "no known node", "unknown", "-", "never"].map(str::to_owned)]
+        );
     }
 }

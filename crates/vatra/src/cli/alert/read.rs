@@ -7,7 +7,8 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use vatra_api_types::routes::{ListAlerts, ReadAlert, ReadAlertHistory, ReadAlertIndicators};
 use vatra_api_types::{
-    AlertListItem, CursorText, Filters, HistoryItem, HistoryOp, ListParameters, PageLimit, PageResponse, Since,
+    AlertListItem, CursorText, Filters, HistoryItem, HistoryOp, ListParameters, PageLimit,
+    PageResponse, Since,
 };
 use vatra_client::Error;
 use vatra_model::schema::alert_elements::TimelineEntry;
@@ -98,7 +99,9 @@ impl ListOptions {
             ("owner", self.owner.map(|owner| owner.to_string())),
             ("status", self.status.clone()),
         ];
-        let given = options.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        let given = options
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.to_owned(), value?)));
         Filters(given.chain(self.filters.iter().cloned()).collect())
     }
 
@@ -108,8 +111,14 @@ impl ListOptions {
     }
 
     /// Fetches the alerts that match the options and `text`, up to `--limit`.
-    pub(super) fn fetch(&self, text: Option<&str>, api: &Api) -> Result<PageResponse<AlertListItem>, Error> {
-        let filters = text.iter().fold(self.filters(), |filters, text| filters.with("text", text));
+    pub(super) fn fetch(
+        &self,
+        text: Option<&str>,
+        api: &Api,
+    ) -> Result<PageResponse<AlertListItem>, Error> {
+        let filters = text
+            .iter()
+            .fold(self.filters(), |filters, text| filters.with("text", text));
         if self.gravest {
             self.fetch_by_severity(&filters, api)
         } else {
@@ -118,8 +127,13 @@ impl ListOptions {
     }
 
     /// Like `fetch_pages`, but queries each severity in descending order. Never returns a cursor.
-    fn fetch_by_severity(&self, filters: &Filters, api: &Api) -> Result<PageResponse<AlertListItem>, Error> {
-        let (mut items, mut total, mut index_behind, limit) = (Vec::new(), 0, false, self.limit as usize);
+    fn fetch_by_severity(
+        &self,
+        filters: &Filters,
+        api: &Api,
+    ) -> Result<PageResponse<AlertListItem>, Error> {
+        let (mut items, mut total, mut index_behind, limit) =
+            (Vec::new(), 0, false, self.limit as usize);
         for severity in Severity::ALL.iter().rev() {
             // Keep querying after the limit is reached, because the remaining severities count towards the total.
             let wanted = limit.saturating_sub(items.len()).max(1);
@@ -129,22 +143,49 @@ impl ListOptions {
             items.extend(page.items);
         }
         items.truncate(limit);
-        Ok(PageResponse { items, next: None, total, index_behind })
+        Ok(PageResponse {
+            items,
+            next: None,
+            total,
+            index_behind,
+        })
     }
 
     /// Fetches pages until `limit` or the end of the list.
-    fn fetch_pages(&self, filters: Filters, api: &Api, limit: usize) -> Result<PageResponse<AlertListItem>, Error> {
-        let query = ListParameters { since: self.since, grouped: !self.each, filters, ..ListParameters::default() };
-        join_pages(self.after.clone().map(CursorText), limit, |cursor, wanted| {
-            let limit = Some(PageLimit(wanted.min(PAGE_ITEMS_MAX)));
-            api.call(ListAlerts { query: ListParameters { limit, cursor, ..query.clone() } })
-        })
+    fn fetch_pages(
+        &self,
+        filters: Filters,
+        api: &Api,
+        limit: usize,
+    ) -> Result<PageResponse<AlertListItem>, Error> {
+        let query = ListParameters {
+            since: self.since,
+            grouped: !self.each,
+            filters,
+            ..ListParameters::default()
+        };
+        join_pages(
+            self.after.clone().map(CursorText),
+            limit,
+            |cursor, wanted| {
+                let limit = Some(PageLimit(wanted.min(PAGE_ITEMS_MAX)));
+                api.call(ListAlerts {
+                    query: ListParameters {
+                        limit,
+                        cursor,
+                        ..query.clone()
+                    },
+                })
+            },
+        )
     }
 }
 
 /// Lists alerts, up to `--limit`.
 pub(crate) fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let page = args.options.fetch(args.text.as_deref(), &target.connect()?)?;
+    let page = args
+        .options
+        .fetch(args.text.as_deref(), &target.connect()?)?;
     print_page(&page, out)?;
     Ok(check_index(page.index_behind))
 }
@@ -154,9 +195,16 @@ pub(super) fn print_page(page: &PageResponse<AlertListItem>, out: &mut Printer) 
     if out.is_json() {
         return out.json(page);
     }
-    out.table(&["id", "owner", "severity", "status", "received", "title"], page.items.iter().map(row).collect())?;
+    out.table(
+        &["id", "owner", "severity", "status", "received", "title"],
+        page.items.iter().map(row).collect(),
+    )?;
     // The total of a search covers only the alerts that its last page scanned.
-    let of_total = if page.total >= page.items.len() as u64 { format!(" of {}", page.total) } else { String::new() };
+    let of_total = if page.total >= page.items.len() as u64 {
+        format!(" of {}", page.total)
+    } else {
+        String::new()
+    };
     print::note(&format!("{}{of_total} alerts", page.items.len()));
     if let Some(cursor) = &page.next {
         print::note(&format!("for the next page, add --after {cursor}"));
@@ -169,7 +217,9 @@ pub(super) fn check_index(is_behind: bool) -> Exit {
     if !is_behind {
         return Exit::Success;
     }
-    print::warning("the search index is behind, so matching alerts may be missing; repeat the search later");
+    print::warning(
+        "the search index is behind, so matching alerts may be missing; repeat the search later",
+    );
     Exit::Partial
 }
 
@@ -178,7 +228,11 @@ fn row(item: &AlertListItem) -> Vec<String> {
     let AlertListItem { alert, same_item } = item;
     vec![
         alert.id.to_string().chars().take(ID_DIGITS).collect(),
-        if same_item.is_empty() { alert.owner.to_string() } else { format!("{} +{}", alert.owner, same_item.len()) },
+        if same_item.is_empty() {
+            alert.owner.to_string()
+        } else {
+            format!("{} +{}", alert.owner, same_item.len())
+        },
         alert.severity.to_string(),
         view::effective_status(alert).to_owned(),
         view::short_minutes(alert.received_at),
@@ -187,14 +241,22 @@ fn row(item: &AlertListItem) -> Vec<String> {
 }
 
 fn parse_since(text: &str) -> Result<Since, String> {
-    text.parse().map(|position| Since::Position(Position(position))).or_else(|_| input::past(text).map(Since::Time))
+    text.parse()
+        .map(|position| Since::Position(Position(position)))
+        .or_else(|_| input::past(text).map(Since::Time))
 }
 
 /// Prints an alert, or its change history with `--history`.
 pub(crate) fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let history = || api.call(ReadAlertHistory { id, limit: None, cursor: None });
+    let history = || {
+        api.call(ReadAlertHistory {
+            id,
+            limit: None,
+            cursor: None,
+        })
+    };
     match (args.history, out.is_json()) {
         (true, true) => out.json(&history()?)?,
         (false, true) => out.json(&api.call(ReadAlert { id })?)?,
@@ -209,7 +271,13 @@ pub(crate) fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyho
             if view::has_many_indicators(&alert) {
                 // The view may contain few or none of the indicators, so fetch the first page separately.
                 let limit = Some(PageLimit(view::INDICATORS_SHOWN));
-                alert.view.indicators = api.call(ReadAlertIndicators { id, limit, cursor: None })?.items;
+                alert.view.indicators = api
+                    .call(ReadAlertIndicators {
+                        id,
+                        limit,
+                        cursor: None,
+                    })?
+                    .items;
             }
             view::print(&alert, out)?;
         }
@@ -218,27 +286,53 @@ pub(crate) fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyho
 }
 
 fn history_row(item: &HistoryItem) -> Vec<String> {
-    let change = print::truncate(&Vec::from_iter(item.ops.iter().map(format_op)).join("; "), OPS_CHARS_MAX);
-    vec![view::minutes(item.at), item.member.to_string(), attribution(item), item.section.clone(), change]
+    let change = print::truncate(
+        &Vec::from_iter(item.ops.iter().map(format_op)).join("; "),
+        OPS_CHARS_MAX,
+    );
+    vec![
+        view::minutes(item.at),
+        item.member.to_string(),
+        attribution(item),
+        item.section.clone(),
+        change,
+    ]
 }
 
 /// Formats the token behind a change, followed by the unverified names that its request supplied: `desk as "Olena"`.
 fn attribution(item: &HistoryItem) -> String {
     let token = item.token.as_deref().unwrap_or("-");
-    let names = item.ops.iter().filter_map(supplied_name).filter(|name| name != token);
+    let names = item
+        .ops
+        .iter()
+        .filter_map(supplied_name)
+        .filter(|name| name != token);
     let names: BTreeSet<String> = names.map(|name| format!("\"{name}\"")).collect();
     if names.is_empty() {
         return token.to_owned();
     }
-    format!("{token} as {}", print::truncate(&Vec::from_iter(names).join(", "), NAMES_CHARS_MAX))
+    format!(
+        "{token} as {}",
+        print::truncate(&Vec::from_iter(names).join(", "), NAMES_CHARS_MAX)
+    )
 }
 
 /// Returns the person named in a timeline entry or an acknowledgement, which an operation stores as JSON text.
 fn supplied_name(op: &HistoryOp) -> Option<String> {
-    let (HistoryOp::Set { field, value } | HistoryOp::Add { field, value, .. }) = op else { return None };
+    let (HistoryOp::Set { field, value } | HistoryOp::Add { field, value, .. }) = op else {
+        return None;
+    };
     match field.as_str() {
-        "timeline" => serde_json::from_str::<TimelineEntry>(value.as_str()?).ok()?.author,
-        "acknowledged" => Some(serde_json::from_str::<Acknowledgement>(value.as_str()?).ok()?.by),
+        "timeline" => {
+            serde_json::from_str::<TimelineEntry>(value.as_str()?)
+                .ok()?
+                .author
+        }
+        "acknowledged" => Some(
+            serde_json::from_str::<Acknowledgement>(value.as_str()?)
+                .ok()?
+                .by,
+        ),
         _ => None,
     }
 }
@@ -249,7 +343,9 @@ fn format_op(op: &HistoryOp) -> String {
         HistoryOp::Set { field, value } if value.is_null() => format!("set {field} = -"),
         HistoryOp::Set { field, value } => format!("set {field} = {}", print::flat(value)),
         // The key of a timeline entry is a hash. Show its content instead.
-        HistoryOp::Add { field, value, .. } if field == "timeline" => format!("add {field} {}", print::flat(value)),
+        HistoryOp::Add { field, value, .. } if field == "timeline" => {
+            format!("add {field} {}", print::flat(value))
+        }
         HistoryOp::Add { field, key, .. } => format!("add {field} {key}"),
         HistoryOp::Remove { field, key } => format!("remove {field} {key}"),
         HistoryOp::Unknown => "unknown operation".to_owned(),
@@ -272,7 +368,12 @@ mod tests {
             {"op": "set", "field": "note", "value": "n"}, {"op": "add", "field": "advisories", "key": "u", "value": {}},
             {"op": "remove", "field": "advisories", "key": "v"}, {"op": "unknown"}]});
         let ops = "set note = n; add advisories u; remove advisories v; unknown operation";
-        let expected = ["2026-11-24 02:30", "LT", "desk", "response(LT)", ops].map(str::to_owned).to_vec();
-        assert_eq!(history_row(&serde_json::from_value(item).unwrap()), expected);
+        let expected = ["2026-11-24 02:30", "LT", "desk", "response(LT)", ops]
+            .map(str::to_owned)
+            .to_vec();
+        assert_eq!(
+            history_row(&serde_json::from_value(item).unwrap()),
+            expected
+        );
     }
 }

@@ -79,10 +79,19 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
     let id = api.alert_id(args.id)?;
     let body = input::parse_draft(patch, ResponseDraft::from_json)?;
     let acknowledges = body.acknowledged.as_new().is_some();
-    let receipt = api.call(RespondToAlert { id, if_match: IfMatch::default(), body })?;
+    let receipt = api.call(RespondToAlert {
+        id,
+        if_match: IfMatch::default(),
+        body,
+    })?;
     // The alert may have changed since the operator read it, so show what has been acknowledged.
-    if let Some(Ok(AlertDetail { alert, .. })) = (acknowledges && !out.is_json()).then(|| api.call(ReadAlert { id })) {
-        let instruction = alert.instruction.as_deref().map(|text| format!("; instruction: {}", print::sanitize(text)));
+    if let Some(Ok(AlertDetail { alert, .. })) =
+        (acknowledges && !out.is_json()).then(|| api.call(ReadAlert { id }))
+    {
+        let instruction = alert
+            .instruction
+            .as_deref()
+            .map(|text| format!("; instruction: {}", print::sanitize(text)));
         print::note(&format!(
             "the alert is {} and {}{}",
             alert.severity,
@@ -97,25 +106,70 @@ fn build_patch(args: &RespondArgs) -> anyhow::Result<Map<String, Value>> {
     let mut fields = input::read_object(args.file.as_deref())?;
     let now = input::now();
     insert(&mut fields, "seen_at", args.seen.then(|| json!(now)));
-    insert(&mut fields, "acknowledged", args.acknowledge.as_ref().map(|by| json!({"by": by, "at": now})));
-    insert(&mut fields, "assessment", args.assessment.map(|word| json!(word)));
-    insert(&mut fields, "assistance", args.assistance.map(|word| json!(word)));
-    insert(&mut fields, "assistance_text", args.assistance_text.as_ref().map(|text| json!(text)));
-    insert(&mut fields, "agreement", args.agreement.map(|word| json!(word)));
-    insert(&mut fields, "note", args.note.as_ref().map(|text| json!(text)));
-    insert(&mut fields, "contact", args.contact.as_ref().map(|text| json!(text)));
+    insert(
+        &mut fields,
+        "acknowledged",
+        args.acknowledge
+            .as_ref()
+            .map(|by| json!({"by": by, "at": now})),
+    );
+    insert(
+        &mut fields,
+        "assessment",
+        args.assessment.map(|word| json!(word)),
+    );
+    insert(
+        &mut fields,
+        "assistance",
+        args.assistance.map(|word| json!(word)),
+    );
+    insert(
+        &mut fields,
+        "assistance_text",
+        args.assistance_text.as_ref().map(|text| json!(text)),
+    );
+    insert(
+        &mut fields,
+        "agreement",
+        args.agreement.map(|word| json!(word)),
+    );
+    insert(
+        &mut fields,
+        "note",
+        args.note.as_ref().map(|text| json!(text)),
+    );
+    insert(
+        &mut fields,
+        "contact",
+        args.contact.as_ref().map(|text| json!(text)),
+    );
     insert(&mut fields, "impact", impact(args));
-    insert(&mut fields, "sightings", (!args.sightings.is_empty()).then(|| json!(args.sightings)));
-    let advisories: Vec<(String, Value)> =
-        args.advisories.iter().map(|advisory| ("advisories".to_owned(), advisory.clone())).collect();
+    insert(
+        &mut fields,
+        "sightings",
+        (!args.sightings.is_empty()).then(|| json!(args.sightings)),
+    );
+    let advisories: Vec<(String, Value)> = args
+        .advisories
+        .iter()
+        .map(|advisory| ("advisories".to_owned(), advisory.clone()))
+        .collect();
     input::patch(fields, &args.clear, &advisories, &args.remove)
 }
 
 fn impact(args: &RespondArgs) -> Option<Value> {
     let mut impact = Map::new();
-    insert(&mut impact, "sectors", (!args.impact_sectors.is_empty()).then(|| json!(args.impact_sectors)));
+    insert(
+        &mut impact,
+        "sectors",
+        (!args.impact_sectors.is_empty()).then(|| json!(args.impact_sectors)),
+    );
     insert(&mut impact, "outlook", args.outlook.map(|word| json!(word)));
-    insert(&mut impact, "text", args.impact.as_ref().map(|text| json!(text)));
+    insert(
+        &mut impact,
+        "text",
+        args.impact.as_ref().map(|text| json!(text)),
+    );
     (!impact.is_empty()).then_some(Value::Object(impact))
 }
 
@@ -147,8 +201,14 @@ mod tests {
             "assessment": "affected", "impact": {"sectors": ["energy", "water"], "outlook": "stable"},
             "advisories": {"add": [{"url": "https://x"}]}, "note": null,
         });
-        assert_eq!(build_patch(&line.args).map(Value::Object).unwrap(), expected);
+        assert_eq!(
+            build_patch(&line.args).map(Value::Object).unwrap(),
+            expected
+        );
         let line = TestCli::parse_from(["x", &id]);
-        assert!(build_patch(&line.args).is_err(), "empty response must be rejected");
+        assert!(
+            build_patch(&line.args).is_err(),
+            "empty response must be rejected"
+        );
     }
 }

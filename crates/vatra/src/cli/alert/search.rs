@@ -47,13 +47,19 @@ pub(crate) struct SearchArgs {
 }
 
 /// Searches alerts or looks up values. Returns `Exit::Partial` (exit code 3) if the search index is behind.
-pub(crate) fn search(args: &SearchArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(crate) fn search(
+    args: &SearchArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let (api, query) = (target.connect()?, args.query.join(" "));
     if let Some(file) = &args.indicators {
         return look_up_file(file, &args.options.filters(), &api, out);
     }
     if query.trim().is_empty() {
-        return Err(usage("the query is empty; to list all alerts, use `vatra alert list`"));
+        return Err(usage(
+            "the query is empty; to list all alerts, use `vatra alert list`",
+        ));
     }
     // A lookup has no range.
     if args.options.has_range() || Observable::detect(&query).is_none() {
@@ -63,9 +69,15 @@ pub(crate) fn search(args: &SearchArgs, target: &Target, out: &mut Printer) -> a
     }
     let mut result = look_up(vec![query.clone()], &args.options.filters(), &api)?;
     // The list adds the titles, and the alerts that mention the value only in their text.
-    let page = (query.len() <= FILTER_VALUE_BYTES_MAX).then(|| args.options.fetch(Some(&query), &api)).transpose()?;
+    let page = (query.len() <= FILTER_VALUE_BYTES_MAX)
+        .then(|| args.options.fetch(Some(&query), &api))
+        .transpose()?;
     if let Some(page) = &page {
-        result.tlp = page.items.iter().map(|item| item.alert.tlp).fold(result.tlp, Tlp::max);
+        result.tlp = page
+            .items
+            .iter()
+            .map(|item| item.alert.tlp)
+            .fold(result.tlp, Tlp::max);
         result.index_behind |= page.index_behind;
     }
     if out.is_json() {
@@ -85,10 +97,22 @@ pub(crate) fn search(args: &SearchArgs, target: &Target, out: &mut Printer) -> a
     Ok(check_index(result.index_behind))
 }
 
-fn look_up_file(file: &Path, filters: &Filters, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (values, invalid) = values_in(&String::from_utf8_lossy(&input::read_bounded(file, INPUT_BYTES_MAX as u64)?));
+fn look_up_file(
+    file: &Path,
+    filters: &Filters,
+    api: &Api,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    let (values, invalid) = values_in(&String::from_utf8_lossy(&input::read_bounded(
+        file,
+        INPUT_BYTES_MAX as u64,
+    )?));
     let count = values.len() + invalid.len();
-    anyhow::ensure!(count > 0, "{}: found no address, domain name, URL, hash or file name", file.display());
+    anyhow::ensure!(
+        count > 0,
+        "{}: found no address, domain name, URL, hash or file name",
+        file.display()
+    );
     let mut result = look_up(values, filters, api)?;
     result.unrecognised.extend(invalid);
     if out.is_json() {
@@ -98,41 +122,68 @@ fn look_up_file(file: &Path, filters: &Filters, api: &Api, out: &mut Printer) ->
         print::note(&format!("{} of {count} values match", result.items.len()));
     }
     for value in result.unrecognised.iter().take(UNRECOGNISED_SHOWN_MAX) {
-        print::warning(&format!("unrecognised value: {}", print::truncate(value, VALUE_CHARS_MAX)));
+        print::warning(&format!(
+            "unrecognised value: {}",
+            print::truncate(value, VALUE_CHARS_MAX)
+        ));
     }
     if result.unrecognised.len() > UNRECOGNISED_SHOWN_MAX {
-        print::warning(&format!("{} values are unrecognised; --json lists all", result.unrecognised.len()));
+        print::warning(&format!(
+            "{} values are unrecognised; --json lists all",
+            result.unrecognised.len()
+        ));
     }
     Ok(check_index(result.index_behind))
 }
 
 /// Returns the distinct values in `text` that can be looked up, and those that are invalid.
 fn values_in(text: &str) -> (Vec<String>, Vec<String>) {
-    let Extraction { found, rejected, .. } = extract(text);
+    let Extraction {
+        found, rejected, ..
+    } = extract(text);
     // Extraction ignores file names and unknown top-level domains. Alone on a line, such a word is meant as a value.
-    let is_name = |line: &&str| !line.is_empty() && line.chars().all(|c| c.is_alphanumeric() || ".-_".contains(c));
+    let is_name = |line: &&str| {
+        !line.is_empty()
+            && line
+                .chars()
+                .all(|c| c.is_alphanumeric() || ".-_".contains(c))
+    };
     let names = text.lines().map(str::trim).filter(is_name).filter(|line| {
         let alone = extract(line);
         alone.found.is_empty() && alone.rejected.is_empty()
     });
     let names = BTreeSet::from_iter(names).into_iter().map(str::to_owned);
-    let values = found.iter().map(|found| found.observable.to_string()).chain(names);
-    let (values, mut invalid): (Vec<_>, Vec<_>) = values.partition(|value| value.len() <= PATTERN_BYTES_MAX);
+    let values = found
+        .iter()
+        .map(|found| found.observable.to_string())
+        .chain(names);
+    let (values, mut invalid): (Vec<_>, Vec<_>) =
+        values.partition(|value| value.len() <= PATTERN_BYTES_MAX);
     invalid.extend(rejected.into_iter().map(|rejected| rejected.text));
     (values, invalid)
 }
 
 /// Looks up any number of values in batches, and joins the results.
 fn look_up(values: Vec<String>, filters: &Filters, api: &Api) -> anyhow::Result<LookupResult> {
-    let mut all = LookupResult { tlp: Tlp::Clear, items: Vec::new(), unrecognised: Vec::new(), index_behind: false };
+    let mut all = LookupResult {
+        tlp: Tlp::Clear,
+        items: Vec::new(),
+        unrecognised: Vec::new(),
+        index_behind: false,
+    };
     let mut rest = values.into_iter().peekable();
     while rest.peek().is_some() {
         let (mut values, mut bytes) = (Vec::new(), 0);
-        while let Some(value) = rest.next_if(|_| values.len() < LOOKUP_VALUES_MAX && bytes < BATCH_BYTES_MAX) {
+        while let Some(value) =
+            rest.next_if(|_| values.len() < LOOKUP_VALUES_MAX && bytes < BATCH_BYTES_MAX)
+        {
             bytes += value.len();
             values.push(value);
         }
-        let result = api.call(LookUpIndicators { filters: filters.clone(), body: LookupBody { values } })?;
+        let result = api.call(LookUpIndicators {
+            filters: filters.clone(),
+            body: LookupBody { values },
+        })?;
         all.tlp = all.tlp.max(result.tlp);
         all.items.extend(result.items);
         all.unrecognised.extend(result.unrecognised);
@@ -147,8 +198,19 @@ fn print_matches(result: &LookupResult, out: &mut Printer) -> io::Result<()> {
     if result.items.is_empty() {
         return Ok(());
     }
-    let headings = ["value", "relation", "alert", "status", "reported by", "sighted by", "context"];
-    out.line(&print::wide_table(&headings, result.items.iter().flat_map(rows).collect()))
+    let headings = [
+        "value",
+        "relation",
+        "alert",
+        "status",
+        "reported by",
+        "sighted by",
+        "context",
+    ];
+    out.line(&print::wide_table(
+        &headings,
+        result.items.iter().flat_map(rows).collect(),
+    ))
 }
 
 fn rows(item: &LookupItem) -> Vec<Vec<String>> {
@@ -156,25 +218,51 @@ fn rows(item: &LookupItem) -> Vec<Vec<String>> {
     let mut rows = Vec::from_iter(item.alerts.iter().map(|alert| row(&value, alert)));
     if item.total > rows.len() as u64 {
         let (total, none) = (format!("{} in all", item.total), String::new);
-        rows.push(vec![value, none(), total, none(), flat(&item.reported_by), flat(&item.sighted_by), none()]);
+        rows.push(vec![
+            value,
+            none(),
+            total,
+            none(),
+            flat(&item.reported_by),
+            flat(&item.sighted_by),
+            none(),
+        ]);
     }
     rows
 }
 
 fn row(value: &str, alert: &IndicatorMatch) -> Vec<String> {
-    let (positive, negative): (Vec<_>, Vec<_>) = alert.sightings.iter().partition(|sighting| sighting.positive);
-    let negative =
-        negative.iter().map(|sighting| format!("negative sighting by {} ({})", sighting.member, sighting.kind));
+    let (positive, negative): (Vec<_>, Vec<_>) = alert
+        .sightings
+        .iter()
+        .partition(|sighting| sighting.positive);
+    let negative = negative.iter().map(|sighting| {
+        format!(
+            "negative sighting by {} ({})",
+            sighting.member, sighting.kind
+        )
+    });
     let mut context = BTreeSet::from_iter(negative);
     context.extend(alert.context_only.then(|| "context only".to_owned()));
-    let covered_by = alert.covered_by.as_ref().map(|wider| format!(" ({wider})")).unwrap_or_default();
+    let covered_by = alert
+        .covered_by
+        .as_ref()
+        .map(|wider| format!(" ({wider})"))
+        .unwrap_or_default();
     vec![
         value.to_owned(),
         flat(&alert.relation) + &covered_by,
         alert.id.to_string().chars().take(ID_DIGITS).collect(),
-        if alert.expired { "expired" } else { alert.status.as_str() }.to_owned(),
+        if alert.expired {
+            "expired"
+        } else {
+            alert.status.as_str()
+        }
+        .to_owned(),
         alert.owner.to_string(),
-        flat(&BTreeSet::from_iter(positive.iter().map(|sighting| sighting.member))),
+        flat(&BTreeSet::from_iter(
+            positive.iter().map(|sighting| sighting.member),
+        )),
         flat(&context),
     ]
 }

@@ -26,16 +26,33 @@ pub(crate) struct CommentArgs {
     by: Option<String>,
 }
 
-pub(super) fn comment(args: CommentArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(super) fn comment(
+    args: CommentArgs,
+    target: &Target,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let (id, body) = (api.alert_id(args.id)?, CommentBody { text: args.text, to: args.ask, by: args.by });
-    let receipt = api.call(AddComment { id, key: Some(IdempotencyKey(uuid::Uuid::new_v4().to_string())), body })?;
+    let (id, body) = (
+        api.alert_id(args.id)?,
+        CommentBody {
+            text: args.text,
+            to: args.ask,
+            by: args.by,
+        },
+    );
+    let receipt = api.call(AddComment {
+        id,
+        key: Some(IdempotencyKey(uuid::Uuid::new_v4().to_string())),
+        body,
+    })?;
     print_receipt(&receipt, &format!("commented on {id}"), out)
 }
 
 pub(super) fn comments(args: &IdArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let thread = api.call(ListComments { id: api.alert_id(args.id)? })?;
+    let thread = api.call(ListComments {
+        id: api.alert_id(args.id)?,
+    })?;
     if out.is_json() {
         out.json(&thread)?;
         return Ok(Exit::Success);
@@ -43,10 +60,18 @@ pub(super) fn comments(args: &IdArgs, target: &Target, out: &mut Printer) -> any
     out.line(&tlp::heading(thread.tlp))?;
     for comment in &thread.items {
         let to = comment.to.map(|to| format!(" to {to}")).unwrap_or_default();
-        let heading = format!("{} {}{to}: {}", minutes(comment.at), comment.member, print::sanitize(&comment.by));
+        let heading = format!(
+            "{} {}{to}: {}",
+            minutes(comment.at),
+            comment.member,
+            print::sanitize(&comment.by)
+        );
         out.line(&format!("\n{}", print::bold(&heading)))?;
         // Indent the text, so that it cannot imitate the heading of another member's comment.
-        comment.text.lines().try_for_each(|line| out.line(&format!("    {}", print::sanitize(line))))?;
+        comment
+            .text
+            .lines()
+            .try_for_each(|line| out.line(&format!("    {}", print::sanitize(line))))?;
     }
     print::note(&format!("{} comments", thread.items.len()));
     Ok(Exit::Success)
@@ -54,13 +79,19 @@ pub(super) fn comments(args: &IdArgs, target: &Target, out: &mut Printer) -> any
 
 pub(super) fn related(args: &IdArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let related = api.call(ListRelatedAlerts { id: api.alert_id(args.id)? })?;
+    let related = api.call(ListRelatedAlerts {
+        id: api.alert_id(args.id)?,
+    })?;
     if related.index_behind {
-        print::warning("the search index is behind, so alerts that link to this one may be missing");
+        print::warning(
+            "the search index is behind, so alerts that link to this one may be missing",
+        );
     }
     let row = |alert: &RelatedAlert| {
-        let (relation, title) =
-            (print::flat(&alert.relation).replace('_', " "), tlp::labelled(alert.tlp, &alert.title));
+        let (relation, title) = (
+            print::flat(&alert.relation).replace('_', " "),
+            tlp::labelled(alert.tlp, &alert.title),
+        );
         vec![
             relation,
             alert.code.clone(),
@@ -72,7 +103,10 @@ pub(super) fn related(args: &IdArgs, target: &Target, out: &mut Printer) -> anyh
     if out.is_json() {
         out.json(&related)?;
     } else {
-        out.table(&["relation", "code", "owner", "status", "title"], related.items.iter().map(row).collect())?;
+        out.table(
+            &["relation", "code", "owner", "status", "title"],
+            related.items.iter().map(row).collect(),
+        )?;
     }
     Ok(Exit::Success)
 }

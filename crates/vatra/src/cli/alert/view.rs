@@ -21,19 +21,32 @@ macro_rules! named {
 
 /// Prints an alert: header, text fields, lists, responses and conflicts.
 pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<()> {
-    out.line(&print::severity(alert.severity, &print::sanitize(&tlp::alert_title(alert))))?;
+    out.line(&print::severity(
+        alert.severity,
+        &print::sanitize(&tlp::alert_title(alert)),
+    ))?;
     warnings(alert).try_for_each(|warning| out.line(&print::health(false, warning)))?;
     let identity = named!(alert: id, code, owner);
     let details = named!(
         alert: kind, severity, tlp, audience, serial, class, sectors, countries, urgency, certainty, confidence,
         effective, onset, expires, issued_at, modified_at, classification, handling, vulnerabilities, actions
     );
-    let header = identity.into_iter().chain([("status", effective_status(alert).to_owned())]).chain(details);
+    let header = identity
+        .into_iter()
+        .chain([("status", effective_status(alert).to_owned())])
+        .chain(details);
     for (name, value) in header.filter(|(_, value)| !value.is_empty()) {
         out.line(&format!("  {name:<16}{}", print::sanitize(&value)))?;
     }
-    for (name, text) in named!(alert: body, instruction).into_iter().filter(|(_, text)| !text.is_empty()) {
-        out.line(&format!("\n{}\n{}", print::bold(name), print::sanitize(&text)))?;
+    for (name, text) in named!(alert: body, instruction)
+        .into_iter()
+        .filter(|(_, text)| !text.is_empty())
+    {
+        out.line(&format!(
+            "\n{}\n{}",
+            print::bold(name),
+            print::sanitize(&text)
+        ))?;
     }
     print_list("areas", alert.areas.iter().map(format_area), out)?;
     print_list("references", &alert.references, out)?;
@@ -43,23 +56,43 @@ pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<
     print_list("supersedes", &alert.supersedes, out)?;
     print_list("related", &alert.related, out)?;
     let translations = alert.translations.iter().map(|(lang, text)| {
-        let mark = if text.outdated { " (OUTDATED: the original has changed)" } else { "" };
-        format!("{lang}{mark}: {}", flat(&Vec::from_iter([&text.title].into_iter().chain(&text.body))))
+        let mark = if text.outdated {
+            " (OUTDATED: the original has changed)"
+        } else {
+            ""
+        };
+        format!(
+            "{lang}{mark}: {}",
+            flat(&Vec::from_iter([&text.title].into_iter().chain(&text.body)))
+        )
     });
     print_list("translations", translations, out)?;
-    let responses =
-        alert.responses.iter().map(|(member, response)| format!("{member:<16}{}", format_response(response)));
+    let responses = alert
+        .responses
+        .iter()
+        .map(|(member, response)| format!("{member:<16}{}", format_response(response)));
     print_list("responses", responses, out)?;
     if let count @ 1.. = alert.comments().len() {
-        out.line(&format!("\n{}\n  to read all {count}: vatra alert comments {}", print::bold("comments"), alert.id))?;
+        out.line(&format!(
+            "\n{}\n  to read all {count}: vatra alert comments {}",
+            print::bold("comments"),
+            alert.id
+        ))?;
     }
-    let conflicts = alert.conflicts.iter().map(|(field, values)| format!("{field:<16}{}", format_conflict(values)));
+    let conflicts = alert
+        .conflicts
+        .iter()
+        .map(|(field, values)| format!("{field:<16}{}", format_conflict(values)));
     print_list("unresolved conflicts", conflicts, out)
 }
 
 /// Returns `expired` if the alert has expired, and its stored status otherwise.
 pub(super) fn effective_status(alert: &Stored<AlertView>) -> &'static str {
-    if alert.expired { "expired" } else { alert.status.as_str() }
+    if alert.expired {
+        "expired"
+    } else {
+        alert.status.as_str()
+    }
 }
 
 /// Returns whether the alert has more than `INDICATORS_SHOWN` indicators.
@@ -70,31 +103,61 @@ pub(super) fn has_many_indicators(alert: &AlertView) -> bool {
 /// Returns the notices that are printed below the title.
 fn warnings(alert: &AlertView) -> impl Iterator<Item = &'static str> {
     let standing = match (alert.end_reason, alert.owner_status) {
-        (Some(EndReason::Tombstone), _) => Some("imported again after its owner had ended or erased it"),
-        (Some(EndReason::MemberRemoved), _) => Some("ended because its owner was removed from the federation"),
-        (_, Some(OwnerStatus::Observer)) => Some("the owner is now an observer and can no longer update this alert"),
+        (Some(EndReason::Tombstone), _) => {
+            Some("imported again after its owner had ended or erased it")
+        }
+        (Some(EndReason::MemberRemoved), _) => {
+            Some("ended because its owner was removed from the federation")
+        }
+        (_, Some(OwnerStatus::Observer)) => {
+            Some("the owner is now an observer and can no longer update this alert")
+        }
         (_, Some(OwnerStatus::Removed)) => {
             Some("the owner was removed from the federation; the other writers maintain this alert")
         }
         (None, None) => None,
     };
     let disputed = "cancellation disputed: the alert was updated and cancelled concurrently";
-    let incomplete = "incomplete view: this alert uses features that this node's version does not support";
-    [alert.cancel_disputed.then_some(disputed), standing, alert.newer_than_node.then_some(incomplete)]
-        .into_iter()
-        .flatten()
+    let incomplete =
+        "incomplete view: this alert uses features that this node's version does not support";
+    [
+        alert.cancel_disputed.then_some(disputed),
+        standing,
+        alert.newer_than_node.then_some(incomplete),
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// Prints a heading and one line per item. Prints nothing for an empty list.
-fn print_list(heading: &str, items: impl IntoIterator<Item: Serialize>, out: &mut Printer) -> io::Result<()> {
-    let lines = String::from_iter(items.into_iter().map(|item| format!("\n  {}", print::sanitize(&flat(&item)))));
-    if lines.is_empty() { Ok(()) } else { out.line(&format!("\n{}{lines}", print::bold(heading))) }
+fn print_list(
+    heading: &str,
+    items: impl IntoIterator<Item: Serialize>,
+    out: &mut Printer,
+) -> io::Result<()> {
+    let lines = String::from_iter(
+        items
+            .into_iter()
+            .map(|item| format!("\n  {}", print::sanitize(&flat(&item)))),
+    );
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        out.line(&format!("\n{}{lines}", print::bold(heading)))
+    }
 }
 
 fn print_indicators(alert: &AlertView, out: &mut Printer) -> io::Result<()> {
-    print_list(&indicators_heading(alert.indicators_total), alert.indicators.iter().take(INDICATORS_SHOWN), out)?;
+    print_list(
+        &indicators_heading(alert.indicators_total),
+        alert.indicators.iter().take(INDICATORS_SHOWN),
+        out,
+    )?;
     if has_many_indicators(alert) && !alert.indicators.is_empty() {
-        out.line(&format!("  to list all: vatra alert indicators {}", alert.id))?;
+        out.line(&format!(
+            "  to list all: vatra alert indicators {}",
+            alert.id
+        ))?;
     }
     Ok(())
 }
@@ -103,40 +166,87 @@ fn indicators_heading(total: u64) -> String {
     if total <= INDICATORS_SHOWN as u64 {
         return "indicators".to_owned();
     }
-    format!("{} indicators (first {INDICATORS_SHOWN} shown)", thousands(total))
+    format!(
+        "{} indicators (first {INDICATORS_SHOWN} shown)",
+        thousands(total)
+    )
 }
 
 /// Formats a number with thousands separators, such as `5,000`.
 fn thousands(number: u64) -> String {
     let digits = number.to_string();
-    let groups: Vec<&str> = digits.as_bytes().rchunks(3).rev().filter_map(|group| str::from_utf8(group).ok()).collect();
+    let groups: Vec<&str> = digits
+        .as_bytes()
+        .rchunks(3)
+        .rev()
+        .filter_map(|group| str::from_utf8(group).ok())
+        .collect();
     groups.join(",")
 }
 
 /// Formats a member's response, marking it as outdated if the alert's severity has since been raised.
 fn format_response(response: &ResponseView) -> String {
-    let mut shown = ResponseView { answered: None, outdated: false, version: Vec::new(), ..response.clone() };
+    let mut shown = ResponseView {
+        answered: None,
+        outdated: false,
+        version: Vec::new(),
+        ..response.clone()
+    };
     shown.comments.clear();
     shown.cleared.clear();
-    let sightings = std::mem::take(&mut shown.sightings).into_iter().map(|sighting| {
-        format!(", {} ({})", if sighting.is_positive() { "sighting" } else { "negative sighting" }, flat(&sighting))
-    });
+    let sightings = std::mem::take(&mut shown.sightings)
+        .into_iter()
+        .map(|sighting| {
+            format!(
+                ", {} ({})",
+                if sighting.is_positive() {
+                    "sighting"
+                } else {
+                    "negative sighting"
+                },
+                flat(&sighting)
+            )
+        });
     let visible = flat(&shown) + &String::from_iter(sightings);
-    let severity = response.answered.as_ref().map_or("lower", |answered| answered.severity.as_str());
-    if response.outdated { format!("outdated (severity was {severity}): {visible}") } else { visible }
+    let severity = response
+        .answered
+        .as_ref()
+        .map_or("lower", |answered| answered.severity.as_str());
+    if response.outdated {
+        format!("outdated (severity was {severity}): {visible}")
+    } else {
+        visible
+    }
 }
 
 /// Formats an area on one line. A polygon is summarised, because it can have a thousand points.
 fn format_area(area: &Area) -> String {
-    let circles = area.circles.iter().map(|circle| format!("circle {} km", circle.replace(' ', " radius ")));
-    let polygons = area.polygons.iter().map(|points| format!("polygon with {} corners", points.matches(' ').count()));
-    let details = Vec::from_iter(area.codes.iter().cloned().chain(circles).chain(polygons)).join("; ");
-    if details.is_empty() { area.description.clone() } else { format!("{} ({details})", area.description) }
+    let circles = area
+        .circles
+        .iter()
+        .map(|circle| format!("circle {} km", circle.replace(' ', " radius ")));
+    let polygons = area
+        .polygons
+        .iter()
+        .map(|points| format!("polygon with {} corners", points.matches(' ').count()));
+    let details =
+        Vec::from_iter(area.codes.iter().cloned().chain(circles).chain(polygons)).join("; ");
+    if details.is_empty() {
+        area.description.clone()
+    } else {
+        format!("{} ({details})", area.description)
+    }
 }
 
 /// Formats the concurrent values of a field.
 fn format_conflict(values: &[Scalar]) -> String {
-    let format = |value: &Scalar| if *value == Scalar::Null(()) { "-".to_owned() } else { flat(value) };
+    let format = |value: &Scalar| {
+        if *value == Scalar::Null(()) {
+            "-".to_owned()
+        } else {
+            flat(value)
+        }
+    };
     Vec::from_iter(values.iter().map(format)).join(" | ")
 }
 
@@ -163,14 +273,22 @@ mod tests {
 
     #[test]
     fn long_indicator_list_is_truncated() {
-        assert_eq!(indicators_heading(5000), "5,000 indicators (first 10 shown)");
+        assert_eq!(
+            indicators_heading(5000),
+            "5,000 indicators (first 10 shown)"
+        );
         assert_eq!(indicators_heading(10), "indicators");
     }
 
     #[test]
     fn outdated_response_is_marked_and_empty_fields_are_omitted() {
-        let response = ResponseView { note: Some("n".to_owned()), outdated: true, ..ResponseView::default() };
-        let expected = "outdated (severity was lower): modified_at 1970-01-01T00:00:00.000Z, note n";
+        let response = ResponseView {
+            note: Some("n".to_owned()),
+            outdated: true,
+            ..ResponseView::default()
+        };
+        let expected =
+            "outdated (severity was lower): modified_at 1970-01-01T00:00:00.000Z, note n";
         assert_eq!(format_response(&response), expected);
     }
 }

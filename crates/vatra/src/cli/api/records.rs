@@ -19,8 +19,13 @@ impl Api {
         if let Some(id) = prefix.full_id() {
             return Ok(id);
         }
-        let page = self.call(ListAlerts { query: search(prefix, Filters::default().with("realm", "ops,exercise")) })?;
-        let candidates = page.items.iter().map(|item| (item.alert.id, tlp::alert_title(&item.alert)));
+        let page = self.call(ListAlerts {
+            query: search(prefix, Filters::default().with("realm", "ops,exercise")),
+        })?;
+        let candidates = page
+            .items
+            .iter()
+            .map(|item| (item.alert.id, tlp::alert_title(&item.alert)));
         only_match("alert", prefix, &Vec::from_iter(candidates))
     }
 
@@ -29,26 +34,45 @@ impl Api {
         if let Some(id) = prefix.full_id() {
             return Ok(id);
         }
-        let query = search(prefix, Filters::default().with("status", "active,expired,left"));
+        let query = search(
+            prefix,
+            Filters::default().with("status", "active,expired,left"),
+        );
         let page = self.call(ListContacts { query })?;
-        let candidates = page.items.iter().map(|contact| (contact.id, tlp::contact_name(contact)));
+        let candidates = page
+            .items
+            .iter()
+            .map(|contact| (contact.id, tlp::contact_name(contact)));
         only_match("contact", prefix, &Vec::from_iter(candidates))
     }
 }
 
 fn search(prefix: RecordPrefix, filters: Filters) -> ListParameters {
-    ListParameters { id: Some(prefix), limit: Some(PageLimit(CANDIDATES_MAX)), filters, ..ListParameters::default() }
+    ListParameters {
+        id: Some(prefix),
+        limit: Some(PageLimit(CANDIDATES_MAX)),
+        filters,
+        ..ListParameters::default()
+    }
 }
 
 /// Returns the ID of the only candidate. If there are several, the error lists their IDs and titles.
-fn only_match(kind: &str, prefix: RecordPrefix, candidates: &[(RecordId, String)]) -> anyhow::Result<RecordId> {
+fn only_match(
+    kind: &str,
+    prefix: RecordPrefix,
+    candidates: &[(RecordId, String)],
+) -> anyhow::Result<RecordId> {
     match candidates {
         [] => bail!("no {kind} matches ID {prefix} on this node"),
         [(id, _)] => Ok(*id),
         _ => {
-            let lines =
-                candidates.iter().map(|(id, title)| format!("\n  {id}  {}", print::truncate(title, TITLE_CHARS_MAX)));
-            bail!("ID {prefix} is ambiguous; use the full ID of one of these {kind}s:{}", String::from_iter(lines))
+            let lines = candidates.iter().map(|(id, title)| {
+                format!("\n  {id}  {}", print::truncate(title, TITLE_CHARS_MAX))
+            });
+            bail!(
+                "ID {prefix} is ambiguous; use the full ID of one of these {kind}s:{}",
+                String::from_iter(lines)
+            )
         }
     }
 }

@@ -36,12 +36,19 @@ impl TlsArgs {
     /// URLs read from a node directory are exempt, because only lab nodes have such an address there.
     pub(crate) fn check(&self, url: &str, is_from_node_dir: bool) -> anyhow::Result<()> {
         let address = Url::parse(url).ok().filter(|url| url.scheme() == "http");
-        let Some(address) = address.filter(|_| !self.plain && !is_from_node_dir) else { return Ok(()) };
-        let host = address.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let Some(address) = address.filter(|_| !self.plain && !is_from_node_dir) else {
+            return Ok(());
+        };
+        let host = address
+            .host_str()
+            .unwrap_or_default()
+            .trim_matches(['[', ']']);
         if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
             return Ok(());
         }
-        Err(usage(format!("{url}: the token would be sent unencrypted; use https://, or pass --plain in a test lab")))
+        Err(usage(format!(
+            "{url}: the token would be sent unencrypted; use https://, or pass --plain in a test lab"
+        )))
     }
 
     /// Builds the TLS configuration for `url`. Returns `None` if the URL does not use TLS.
@@ -58,20 +65,31 @@ impl TlsArgs {
         let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
-        let Some(file) = &self.cert else { return Ok(Some(builder.with_no_client_auth())) };
+        let Some(file) = &self.cert else {
+            return Ok(Some(builder.with_no_client_auth()));
+        };
         let chain = certificates("--cert", file)?;
         let invalid = |reason: String| usage(format!("--cert {}: {reason}", file.display()));
         let key = PrivateKeyDer::from_pem_slice(&as_owner(file, || fs::read(file))?)
             .map_err(|error| invalid(format!("no PEM private key found: {error}")))?;
-        builder.with_client_auth_cert(chain, key).map(Some).map_err(|error| invalid(error.to_string()))
+        builder
+            .with_client_auth_cert(chain, key)
+            .map(Some)
+            .map_err(|error| invalid(error.to_string()))
     }
 }
 
 fn certificates(option: &str, file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let pem = as_owner(file, || fs::read(file)).with_context(|| format!("{option} {}", file.display()))?;
-    let found: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
+    let pem = as_owner(file, || fs::read(file))
+        .with_context(|| format!("{option} {}", file.display()))?;
+    let found: Vec<_> = CertificateDer::pem_slice_iter(&pem)
+        .filter_map(Result::ok)
+        .collect();
     if found.is_empty() {
-        return Err(usage(format!("{option} {}: no PEM certificate found", file.display())));
+        return Err(usage(format!(
+            "{option} {}: no PEM certificate found",
+            file.display()
+        )));
     }
     Ok(found)
 }

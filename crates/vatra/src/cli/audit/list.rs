@@ -43,11 +43,17 @@ pub(crate) struct ListArgs {
 impl ListArgs {
     fn matches(&self, line: &AuditLine) -> bool {
         let is_actor = |name: &String| {
-            *name == line.by || ["token ", "sink "].iter().any(|kind| line.by.strip_prefix(kind) == Some(name))
+            *name == line.by
+                || ["token ", "sink "]
+                    .iter()
+                    .any(|kind| line.by.strip_prefix(kind) == Some(name))
         };
         let has_text = |text: &String| {
             let (wanted, from) = (text.to_lowercase(), line.from.map(|from| from.to_string()));
-            let mut fields = [&line.by, &line.act, &line.outcome].into_iter().chain(&from).chain(&line.subjects);
+            let mut fields = [&line.by, &line.act, &line.outcome]
+                .into_iter()
+                .chain(&from)
+                .chain(&line.subjects);
             fields.any(|field| field.to_lowercase().contains(&wanted))
         };
         Some(line.at) >= self.since
@@ -59,16 +65,26 @@ impl ListArgs {
 
 pub(super) fn run(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<()> {
     if target.token.is_some() {
-        return Err(usage("this command needs no API token; to list the events of a token, use --actor NAME"));
+        return Err(usage(
+            "this command needs no API token; to list the events of a token, use --actor NAME",
+        ));
     }
-    let limit = args.limit.unwrap_or(if args.record.is_some() { usize::MAX } else { DEFAULT_LIMIT });
+    let limit = args.limit.unwrap_or(if args.record.is_some() {
+        usize::MAX
+    } else {
+        DEFAULT_LIMIT
+    });
     let (mut lines, mut matches, mut involved) = (VecDeque::new(), 0, BTreeSet::new());
     for_each_line(target, None, |bytes| {
         let Ok(line) = serde_json::from_slice::<AuditLine>(bytes) else {
             print::warning("skipped a corrupt line; run `vatra audit verify`");
             return Ok(());
         };
-        if args.record.is_none_or(|record| concerns(&line, record, &mut involved)) && args.matches(&line) {
+        if args
+            .record
+            .is_none_or(|record| concerns(&line, record, &mut involved))
+            && args.matches(&line)
+        {
             matches += 1;
             lines.push_back(line);
             lines.drain(..lines.len().saturating_sub(limit));
@@ -76,13 +92,22 @@ pub(super) fn run(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow
         Ok(())
     })?;
     if matches > lines.len() {
-        print::note(&format!("showing the last {} of {matches} events; raise --limit to see more", lines.len()));
+        print::note(&format!(
+            "showing the last {} of {matches} events; raise --limit to see more",
+            lines.len()
+        ));
     }
     if out.is_json() {
         out.json(&lines)?;
     } else {
-        let rows = lines.into_iter().map(|line| row(line, args.record)).collect();
-        out.table(&["time", "actor", "from", "action", "outcome", "subjects"], rows)?;
+        let rows = lines
+            .into_iter()
+            .map(|line| row(line, args.record))
+            .collect();
+        out.table(
+            &["time", "actor", "from", "action", "outcome", "subjects"],
+            rows,
+        )?;
     }
     Ok(())
 }
@@ -103,15 +128,30 @@ fn concerns(line: &AuditLine, record: RecordPrefix, involved: &mut BTreeSet<Stri
 }
 
 fn names(subject: &str, record: RecordPrefix) -> bool {
-    subject.split([' ', '/', '.']).any(|word| word.parse().is_ok_and(|id| record.matches(id)))
+    subject
+        .split([' ', '/', '.'])
+        .any(|word| word.parse().is_ok_and(|id| record.matches(id)))
 }
 
 /// Formats a table row. Record IDs are shortened. In a list of IDs, the selected `record` is the only one shown.
 fn row(line: AuditLine, record: Option<RecordPrefix>) -> Vec<String> {
-    let is_list = line.subjects.iter().all(|subject| subject.parse::<RecordId>().is_ok());
-    let shown = line.subjects.iter().filter(|subject| !is_list || record.is_none_or(|record| names(subject, record)));
-    let shown = shown.take(if is_list { ROW_SUBJECTS_MAX } else { usize::MAX });
-    let mut subjects = Vec::from_iter(shown.map(|text| text.parse::<RecordId>().map_or(text.clone(), |id| id.short())));
+    let is_list = line
+        .subjects
+        .iter()
+        .all(|subject| subject.parse::<RecordId>().is_ok());
+    let shown = line
+        .subjects
+        .iter()
+        .filter(|subject| !is_list || record.is_none_or(|record| names(subject, record)));
+    let shown = shown.take(if is_list {
+        ROW_SUBJECTS_MAX
+    } else {
+        usize::MAX
+    });
+    let mut subjects = Vec::from_iter(shown.map(|text| {
+        text.parse::<RecordId>()
+            .map_or(text.clone(), |id| id.short())
+    }));
     if let more @ 1.. = line.subjects.len() - subjects.len() {
         subjects.push(format!("(+{more})"));
     }

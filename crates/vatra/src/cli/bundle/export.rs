@@ -30,18 +30,34 @@ const COPY_BYTES: usize = 128 * 1024;
 pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let file_name = args.file.display();
     if !args.force && as_owner(&args.file, || anyhow::Ok(args.file.exists()))? {
-        return Err(usage(format!("{file_name} already exists; use --force to overwrite it")));
+        return Err(usage(format!(
+            "{file_name} already exists; use --force to overwrite it"
+        )));
     }
-    let since = args.since.as_deref().map(|path| read_bounded(path, RECEIPT_BYTES_MAX as u64)).transpose()?;
+    let since = args
+        .since
+        .as_deref()
+        .map(|path| read_bounded(path, RECEIPT_BYTES_MAX as u64))
+        .transpose()?;
     // The node treats an empty body as "no receipt" and would export everything.
     if let (Some(path), Some([])) = (&args.since, since.as_deref()) {
-        anyhow::bail!("--since {}: {} (the file is empty)", path.display(), ReceiptError::NotAReceipt);
+        anyhow::bail!(
+            "--since {}: {} (the file is empty)",
+            path.display(),
+            ReceiptError::NotAReceipt
+        );
     }
     let api = target.connect()?;
-    let request = ExportBundle { r#for: args.receiver, since: since.map(|bytes| ReceiptFile(bytes.into())) };
+    let request = ExportBundle {
+        r#for: args.receiver,
+        since: since.map(|bytes| ReceiptFile(bytes.into())),
+    };
     let mut response = Reader::from(wait(api.download(request))?);
     let mut file = AtomicFile::create(&args.file)?;
-    let sealed = args.to.map(|member| seal(&api, member, &mut response, &mut file)).transpose()?;
+    let sealed = args
+        .to
+        .map(|member| seal(&api, member, &mut response, &mut file))
+        .transpose()?;
     if sealed.is_none() {
         copy(&mut response, &mut file)?;
     }
@@ -51,10 +67,14 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
     let summary = match sealed {
         Some(summary) => summary,
         // Read the file back, so that a bad copy is detected here and not at the receiver.
-        None => Summary::read(BufReader::new(part()?), None).with_context(|| file_name.to_string())?,
+        None => {
+            Summary::read(BufReader::new(part()?), None).with_context(|| file_name.to_string())?
+        }
     };
     if let Some(problem) = summary.problem {
-        return Err(anyhow::Error::new(problem).context(format!("the node sent an incomplete bundle for {file_name}")));
+        return Err(anyhow::Error::new(problem).context(format!(
+            "the node sent an incomplete bundle for {file_name}"
+        )));
     }
     file.commit()?;
     let json = summary.json();
@@ -65,18 +85,33 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
         }))?;
     } else {
         let (entries, bytes) = (summary.entries, summary.bytes);
-        out.line(&format!("{file_name}: {entries} entries ({}), {bytes} bytes", summary.by_class()))?;
-        out.line(&format!("bundle  {}", json["bundle"].as_str().unwrap_or_default()))?;
+        out.line(&format!(
+            "{file_name}: {entries} entries ({}), {bytes} bytes",
+            summary.by_class()
+        ))?;
+        out.line(&format!(
+            "bundle  {}",
+            json["bundle"].as_str().unwrap_or_default()
+        ))?;
         out.line(&format!("sha256  {}", hex::encode(sha256)))?;
     }
     Ok(Exit::Success)
 }
 
 /// Verifies the bundle in `response` while encrypting it into `file`, so that no plaintext reaches the storage medium.
-fn seal(api: &Api, member: MemberCode, response: impl Read, file: impl Write) -> anyhow::Result<Summary> {
+fn seal(
+    api: &Api,
+    member: MemberCode,
+    response: impl Read,
+    file: impl Write,
+) -> anyhow::Result<Summary> {
     let charter = api.call(ReadCharter {})?;
-    let recipient = charter.members.iter().find(|recipient| recipient.code == member);
-    let recipient = recipient.with_context(|| format!("--to {member}: no such member in the charter"))?;
+    let recipient = charter
+        .members
+        .iter()
+        .find(|recipient| recipient.code == member);
+    let recipient =
+        recipient.with_context(|| format!("--to {member}: no such member in the charter"))?;
     let [mut founding, mut random] = [[0; 32]; 2];
     let key = recipient.sealing_public_key.parse()?;
     hex::decode_to_slice(&charter.founding_hash, &mut founding)?;
@@ -105,9 +140,13 @@ fn copy(response: &mut impl Read, file: &mut impl Write) -> anyhow::Result<[u8; 
     loop {
         // Unwrap the client's error, which determines the exit code.
         let count = response.read(&mut buffer).map_err(|error| {
-            error.downcast::<vatra_client::Error>().map_or_else(anyhow::Error::new, anyhow::Error::new)
+            error
+                .downcast::<vatra_client::Error>()
+                .map_or_else(anyhow::Error::new, anyhow::Error::new)
         })?;
-        let Some(bytes) = buffer.get(..count).filter(|bytes| !bytes.is_empty()) else { break };
+        let Some(bytes) = buffer.get(..count).filter(|bytes| !bytes.is_empty()) else {
+            break;
+        };
         file.write_all(bytes)?;
         sha256.update(bytes);
         bar.inc(count as u64);

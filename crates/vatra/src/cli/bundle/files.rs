@@ -32,23 +32,33 @@ impl AtomicFile {
             let _ = fs::remove_file(&part);
             File::create_new(&part).with_context(|| part.display().to_string())
         })?;
-        Ok(AtomicFile { path: path.to_owned(), part, file, is_committed: false })
+        Ok(AtomicFile {
+            path: path.to_owned(),
+            part,
+            file,
+            is_committed: false,
+        })
     }
 
     /// Syncs the file, renames it to its final name and syncs the directory.
     pub(crate) fn commit(mut self) -> anyhow::Result<()> {
         let file_name = self.path.display().to_string();
         self.file.sync_all().with_context(|| file_name.clone())?;
-        as_owner(&self.part, || fs::rename(&self.part, &self.path)).with_context(|| file_name.clone())?;
+        as_owner(&self.part, || fs::rename(&self.part, &self.path))
+            .with_context(|| file_name.clone())?;
         self.is_committed = true;
         let dir = match self.path.parent() {
             Some(dir) if !dir.as_os_str().is_empty() => dir,
             _ => Path::new("."),
         };
         // Some file systems, such as those on USB drives, do not support fsync on a directory.
-        as_owner(dir, || match File::open(dir).and_then(|dir| dir.sync_all()) {
-            Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(error).context(file_name),
-            _ => Ok(()),
+        as_owner(dir, || {
+            match File::open(dir).and_then(|dir| dir.sync_all()) {
+                Err(error) if error.kind() != io::ErrorKind::InvalidInput => {
+                    Err(error).context(file_name)
+                }
+                _ => Ok(()),
+            }
         })
     }
 }
@@ -81,7 +91,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.bundle");
         let names = || {
-            let mut names: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|item| item.unwrap().file_name()).collect();
+            let mut names: Vec<_> = fs::read_dir(dir.path())
+                .unwrap()
+                .map(|item| item.unwrap().file_name())
+                .collect();
             names.sort();
             names
         };

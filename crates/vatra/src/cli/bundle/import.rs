@@ -25,13 +25,26 @@ use crate::cli::target::Target;
 pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let file_name = args.file.display();
     // Check the type before opening the file, because opening a FIFO blocks until it has a writer.
-    let metadata = as_owner(&args.file, || fs::metadata(&args.file)).with_context(|| file_name.to_string())?;
-    anyhow::ensure!(!metadata.is_dir(), "{file_name} is a directory; specify the bundle file inside it");
+    let metadata =
+        as_owner(&args.file, || fs::metadata(&args.file)).with_context(|| file_name.to_string())?;
+    anyhow::ensure!(
+        !metadata.is_dir(),
+        "{file_name} is a directory; specify the bundle file inside it"
+    );
     // The length must be known before the upload, so that the node can reject an oversized bundle.
-    anyhow::ensure!(metadata.is_file(), "{file_name} is not a regular file; save the bundle to a file first");
+    anyhow::ensure!(
+        metadata.is_file(),
+        "{file_name} is not a regular file; save the bundle to a file first"
+    );
     let file = input::open(&args.file)?;
-    let bytes = file.metadata().with_context(|| file_name.to_string())?.len();
-    let receipt = args.receipt.clone().unwrap_or_else(|| with_suffix(&args.file, ".receipt"));
+    let bytes = file
+        .metadata()
+        .with_context(|| file_name.to_string())?
+        .len();
+    let receipt = args
+        .receipt
+        .clone()
+        .unwrap_or_else(|| with_suffix(&args.file, ".receipt"));
     check_receipt_path(args, &receipt)?;
     let api = target.connect()?;
     let bar = progress_bar(bytes);
@@ -40,12 +53,19 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
     bar.finish_and_clear();
     let saved = save_receipt(&result.receipt, &receipt);
     print_result(&result, saved.is_ok().then_some(receipt.as_path()), out)?;
-    for BundleRejection { entries, example, .. } in &result.reasons {
+    for BundleRejection {
+        entries, example, ..
+    } in &result.reasons
+    {
         print::warning(&format!("{entries} rejected, for example: {example}"));
     }
     if let Err(error) = saved {
-        print::error(&format!("imported the entries, but failed to write the receipt: {error:#}"));
-        print::hint("choose another path with --receipt, or have the sender export with --for and this member's code");
+        print::error(&format!(
+            "imported the entries, but failed to write the receipt: {error:#}"
+        ));
+        print::hint(
+            "choose another path with --receipt, or have the sender export with --for and this member's code",
+        );
         return Ok(Exit::Partial);
     }
     match result.refused {
@@ -76,12 +96,20 @@ fn check_receipt_path(args: &ImportArgs, receipt: &Path) -> anyhow::Result<()> {
 
 /// Returns whether two paths refer to the same file (same device and inode).
 fn is_same_file(one: &Path, other: &Path) -> bool {
-    let file_id = |path: &Path| as_owner(path, || fs::metadata(path)).map(|file| (file.dev(), file.ino())).ok();
+    let file_id = |path: &Path| {
+        as_owner(path, || fs::metadata(path))
+            .map(|file| (file.dev(), file.ino()))
+            .ok()
+    };
     file_id(one).is_some_and(|one| file_id(other) == Some(one))
 }
 
 /// Reads the node's NDJSON progress reports, updating `bar`, and returns the final result.
-fn read_result(api: &Api, mut lines: LineStream<BundleLine>, bar: &ProgressBar) -> Result<BundleImportResult, Error> {
+fn read_result(
+    api: &Api,
+    mut lines: LineStream<BundleLine>,
+    bar: &ProgressBar,
+) -> Result<BundleImportResult, Error> {
     while let Some(line) = wait(lines.next())? {
         if let Some(step) = line.progress {
             if step.total > 0 {
@@ -96,7 +124,10 @@ fn read_result(api: &Api, mut lines: LineStream<BundleLine>, bar: &ProgressBar) 
             return Err(Error::Rejected(problem));
         }
     }
-    Err(Error::Unexpected { url: api.url().to_owned(), reason: "import ended without a result".to_owned() })
+    Err(Error::Unexpected {
+        url: api.url().to_owned(),
+        reason: "import ended without a result".to_owned(),
+    })
 }
 
 fn save_receipt(receipt: &[u8], path: &Path) -> anyhow::Result<()> {
@@ -105,20 +136,33 @@ fn save_receipt(receipt: &[u8], path: &Path) -> anyhow::Result<()> {
     file.commit()
 }
 
-fn print_result(result: &BundleImportResult, receipt: Option<&Path>, out: &mut Printer) -> anyhow::Result<()> {
+fn print_result(
+    result: &BundleImportResult,
+    receipt: Option<&Path>,
+    out: &mut Printer,
+) -> anyhow::Result<()> {
     if out.is_json() {
         // Print the path of the receipt instead of its contents.
         let mut output = json!(result);
         output["receipt"] = receipt.map(|path| path.display().to_string()).into();
         return Ok(out.json(&output)?);
     }
-    let BundleImportResult { new, held, refused, maker, .. } = result;
+    let BundleImportResult {
+        new,
+        held,
+        refused,
+        maker,
+        ..
+    } = result;
     out.line(&format!(
         "{new} new, {held} already stored, {refused} rejected; created by {} of {}",
         maker.name, maker.member
     ))?;
     if result.charter_advanced {
-        out.line(&format!("charter updated to epoch {}", result.charter_epoch))?;
+        out.line(&format!(
+            "charter updated to epoch {}",
+            result.charter_epoch
+        ))?;
     }
     if let Some(receipt) = receipt {
         out.line(&format!("receipt for the sender: {}", receipt.display()))?;
@@ -131,7 +175,9 @@ pub(crate) fn progress_bar(bytes: u64) -> ProgressBar {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }
     let bar = ProgressBar::new(bytes).with_message("send");
-    if let Ok(style) = ProgressStyle::with_template("{msg:8} {bar:40} {bytes}/{total_bytes}, {eta} remaining") {
+    if let Ok(style) =
+        ProgressStyle::with_template("{msg:8} {bar:40} {bytes}/{total_bytes}, {eta} remaining")
+    {
         bar.set_style(style);
     }
     bar

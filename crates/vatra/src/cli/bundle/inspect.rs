@@ -16,18 +16,28 @@ use crate::cli::print::{self, Printer};
 /// Detects the type of the file from its magic bytes, then verifies and prints it.
 pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let charter = args.charter.as_deref().map(read_charter).transpose()?;
-    let against = args.charter.as_ref().map_or_else(|| "its own".to_owned(), |path| path.display().to_string());
+    let against = args
+        .charter
+        .as_ref()
+        .map_or_else(|| "its own".to_owned(), |path| path.display().to_string());
     let file_name = args.file.display();
     let mut head = Vec::new();
     let mut file = open(&args.file)?;
-    file.by_ref().take(RECEIPT_MAGIC.len() as u64).read_to_end(&mut head).with_context(|| file_name.to_string())?;
+    file.by_ref()
+        .take(RECEIPT_MAGIC.len() as u64)
+        .read_to_end(&mut head)
+        .with_context(|| file_name.to_string())?;
     anyhow::ensure!(
         head != vatra_seal::SEALED_MAGIC,
         "{file_name} is a sealed bundle; only the recipient can open it, with `vatra bundle import`"
     );
     if head == RECEIPT_MAGIC {
         let bytes = read_bounded(&args.file, RECEIPT_BYTES_MAX as u64)?;
-        return show_receipt(&bytes, charter.as_ref().map(|charter| (charter, &*against)), out);
+        return show_receipt(
+            &bytes,
+            charter.as_ref().map(|charter| (charter, &*against)),
+            out,
+        );
     }
     let file = open(&args.file)?;
     match Summary::read(BufReader::new(file), charter.as_ref()) {
@@ -54,10 +64,22 @@ fn print_bundle(summary: &Summary, against: &str, out: &mut Printer) -> anyhow::
     if out.is_json() {
         out.json(&json)?;
     } else {
-        let text = |pointer: &str| json.pointer(pointer).and_then(Value::as_str).unwrap_or("-").to_owned();
-        let verdict = if summary.is_complete() { "complete and signed" } else { "INCOMPLETE OR INVALID" };
+        let text = |pointer: &str| {
+            json.pointer(pointer)
+                .and_then(Value::as_str)
+                .unwrap_or("-")
+                .to_owned()
+        };
+        let verdict = if summary.is_complete() {
+            "complete and signed"
+        } else {
+            "INCOMPLETE OR INVALID"
+        };
         out.line(&format!("bundle    {}", text("/bundle")))?;
-        out.line(&format!("state     {}", print::health(summary.is_complete(), verdict)))?;
+        out.line(&format!(
+            "state     {}",
+            print::health(summary.is_complete(), verdict)
+        ))?;
         out.line(&print::sanitize(&format!(
             "creator   {} of {} at {}, with {}",
             text("/maker/name"),
@@ -68,7 +90,10 @@ fn print_bundle(summary: &Summary, against: &str, out: &mut Printer) -> anyhow::
         if json["receiver"].is_string() {
             out.line(&format!("for       {}", text("/receiver")))?;
         }
-        out.line(&print::sanitize(&format!("charter   epoch {}, verified against {against}", json["charter_epoch"])))?;
+        out.line(&print::sanitize(&format!(
+            "charter   epoch {}, verified against {against}",
+            json["charter_epoch"]
+        )))?;
         let (entries, bytes, logs) = (summary.entries, summary.bytes, &json["known_logs"]);
         out.line(&format!(
             "entries   {entries} ({}), {bytes} bytes; logs known to the creator: {logs}",
@@ -95,17 +120,28 @@ fn print_bundle(summary: &Summary, against: &str, out: &mut Printer) -> anyhow::
 ///
 /// If `charter` is given, the signer is verified against it. The accompanying string names the charter's source in the
 /// output.
-pub(super) fn show_receipt(bytes: &[u8], charter: Option<(&Charter, &str)>, out: &mut Printer) -> anyhow::Result<Exit> {
+pub(super) fn show_receipt(
+    bytes: &[u8],
+    charter: Option<(&Charter, &str)>,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
     let signed = SignedReceipt::open(bytes)?;
     let (receipt, certificate) = (signed.receipt(), signed.certificate().certificate());
     if let Some((charter, _)) = charter {
         let file = receipt.name();
-        anyhow::ensure!(receipt.founding == charter.founding_hash(), "the {file} belongs to another federation");
-        charter
-            .admit(signed.certificate())
-            .with_context(|| format!("the charter does not admit the node that signed the {file}"))?;
+        anyhow::ensure!(
+            receipt.founding == charter.founding_hash(),
+            "the {file} belongs to another federation"
+        );
+        charter.admit(signed.certificate()).with_context(|| {
+            format!("the charter does not admit the node that signed the {file}")
+        })?;
     }
-    let kind = if receipt.import.is_some() { "receipt" } else { "frontier" };
+    let kind = if receipt.import.is_some() {
+        "receipt"
+    } else {
+        "frontier"
+    };
     if out.is_json() {
         let intake = receipt.import.map(|intake| {
             json!({
@@ -113,7 +149,8 @@ pub(super) fn show_receipt(bytes: &[u8], charter: Option<(&Charter, &str)>, out:
             })
         });
         let logs = receipt.frontier.0.iter();
-        let logs = logs.map(|(log, head)| json!({"log": log, "height": head.height, "head": head.head}));
+        let logs =
+            logs.map(|(log, head)| json!({"log": log, "height": head.height, "head": head.head}));
         out.json(&json!({
             "kind": kind, "given": receipt.issued, "founding": hex::encode(receipt.founding), "intake": intake,
             "giver": {"member": certificate.member, "name": certificate.node, "node": certificate.key},
@@ -121,8 +158,13 @@ pub(super) fn show_receipt(bytes: &[u8], charter: Option<(&Charter, &str)>, out:
         }))?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("{kind:<9} signed by {} of {} at {}", certificate.node, certificate.member, receipt.issued))?;
-    let checked = charter.map_or("not verified".to_owned(), |(_, against)| format!("verified against {against}"));
+    out.line(&format!(
+        "{kind:<9} signed by {} of {} at {}",
+        certificate.node, certificate.member, receipt.issued
+    ))?;
+    let checked = charter.map_or("not verified".to_owned(), |(_, against)| {
+        format!("verified against {against}")
+    });
     out.line(&print::sanitize(&format!("charter   {checked}")))?;
     if let Some(intake) = receipt.import {
         out.line(&format!("bundle    {}", intake.bundle))?;
@@ -131,7 +173,11 @@ pub(super) fn show_receipt(bytes: &[u8], charter: Option<(&Charter, &str)>, out:
             intake.new, intake.duplicate, intake.rejected
         ))?;
     }
-    let rows = receipt.frontier.0.iter().map(|(log, head)| vec![log.to_string(), head.height.to_string()]);
+    let rows = receipt
+        .frontier
+        .0
+        .iter()
+        .map(|(log, head)| vec![log.to_string(), head.height.to_string()]);
     out.table(&["log", "height"], rows.collect())?;
     Ok(Exit::Success)
 }

@@ -9,7 +9,9 @@ use vatra_model::charter::Charter;
 use vatra_model::{Class, LogId};
 
 /// Limit on the decompressed size of an inspected bundle, equal to the largest limit that an importing node allows.
-const LIMITS: ReadLimits = ReadLimits { inflated_bytes_max: 1 << 42 };
+const LIMITS: ReadLimits = ReadLimits {
+    inflated_bytes_max: 1 << 42,
+};
 
 /// Manifest and entry counts of a bundle.
 pub(super) struct Summary {
@@ -73,8 +75,20 @@ impl Summary {
     fn count(&mut self, chunk: &Chunk) {
         self.chunks += 1;
         for log in &chunk.logs {
-            let (member, node) = (log.certificate.member.to_string(), log.certificate.node.clone());
-            self.logs.insert(log.id, LogSummary { member, node, entries: 0, first: u64::MAX, last: 0 });
+            let (member, node) = (
+                log.certificate.member.to_string(),
+                log.certificate.node.clone(),
+            );
+            self.logs.insert(
+                log.id,
+                LogSummary {
+                    member,
+                    node,
+                    entries: 0,
+                    first: u64::MAX,
+                    last: 0,
+                },
+            );
         }
         for entry in &chunk.entries {
             let header = entry.header();
@@ -95,14 +109,20 @@ impl Summary {
     /// Returns the summary as JSON.
     pub(super) fn json(&self) -> Value {
         let mut json = self.head.clone();
-        let classes: serde_json::Map<String, Value> =
-            Class::ALL.iter().map(|class| (class.to_string(), self.classes[*class as usize].into())).collect();
-        let logs = self.logs.iter().filter(|(_, log)| log.entries > 0).map(|(id, log)| {
-            json!({
-                "log": id, "member": log.member, "node": log.node, "entries": log.entries,
-                "first": log.first, "last": log.last,
-            })
-        });
+        let classes: serde_json::Map<String, Value> = Class::ALL
+            .iter()
+            .map(|class| (class.to_string(), self.classes[*class as usize].into()))
+            .collect();
+        let logs = self
+            .logs
+            .iter()
+            .filter(|(_, log)| log.entries > 0)
+            .map(|(id, log)| {
+                json!({
+                    "log": id, "member": log.member, "node": log.node, "entries": log.entries,
+                    "first": log.first, "last": log.last,
+                })
+            });
         json["whole"] = self.is_complete().into();
         json["problem"] = self.problem.as_ref().map(ToString::to_string).into();
         json["bytes"] = self.bytes.into();
@@ -118,19 +138,40 @@ impl Summary {
     /// Returns one table row for each log that has entries.
     pub(super) fn rows(&self) -> Vec<Vec<String>> {
         let row = |(id, log): (&LogId, &LogSummary)| {
-            let seq_range =
-                if log.first == log.last { log.first.to_string() } else { format!("{}-{}", log.first, log.last) };
-            vec![id.to_string(), log.member.clone(), log.node.clone(), seq_range, log.entries.to_string()]
+            let seq_range = if log.first == log.last {
+                log.first.to_string()
+            } else {
+                format!("{}-{}", log.first, log.last)
+            };
+            vec![
+                id.to_string(),
+                log.member.clone(),
+                log.node.clone(),
+                seq_range,
+                log.entries.to_string(),
+            ]
         };
-        self.logs.iter().filter(|(_, log)| log.entries > 0).map(row).collect()
+        self.logs
+            .iter()
+            .filter(|(_, log)| log.entries > 0)
+            .map(row)
+            .collect()
     }
 
     /// Formats the entry counts by class, such as `2 flash, 10 routine`.
     pub(super) fn by_class(&self) -> String {
-        let counts = Class::ALL.iter().map(|class| (self.classes[*class as usize], class));
-        let parts: Vec<String> =
-            counts.filter(|(count, _)| *count > 0).map(|(count, class)| format!("{count} {class}")).collect();
-        if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
+        let counts = Class::ALL
+            .iter()
+            .map(|class| (self.classes[*class as usize], class));
+        let parts: Vec<String> = counts
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, class)| format!("{count} {class}"))
+            .collect();
+        if parts.is_empty() {
+            "none".to_owned()
+        } else {
+            parts.join(", ")
+        }
     }
 }
 

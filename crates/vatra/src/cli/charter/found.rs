@@ -42,10 +42,16 @@ pub(crate) struct FoundArgs {
 
 pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let founder = MemberKeys::load(&args.member)?;
-    let read =
-        |paths: &[PathBuf]| paths.iter().map(|path| PublicMember::read(path)).collect::<anyhow::Result<Vec<_>>>();
+    let read = |paths: &[PathBuf]| {
+        paths
+            .iter()
+            .map(|path| PublicMember::read(path))
+            .collect::<anyhow::Result<Vec<_>>>()
+    };
     let (mut members, observers) = (read(&args.requests)?, read(&args.observers)?);
-    let own = members.iter().position(|member| member.root == founder.public.root);
+    let own = members
+        .iter()
+        .position(|member| member.root == founder.public.root);
     // Prefer the founder's join request to its key directory, because the request has the most recent addresses.
     let own = own.map_or_else(|| founder.public.clone(), |index| members.remove(index));
     let mut first = CharterDraft::first(&args.federation);
@@ -53,10 +59,18 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut charter = sign(args, &mut first, &founder)?;
     if !members.is_empty() || !observers.is_empty() {
         let mut second = CharterDraft::after(charter);
-        let roles = [(&members, MemberRole::Member), (&observers, MemberRole::Observer)];
-        for (member, role) in roles.iter().flat_map(|(members, role)| members.iter().map(move |member| (member, *role)))
+        let roles = [
+            (&members, MemberRole::Member),
+            (&observers, MemberRole::Observer),
+        ];
+        for (member, role) in roles
+            .iter()
+            .flat_map(|(members, role)| members.iter().map(move |member| (member, *role)))
         {
-            let is_new = second.members().iter().all(|existing| existing.code != member.code);
+            let is_new = second
+                .members()
+                .iter()
+                .all(|existing| existing.code != member.code);
             anyhow::ensure!(
                 is_new,
                 "duplicate join requests for {}; pass only the one whose fingerprint you confirmed",
@@ -75,7 +89,10 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         }))?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("founded {} with these members:", print::sanitize(&current.federation)))?;
+    out.line(&format!(
+        "founded {} with these members:",
+        print::sanitize(&current.federation)
+    ))?;
     print_members(&current.members, out)?;
     let file = args.out.display();
     print::hint(&format!(
@@ -85,7 +102,11 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     Ok(Exit::Success)
 }
 
-fn sign(args: &FoundArgs, draft: &mut CharterDraft, founder: &MemberKeys) -> anyhow::Result<Charter> {
+fn sign(
+    args: &FoundArgs,
+    draft: &mut CharterDraft,
+    founder: &MemberKeys,
+) -> anyhow::Result<Charter> {
     draft.sign(founder)?;
     let charter = draft.finish()?;
     record_signature(&args.member, &draft.to_sign()?, args.force)?;

@@ -15,7 +15,12 @@ use crate::cli::print;
 use crate::cli::target::Target;
 use crate::founding::CharterDraft;
 
-const ALL_LOGS: ListLogs = ListLogs { node: None, log: None, seq: None, from: None };
+const ALL_LOGS: ListLogs = ListLogs {
+    node: None,
+    log: None,
+    seq: None,
+    from: None,
+};
 
 /// A log that the node stores, with its decoded certificate.
 pub(super) struct ListedLog {
@@ -27,8 +32,12 @@ impl ListedLog {
     /// Fetches all logs that the node stores.
     pub(super) fn list(api: &Api) -> anyhow::Result<Vec<ListedLog>> {
         let decode = |head: LogHead| {
-            let certificate = decode_certificate(&head.certificate).map_err(|error| anyhow::anyhow!("{error}"));
-            Ok(ListedLog { certificate: certificate.context("response contains an invalid log")?, head })
+            let certificate =
+                decode_certificate(&head.certificate).map_err(|error| anyhow::anyhow!("{error}"));
+            Ok(ListedLog {
+                certificate: certificate.context("response contains an invalid log")?,
+                head,
+            })
         };
         api.call(ALL_LOGS)?.logs.into_iter().map(decode).collect()
     }
@@ -44,30 +53,69 @@ impl ListedLog {
 
     fn to_head(&self) -> StoredHead {
         let cut = Cut {
-            logs: self.highest().map(|last| (self.head.log, (last.seq, last.hash))).into_iter().collect(),
-            statements: self.head.statements.iter().map(|statement| statement.id).collect(),
+            logs: self
+                .highest()
+                .map(|last| (self.head.log, (last.seq, last.hash)))
+                .into_iter()
+                .collect(),
+            statements: self
+                .head
+                .statements
+                .iter()
+                .map(|statement| statement.id)
+                .collect(),
         };
-        StoredHead { certificate: self.certificate.clone(), incarnation: self.head.incarnation, cut }
+        StoredHead {
+            certificate: self.certificate.clone(),
+            incarnation: self.head.incarnation,
+            cut,
+        }
     }
 }
 
 /// Fetches the entry `seq` of `log`.
-pub(super) fn entry_at(api: &Api, log: LogId, seq: Seq) -> Result<Option<LogEntry>, vatra_client::Error> {
-    Ok(api.call(ListLogs { log: Some(log), seq: Some(seq.0), ..ALL_LOGS })?.logs.first().and_then(|head| head.last))
+pub(super) fn entry_at(
+    api: &Api,
+    log: LogId,
+    seq: Seq,
+) -> Result<Option<LogEntry>, vatra_client::Error> {
+    Ok(api
+        .call(ListLogs {
+            log: Some(log),
+            seq: Some(seq.0),
+            ..ALL_LOGS
+        })?
+        .logs
+        .first()
+        .and_then(|head| head.last))
 }
 
 /// Counts the changes in the entries of `log`, starting at sequence number `from`.
 pub(super) fn contents_from(api: &Api, log: LogId, from: u64) -> anyhow::Result<LogContents> {
-    let logs = api.call(ListLogs { log: Some(log), from: Some(from), ..ALL_LOGS })?.logs;
-    logs.first().and_then(|head| head.contents).context("response is missing the contents of a log")
+    let logs = api
+        .call(ListLogs {
+            log: Some(log),
+            from: Some(from),
+            ..ALL_LOGS
+        })?
+        .logs;
+    logs.first()
+        .and_then(|head| head.contents)
+        .context("response is missing the contents of a log")
 }
 
 /// Returns the cut that removed or demoted `member`, extended to the later entries and statements that the selected
 /// node stores.
 ///
 /// A statement that the cut reaches but does not list was voided on purpose, and stays void.
-pub(super) fn extended_cut(draft: &CharterDraft, member: MemberCode, target: &Target) -> anyhow::Result<MemberCut> {
-    let departure = draft.previous().and_then(|charter| Some((charter, charter.departure_cut(member)?)));
+pub(super) fn extended_cut(
+    draft: &CharterDraft,
+    member: MemberCode,
+    target: &Target,
+) -> anyhow::Result<MemberCut> {
+    let departure = draft
+        .previous()
+        .and_then(|charter| Some((charter, charter.departure_cut(member)?)));
     let (charter, earlier) = departure.with_context(|| {
         format!("{member} has not been removed or demoted; a full member confirms deletions with `vatra erase confirm`")
     })?;
@@ -75,10 +123,22 @@ pub(super) fn extended_cut(draft: &CharterDraft, member: MemberCode, target: &Ta
     for log in ListedLog::list(&target.connect()?)? {
         let end = earlier.cut.logs.get(&log.head.log).map(|(seq, _)| *seq);
         let is_cut = charter.member_cut(log.writer()) == Some(earlier);
-        let Some(last) = log.highest().filter(|last| is_cut && Some(last.seq) > end) else { continue };
-        extended.cut.logs.insert(log.head.log, (last.seq, last.hash));
-        let later = log.head.void_statements.iter().filter(|void| Some(void.seq) > end && void.seq <= last.seq);
-        extended.cut.statements.extend(later.map(|statement| statement.id));
+        let Some(last) = log.highest().filter(|last| is_cut && Some(last.seq) > end) else {
+            continue;
+        };
+        extended
+            .cut
+            .logs
+            .insert(log.head.log, (last.seq, last.hash));
+        let later = log
+            .head
+            .void_statements
+            .iter()
+            .filter(|void| Some(void.seq) > end && void.seq <= last.seq);
+        extended
+            .cut
+            .statements
+            .extend(later.map(|statement| statement.id));
     }
     anyhow::ensure!(
         extended != *earlier,
@@ -105,6 +165,8 @@ pub(super) fn record_heads(draft: &mut CharterDraft, target: &Target) {
     match heads {
         Ok(Some(heads)) => draft.set_heads(&witness.certificates, &heads),
         Ok(None) => {}
-        Err(failure) => print::warning(&format!("the log heads of the selected node were not recorded: {failure}")),
+        Err(failure) => print::warning(&format!(
+            "the log heads of the selected node were not recorded: {failure}"
+        )),
     }
 }

@@ -22,8 +22,13 @@ pub(crate) struct QuotaArgs {
 /// Updates the draft file and returns the new draft.
 pub(super) fn run(args: &QuotaArgs) -> anyhow::Result<CharterDraft> {
     let mut draft = CharterDraft::read(&args.draft)?;
-    let node_bytes = args.per_node.unwrap_or((args.size / 2).max(Quota::BYTES_MIN));
-    draft.set_quota(Quota { member_bytes: args.size, node_bytes })?;
+    let node_bytes = args
+        .per_node
+        .unwrap_or((args.size / 2).max(Quota::BYTES_MIN));
+    draft.set_quota(Quota {
+        member_bytes: args.size,
+        node_bytes,
+    })?;
     draft.replace(&args.draft)?;
     Ok(draft)
 }
@@ -31,6 +36,12 @@ pub(super) fn run(args: &QuotaArgs) -> anyhow::Result<CharterDraft> {
 fn parse_size(text: &str) -> Result<u64, &'static str> {
     let size = [("MiB", 20), ("GiB", 30), ("TiB", 40)]
         .into_iter()
-        .find_map(|(unit, shift)| text.strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(1 << shift));
+        .find_map(|(unit, shift)| {
+            text.strip_suffix(unit)?
+                .trim_end()
+                .parse::<u64>()
+                .ok()?
+                .checked_mul(1 << shift)
+        });
     size.ok_or("expected a whole number followed by MiB, GiB or TiB, such as 8GiB")
 }

@@ -50,9 +50,18 @@ impl Voided {
 
 impl fmt::Display for Voided {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LogContents { records, edits, responses, unreadable, truncated } = self.0;
+        let LogContents {
+            records,
+            edits,
+            responses,
+            unreadable,
+            truncated,
+        } = self.0;
         let bound = if truncated { "at least " } else { "" };
-        write!(f, "{bound}{records} records, {edits} edits, {responses} responses and {unreadable} unreadable changes")
+        write!(
+            f,
+            "{bound}{records} records, {edits} edits, {responses} responses and {unreadable} unreadable changes"
+        )
     }
 }
 
@@ -75,16 +84,36 @@ impl Review {
     pub(super) fn of(draft: &CharterDraft, target: &Target) -> Review {
         let epoch = draft.epoch();
         let has_cuts = !(epoch.revocations.is_empty() && epoch.cuts.is_empty());
-        let witness = if has_cuts { Witness::query(target) } else { Witness::default() };
+        let witness = if has_cuts {
+            Witness::query(target)
+        } else {
+            Witness::default()
+        };
         let certificates = draft.verified_certificates(&witness.certificates);
         let mut warnings = Vec::from_iter(compare_previous(draft, target));
         warnings.extend(check_member_cuts(draft, &epoch, target));
-        warnings.extend(epoch.revocations.iter().flat_map(|revocation| check_owner(draft, revocation, &certificates)));
+        warnings.extend(
+            epoch
+                .revocations
+                .iter()
+                .flat_map(|revocation| check_owner(draft, revocation, &certificates)),
+        );
         let changes = draft.changes(&certificates);
-        let mut review = Review { certificates, changes, statements: Vec::new(), voided: None, warnings };
-        let failure = witness.compare(draft, &mut review).err().map(|error| format!("{error:#}")).or(witness.failure);
-        let not_compared =
-            |failure| format!("the cuts were not compared with the logs of the selected node: {failure}");
+        let mut review = Review {
+            certificates,
+            changes,
+            statements: Vec::new(),
+            voided: None,
+            warnings,
+        };
+        let failure = witness
+            .compare(draft, &mut review)
+            .err()
+            .map(|error| format!("{error:#}"))
+            .or(witness.failure);
+        let not_compared = |failure| {
+            format!("the cuts were not compared with the logs of the selected node: {failure}")
+        };
         review.warnings.extend(failure.map(not_compared));
         review
     }
@@ -94,14 +123,27 @@ impl Witness {
     /// Collects what the node selected by `--dir` or `--api` knows. Without these options, uses no network.
     pub(super) fn query(target: &Target) -> Witness {
         let mut witness = Witness::default();
-        if let Some(file) = target.dir.as_deref().and_then(|dir| ConfigFile::read(dir).ok())
+        if let Some(file) = target
+            .dir
+            .as_deref()
+            .and_then(|dir| ConfigFile::read(dir).ok())
             && let Ok(identity) = file.identity()
         {
-            let peers = file.peers(identity.certificate.certificate().key).unwrap_or_default();
-            witness.certificates.extend(peers.into_iter().map(|peer| peer.certificate).chain([identity.certificate]));
+            let peers = file
+                .peers(identity.certificate.certificate().key)
+                .unwrap_or_default();
+            witness.certificates.extend(
+                peers
+                    .into_iter()
+                    .map(|peer| peer.certificate)
+                    .chain([identity.certificate]),
+            );
         }
         if target.dir.is_some() || target.api.is_some() {
-            witness.failure = witness.query_api(target).err().map(|error| format!("{error:#}"));
+            witness.failure = witness
+                .query_api(target)
+                .err()
+                .map(|error| format!("{error:#}"));
         }
         witness
     }
@@ -116,15 +158,23 @@ impl Witness {
 
     /// Adds to `review` what the draft's cuts keep and void of the node's logs.
     fn compare(&self, draft: &CharterDraft, review: &mut Review) -> anyhow::Result<()> {
-        let (Some(api), Some(previous)) = (&self.api, draft.previous()) else { return Ok(()) };
+        let (Some(api), Some(previous)) = (&self.api, draft.previous()) else {
+            return Ok(());
+        };
         let next = previous.preview(draft.to_sign()?)?;
         let (epoch, mut voided) = (next.current(), Voided::default());
         let mut retracted: BTreeMap<NodeKey, u64> = BTreeMap::new();
         for log in &self.logs {
             let (id, writer) = (log.head.log, log.writer());
-            let is_revoked = epoch.revocations.iter().any(|revocation| revocation.key == writer.key);
-            let is_affected = is_revoked || epoch.cuts.iter().any(|cut| cut.member == writer.member);
-            let Some(end) = next.log_end(writer, &id).filter(|_| is_affected) else { continue };
+            let is_revoked = epoch
+                .revocations
+                .iter()
+                .any(|revocation| revocation.key == writer.key);
+            let is_affected =
+                is_revoked || epoch.cuts.iter().any(|cut| cut.member == writer.member);
+            let Some(end) = next.log_end(writer, &id).filter(|_| is_affected) else {
+                continue;
+            };
             let stored = log.highest().map_or(0, |last| last.seq.0.saturating_add(1));
             let stored = stored.min(log.head.ended.unwrap_or(u64::MAX));
             if stored > end.height() {
@@ -133,14 +183,32 @@ impl Witness {
             }
             let node = log.certificate.certificate();
             let describe = |statement: &LogStatement| {
-                format!("{} {} by {} of {}", statement.kind.as_str(), statement.id, node.node, node.member)
+                format!(
+                    "{} {} by {} of {}",
+                    statement.kind.as_str(),
+                    statement.id,
+                    node.node,
+                    node.member
+                )
             };
             let is_valid = |statement: &LogStatement| {
-                let location = ChangeRef { log: id, seq: statement.seq, index: 0, id: statement.id, key: None };
+                let location = ChangeRef {
+                    log: id,
+                    seq: statement.seq,
+                    index: 0,
+                    id: statement.id,
+                    key: None,
+                };
                 next.is_statement_valid(writer, &location)
             };
-            let validated = log.head.void_statements.iter().filter(|statement| is_valid(statement));
-            review.statements.extend(validated.map(|statement| format!("{} BECOMES VALID", describe(statement))));
+            let validated = log
+                .head
+                .void_statements
+                .iter()
+                .filter(|statement| is_valid(statement));
+            review.statements.extend(
+                validated.map(|statement| format!("{} BECOMES VALID", describe(statement))),
+            );
             for statement in &log.head.statements {
                 let subject = describe(statement);
                 if is_valid(statement) {
@@ -151,20 +219,32 @@ impl Witness {
                          member's log; if the statement is genuine, create a new draft"
                     ));
                 } else {
-                    review.warnings.push(format!("this draft voids {subject}, which restores what it removed"));
+                    review.warnings.push(format!(
+                        "this draft voids {subject}, which restores what it removed"
+                    ));
                 }
             }
         }
         review.voided = Some(voided);
         review.warnings.extend(retracted.iter().map(|(key, count)| {
-            format!("this draft retracts {count} of the selected node's stored entries of key {key}")
+            format!(
+                "this draft retracts {count} of the selected node's stored entries of key {key}"
+            )
         }));
         for Revocation { key, cut, .. } in &epoch.revocations {
-            review.warnings.extend(self.check_ends(api, cut, &format!("key {key}"))?);
+            review
+                .warnings
+                .extend(self.check_ends(api, cut, &format!("key {key}"))?);
         }
         for cut in &epoch.cuts {
-            review.warnings.extend(self.check_ends(api, &cut.cut, cut.member.as_str())?);
-            if self.behind.get(&cut.member).is_some_and(|lag| lag.entries > 0) {
+            review
+                .warnings
+                .extend(self.check_ends(api, &cut.cut, cut.member.as_str())?);
+            if self
+                .behind
+                .get(&cut.member)
+                .is_some_and(|lag| lag.entries > 0)
+            {
                 review.warnings.push(format!(
                     "the selected node is missing entries of {}, which the draft may retract; wait until it has caught up",
                     cut.member
@@ -176,10 +256,17 @@ impl Witness {
 
     /// Returns a warning if the node does not store all the last valid entries of `cut`, the cut of `subject`.
     fn check_ends(&self, api: &Api, cut: &Cut, subject: &str) -> anyhow::Result<Option<String>> {
-        let stored: BTreeMap<_, _> = self.logs.iter().map(|log| (log.head.log, &log.head)).collect();
+        let stored: BTreeMap<_, _> = self
+            .logs
+            .iter()
+            .map(|log| (log.head.log, &log.head))
+            .collect();
         let mut unknown = Vec::new();
         for (log, (seq, hash)) in &cut.logs {
-            let named = Some(LogEntry { seq: *seq, hash: *hash });
+            let named = Some(LogEntry {
+                seq: *seq,
+                hash: *hash,
+            });
             let is_stored = match stored.get(log) {
                 None => false,
                 Some(head) if head.last == named || head.last_stray == named => true,
@@ -188,32 +275,47 @@ impl Witness {
                     entry => entry? == named,
                 },
             };
-            unknown.extend((!is_stored).then(|| format!("log {log} of {subject} up to entry {seq}")));
+            unknown
+                .extend((!is_stored).then(|| format!("log {log} of {subject} up to entry {seq}")));
         }
         Ok((!unknown.is_empty()).then(|| {
-            format!("the draft keeps {}, but the selected node stores no such entry", abbreviate(unknown.into_iter()))
+            format!(
+                "the draft keeps {}, but the selected node stores no such entry",
+                abbreviate(unknown.into_iter())
+            )
         }))
     }
 }
 
 /// Returns warnings about member cuts that keep nothing for lack of log heads, or that make a revocation lapse.
 fn check_member_cuts(draft: &CharterDraft, epoch: &CharterEpoch, target: &Target) -> Vec<String> {
-    let (Some(previous), false) = (draft.previous(), epoch.cuts.is_empty()) else { return Vec::new() };
-    let without_heads = epoch.members_to_cut(previous.current()).into_iter().filter(|_| !draft.has_heads());
+    let (Some(previous), false) = (draft.previous(), epoch.cuts.is_empty()) else {
+        return Vec::new();
+    };
+    let without_heads = epoch
+        .members_to_cut(previous.current())
+        .into_iter()
+        .filter(|_| !draft.has_heads());
     let mut warnings = Vec::from_iter(without_heads.map(|member| {
         format!(
             "ALL RECORDS OF {member} ARE RETRACTED, because the draft records no log heads; to keep them, do not sign it, \
              and create a new draft with `vatra charter new --dir DIR`"
         )
     }));
-    let installed = target.dir.as_deref().and_then(|dir| current_charter(dir).ok());
+    let installed = target
+        .dir
+        .as_deref()
+        .and_then(|dir| current_charter(dir).ok());
     let root = |epoch: &CharterEpoch, member| epoch.member(member).map(|listed| listed.root);
     for own in installed.iter().flat_map(Charter::own_revocations) {
         let (member, key) = (own.member, own.revocation.key);
         if root(previous.current(), member) == root(epoch, member) {
             continue;
         }
-        let is_included = epoch.revocations.iter().any(|listed| listed.scope() == (key, Some(member)));
+        let is_included = epoch
+            .revocations
+            .iter()
+            .any(|listed| listed.scope() == (key, Some(member)));
         warnings.push(if is_included && previous.own_revocations().contains(own) {
             format!(
                 "the root key of {member} that this draft retires has revoked key {key}, and the draft makes that \
@@ -233,7 +335,10 @@ fn check_member_cuts(draft: &CharterDraft, epoch: &CharterEpoch, target: &Target
 pub(super) fn certificates_in(logs: &[ListedLog], status: &Status) -> Vec<SignedCertificate> {
     let nodes = status.members.iter().flat_map(|member| &member.nodes);
     let of_nodes = nodes.filter_map(|node| decode_certificate(node.certificate.as_deref()?).ok());
-    logs.iter().map(|log| log.certificate.clone()).chain(of_nodes).collect()
+    logs.iter()
+        .map(|log| log.certificate.clone())
+        .chain(of_nodes)
+        .collect()
 }
 
 /// Returns a warning if the charter that the draft extends is not the current charter of the node in `--dir`.
@@ -242,12 +347,19 @@ fn compare_previous(draft: &CharterDraft, target: &Target) -> Option<String> {
         Ok(installed) => installed,
         // A node has no charter until its federation is founded.
         Err(_) if draft.previous().is_none() => return None,
-        Err(error) => return Some(format!("the draft was not compared with the charter of the node: {error:#}")),
+        Err(error) => {
+            return Some(format!(
+                "the draft was not compared with the charter of the node: {error:#}"
+            ));
+        }
     };
     let problem = match draft.previous() {
         Some(previous) if previous.hash() == installed.hash() => return None,
         Some(previous) if previous.founding_hash() == installed.founding_hash() => {
-            format!("extends a version of epoch {} that is not the current epoch of the node", previous.current().epoch)
+            format!(
+                "extends a version of epoch {} that is not the current epoch of the node",
+                previous.current().epoch
+            )
         }
         _ => "belongs to ANOTHER FEDERATION than the node".to_owned(),
     };
@@ -259,10 +371,17 @@ fn compare_previous(draft: &CharterDraft, target: &Target) -> Option<String> {
 }
 
 /// Returns warnings if the owner of a revoked key is uncertain, or is not the one that the draft names.
-fn check_owner(draft: &CharterDraft, revocation: &Revocation, certificates: &[NodeCertificate]) -> Vec<String> {
+fn check_owner(
+    draft: &CharterDraft,
+    revocation: &Revocation,
+    certificates: &[NodeCertificate],
+) -> Vec<String> {
     let (key, nodes) = (revocation.key, revoked_nodes(revocation, certificates));
     // This revocation is already in effect, with the signature of the only member that it affects.
-    let own = draft.previous().map(Charter::own_revocations_for_epoch).unwrap_or_default();
+    let own = draft
+        .previous()
+        .map(Charter::own_revocations_for_epoch)
+        .unwrap_or_default();
     if own.contains(revocation) {
         return Vec::new();
     }

@@ -61,20 +61,25 @@ enum StatementSelector {
 fn parse_statement(text: &str) -> Result<StatementSelector, String> {
     match text {
         "all" => Ok(StatementSelector::All),
-        id => {
-            id.parse().map(StatementSelector::One).map_err(|error| format!("expected a statement ID or `all`: {error}"))
-        }
+        id => id
+            .parse()
+            .map(StatementSelector::One)
+            .map_err(|error| format!("expected a statement ID or `all`: {error}")),
     }
 }
 
 fn parse_keep(text: &str) -> Result<(LogId, Option<Seq>), String> {
     let (log, seq) = text.split_once(':').ok_or("expected LOG:SEQ or LOG:none")?;
-    let log = log.parse().map_err(|error| format!("invalid log ID {log:?}: {error}"))?;
+    let log = log
+        .parse()
+        .map_err(|error| format!("invalid log ID {log:?}: {error}"))?;
     match seq {
         "none" => Ok((log, None)),
         seq => match seq.parse() {
             Ok(seq) => Ok((log, Some(Seq(seq)))),
-            Err(_) => Err(format!("invalid sequence number {seq:?}: expected a number or `none`")),
+            Err(_) => Err(format!(
+                "invalid sequence number {seq:?}: expected a number or `none`"
+            )),
         },
     }
 }
@@ -103,46 +108,82 @@ pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyh
     let plan = plan_revocation(&args.node, target)?;
     // Any member can certify any key, so a certificate alone does not show signers whom a revocation affects. Limit
     // the revocation to the key's member, unless several members have certified the key.
-    let is_sole = |member: &MemberCode| plan.certificates.iter().all(|signed| signed.certificate().member == *member);
-    let revocation = Revocation { only_of: plan.member.filter(is_sole), ..plan.revocation.clone() };
+    let is_sole = |member: &MemberCode| {
+        plan.certificates
+            .iter()
+            .all(|signed| signed.certificate().member == *member)
+    };
+    let revocation = Revocation {
+        only_of: plan.member.filter(is_sole),
+        ..plan.revocation.clone()
+    };
     let scope = revocation.scope();
     draft.revoke(revocation, &plan.certificates)?;
     draft.replace(&args.draft)?;
     if !out.is_json() {
         // Print the revocation as stored in the draft, which may keep fewer entries than requested.
-        let drafted = draft.revocations().iter().find(|revocation| revocation.scope() == scope);
+        let drafted = draft
+            .revocations()
+            .iter()
+            .find(|revocation| revocation.scope() == scope);
         plan.print(drafted.unwrap_or(&plan.revocation), out)?;
     }
     print_draft(&draft, target, out)
 }
 
 /// Queries a running node to resolve the key and find the last valid entry of each of its logs.
-pub(in crate::cli) fn plan_revocation(args: &RevokedNode, target: &Target) -> anyhow::Result<RevocationPlan> {
+pub(in crate::cli) fn plan_revocation(
+    args: &RevokedNode,
+    target: &Target,
+) -> anyhow::Result<RevocationPlan> {
     let api = target.connect()?;
     let mut plan = resolve_node(&api, &args.node)?;
     for (log, seq) in &args.keep {
         let Some(entry) = plan.logs.iter_mut().find(|cutoff| cutoff.log == *log) else {
-            return Err(usage(format!("--keep {log}: the queried node has no such log written by {}", args.node)));
+            return Err(usage(format!(
+                "--keep {log}: the queried node has no such log written by {}",
+                args.node
+            )));
         };
         entry.last = match seq {
             Some(seq) => entry_at(&api, *log, *seq)?,
             None => None,
         };
     }
-    let kept = args.keep_statement.iter().filter_map(|selector| match selector {
-        StatementSelector::One(id) => Some(("--keep-statement", id)),
-        StatementSelector::All => None,
-    });
-    for (option, id) in kept.chain(args.void_statement.iter().map(|id| ("--void-statement", id))) {
-        if !plan.logs.iter().flat_map(|cutoff| &cutoff.statements).any(|statement| statement.id == *id) {
+    let kept = args
+        .keep_statement
+        .iter()
+        .filter_map(|selector| match selector {
+            StatementSelector::One(id) => Some(("--keep-statement", id)),
+            StatementSelector::All => None,
+        });
+    for (option, id) in kept.chain(
+        args.void_statement
+            .iter()
+            .map(|id| ("--void-statement", id)),
+    ) {
+        if !plan
+            .logs
+            .iter()
+            .flat_map(|cutoff| &cutoff.statements)
+            .any(|statement| statement.id == *id)
+        {
             return Err(usage(format!(
                 "{option} {id}: the queried node has no such valid statement by {}; GET /api/v1/logs lists them",
                 args.node
             )));
         }
     }
-    for LogCutoff { log, last, statements, is_ended } in &plan.logs {
-        let Some(LogEntry { seq, hash }) = *last else { continue };
+    for LogCutoff {
+        log,
+        last,
+        statements,
+        is_ended,
+    } in &plan.logs
+    {
+        let Some(LogEntry { seq, hash }) = *last else {
+            continue;
+        };
         // A thief may have signed a statement that is still in its grace period, so keeping it must be a decision.
         let is_kept = |statement: &&LogStatement| {
             let is_selected = |selector| args.keep_statement.contains(&selector);
@@ -154,33 +195,62 @@ pub(in crate::cli) fn plan_revocation(args: &RevokedNode, target: &Target) -> an
                     || is_selected(StatementSelector::One(statement.id)))
         };
         plan.revocation.cut.logs.insert(*log, (seq, hash));
-        plan.revocation.cut.statements.extend(statements.iter().filter(is_kept).map(|statement| statement.id));
+        plan.revocation.cut.statements.extend(
+            statements
+                .iter()
+                .filter(is_kept)
+                .map(|statement| statement.id),
+        );
     }
     Ok(plan)
 }
 
 impl RevocationPlan {
     /// Prints the entries of each log that remain valid under `written`, the revocation that was actually recorded.
-    pub(in crate::cli) fn print(&self, written: &Revocation, out: &mut Printer) -> anyhow::Result<()> {
-        print::hint("if the node had a sealing key, its member must also rotate that key with `vatra member rekey`");
+    pub(in crate::cli) fn print(
+        &self,
+        written: &Revocation,
+        out: &mut Printer,
+    ) -> anyhow::Result<()> {
+        print::hint(
+            "if the node had a sealing key, its member must also rotate that key with `vatra member rekey`",
+        );
         let rows = self.logs.iter().map(|cutoff| {
-            let kept =
-                written.cut.logs.get(&cutoff.log).map_or_else(|| "none".to_owned(), |(seq, _)| format!("0 to {seq}"));
+            let kept = written
+                .cut
+                .logs
+                .get(&cutoff.log)
+                .map_or_else(|| "none".to_owned(), |(seq, _)| format!("0 to {seq}"));
             vec![cutoff.log.to_string(), kept]
         });
-        out.line(&format!("revoking node key {}; these entries remain valid:", written.key))?;
+        out.line(&format!(
+            "revoking node key {}; these entries remain valid:",
+            written.key
+        ))?;
         out.table(&["log", "entries"], rows.collect())?;
         let statements = self.logs.iter().flat_map(|cutoff| &cutoff.statements);
         let rows = Vec::from_iter(statements.map(|statement| {
-            let verdict = if written.cut.statements.contains(&statement.id) { "valid" } else { "void" };
-            vec![statement.id.to_string(), statement.kind.as_str().to_owned(), verdict.to_owned()]
+            let verdict = if written.cut.statements.contains(&statement.id) {
+                "valid"
+            } else {
+                "void"
+            };
+            vec![
+                statement.id.to_string(),
+                statement.kind.as_str().to_owned(),
+                verdict.to_owned(),
+            ]
         }));
         if !rows.is_empty() {
             out.table(&["statement", "kind", "verdict"], rows)?;
-            print::hint("a void statement no longer hides its records; erase them again if it was genuine");
+            print::hint(
+                "a void statement no longer hides its records; erase them again if it was genuine",
+            );
         }
         if self.logs.is_empty() {
-            print::hint("the queried node has no logs of this key, so none of its entries remain valid");
+            print::hint(
+                "the queried node has no logs of this key, so none of its entries remain valid",
+            );
         }
         Ok(())
     }
@@ -194,16 +264,22 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     let mut candidates: BTreeMap<NodeKey, (&str, MemberCode)> = BTreeMap::new();
     // A node keeps its name after key rotation. Match a revoked key only if no current key has that name.
     let has_present = heads().any(|head| head.ended.is_none() && head.name == node);
-    for head in heads().filter(|head| explicit_key.is_some() || !has_present || head.ended.is_none()) {
+    for head in
+        heads().filter(|head| explicit_key.is_some() || !has_present || head.ended.is_none())
+    {
         candidates.insert(head.node, (&head.name, head.member));
     }
     // Nodes that have not written any entries appear only in the status.
     for member in &status.members {
         for node in &member.nodes {
-            candidates.entry(node.node).or_insert((&node.name, member.member));
+            candidates
+                .entry(node.node)
+                .or_insert((&node.name, member.member));
         }
     }
-    candidates.retain(|key, (name, _)| explicit_key.map_or(*name == node, |explicit_key| *key == explicit_key));
+    candidates.retain(|key, (name, _)| {
+        explicit_key.map_or(*name == node, |explicit_key| *key == explicit_key)
+    });
     let (key, owner) = match (&Vec::from_iter(candidates)[..], explicit_key) {
         ([], Some(key)) => (key, None),
         ([], None) => {
@@ -223,15 +299,30 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     };
     let mut certificates = certificates_in(&logs, &status);
     certificates.retain(|signed| signed.certificate().key == key);
-    let name = owner.map(|(name, member)| format!("{name} of {member}")).unwrap_or_default();
-    let of_key = logs.iter().filter(|log| log.writer().key == key).map(|ListedLog { head, .. }| LogCutoff {
-        log: head.log,
-        last: head.last,
-        is_ended: head.ended.is_some(),
-        statements: head.statements.clone(),
-    });
-    let revocation = Revocation { key, name, only_of: None, cut: Cut::default() };
-    Ok(RevocationPlan { revocation, member: owner.map(|(_, member)| member), certificates, logs: of_key.collect() })
+    let name = owner
+        .map(|(name, member)| format!("{name} of {member}"))
+        .unwrap_or_default();
+    let of_key =
+        logs.iter()
+            .filter(|log| log.writer().key == key)
+            .map(|ListedLog { head, .. }| LogCutoff {
+                log: head.log,
+                last: head.last,
+                is_ended: head.ended.is_some(),
+                statements: head.statements.clone(),
+            });
+    let revocation = Revocation {
+        key,
+        name,
+        only_of: None,
+        cut: Cut::default(),
+    };
+    Ok(RevocationPlan {
+        revocation,
+        member: owner.map(|(_, member)| member),
+        certificates,
+        logs: of_key.collect(),
+    })
 }
 
 #[cfg(test)]
@@ -243,7 +334,12 @@ mod tests {
         let log = LogId([7; 16]);
         assert_eq!(parse_keep(&format!("{log}:12")), Ok((log, Some(Seq(12)))));
         assert_eq!(parse_keep(&format!("{log}:none")), Ok((log, None)));
-        for wrong in [log.to_string(), format!("{log}:"), format!("{log}:-1"), "xy:3".to_owned()] {
+        for wrong in [
+            log.to_string(),
+            format!("{log}:"),
+            format!("{log}:-1"),
+            "xy:3".to_owned(),
+        ] {
             assert!(parse_keep(&wrong).is_err(), "{wrong}");
         }
     }

@@ -46,13 +46,20 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
         print::note(&description);
     } else {
         // A closed pipe must not be reported as success, because nothing has been signed yet.
-        out.line(&description).map_err(|error| anyhow::anyhow!("failed to display the draft: {error}"))?;
+        out.line(&description)
+            .map_err(|error| anyhow::anyhow!("failed to display the draft: {error}"))?;
     }
-    review.warnings.iter().for_each(|warning| print::warning(warning));
+    review
+        .warnings
+        .iter()
+        .for_each(|warning| print::warning(warning));
     let epoch = draft.epoch_number();
     if must_confirm {
         let question = format!("Sign epoch {epoch}? A signature cannot be withdrawn.");
-        ensure!(input::confirm(&question, io::stdin())?, "not confirmed; nothing was signed");
+        ensure!(
+            input::confirm(&question, io::stdin())?,
+            "not confirmed; nothing was signed"
+        );
     }
     let member = MemberKeys::load(&args.member)?;
     let votes = draft.sign(&member)?;
@@ -70,7 +77,10 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
             "changes": review.changes, "warnings": review.warnings,
         }))?;
     } else {
-        out.line(&format!("{} signed epoch {epoch}: {votes}", member.public.code))?;
+        out.line(&format!(
+            "{} signed epoch {epoch}: {votes}",
+            member.public.code
+        ))?;
     }
     Ok(Exit::Success)
 }

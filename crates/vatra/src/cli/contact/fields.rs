@@ -128,26 +128,47 @@ impl ContactFields {
         insert(&mut fields, "party", self.party.map(|word| json!(word)));
         insert(&mut fields, "role", self.role.map(|word| json!(word)));
         insert(&mut fields, "tlp", self.tlp.map(|word| json!(word)));
-        insert(&mut fields, "tlp_clearance", self.tlp_clearance.map(|word| json!(word)));
+        insert(
+            &mut fields,
+            "tlp_clearance",
+            self.tlp_clearance.map(|word| json!(word)),
+        );
         insert(&mut fields, "hours", self.hours.clone());
-        insert(&mut fields, "valid_from", self.valid_from.map(|at| json!(at)));
-        insert(&mut fields, "valid_until", self.valid_until.map(|at| json!(at)));
-        insert(&mut fields, "last_verified", self.verified.then(|| json!(input::now())));
+        insert(
+            &mut fields,
+            "valid_from",
+            self.valid_from.map(|at| json!(at)),
+        );
+        insert(
+            &mut fields,
+            "valid_until",
+            self.valid_until.map(|at| json!(at)),
+        );
+        insert(
+            &mut fields,
+            "last_verified",
+            self.verified.then(|| json!(input::now())),
+        );
         fields
     }
 }
 
 /// Parses a list element from a JSON object, or from a bare value for its main field `name`.
 fn parse_element(text: &str, name: &str) -> Result<Value, String> {
-    if text.starts_with('{') { json_object(text) } else { Ok(json!({ name: text })) }
+    if text.starts_with('{') {
+        json_object(text)
+    } else {
+        Ok(json!({ name: text }))
+    }
 }
 
 fn parse_chat(text: &str) -> Result<Value, String> {
     if text.starts_with('{') {
         return json_object(text);
     }
-    let (service, address) =
-        text.split_once(':').ok_or("expected SERVICE:ADDRESS, such as matrix:@duty:cert.example")?;
+    let (service, address) = text
+        .split_once(':')
+        .ok_or("expected SERVICE:ADDRESS, such as matrix:@duty:cert.example")?;
     Ok(json!({"service": service, "address": address}))
 }
 

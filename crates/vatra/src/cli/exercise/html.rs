@@ -28,14 +28,30 @@ struct Cell<'a> {
 }
 
 pub(super) fn page(report: &Report) -> String {
-    let Report { exercise, injects, .. } = report;
+    let Report {
+        exercise, injects, ..
+    } = report;
     let verdicts = injects.iter().flat_map(|inject| &inject.targets);
-    let commands = exercise
-        .orders
-        .iter()
-        .map(|(at, command)| (EventTime { at: *at, time: ExerciseTime(exercise.clock(*at).0) }, command.to_string()));
-    let met = verdicts.clone().filter(|verdict| verdict.result == "met").count();
-    Page { report, targets: verdicts.count(), met, commands: commands.collect() }.to_string()
+    let commands = exercise.orders.iter().map(|(at, command)| {
+        (
+            EventTime {
+                at: *at,
+                time: ExerciseTime(exercise.clock(*at).0),
+            },
+            command.to_string(),
+        )
+    });
+    let met = verdicts
+        .clone()
+        .filter(|verdict| verdict.result == "met")
+        .count();
+    Page {
+        report,
+        targets: verdicts.count(),
+        met,
+        commands: commands.collect(),
+    }
+    .to_string()
 }
 
 fn utc(at: &WallMs) -> String {
@@ -47,15 +63,26 @@ impl Inject {
         labelled(self.tlp, &self.title)
     }
 
-    fn cells<'a>(&self, member: &MemberCode, reaction: &'a Reaction) -> [Cell<'a>; Stage::ALL.len()] {
+    fn cells<'a>(
+        &self,
+        member: &MemberCode,
+        reaction: &'a Reaction,
+    ) -> [Cell<'a>; Stage::ALL.len()] {
         Stage::ALL.map(|stage| Cell {
-            reached: reaction.stages.get(&stage).map(|reached| (reached.at, reached.time.since(self.sent.time))),
+            reached: reaction
+                .stages
+                .get(&stage)
+                .map(|reached| (reached.at, reached.time.since(self.sent.time))),
             is_late: self.targets.iter().any(|verdict| {
-                verdict.result == "missed" && verdict.target.stage == stage && verdict.lacking.contains(member)
+                verdict.result == "missed"
+                    && verdict.target.stage == stage
+                    && verdict.lacking.contains(member)
             }),
             detail: match stage {
                 Stage::Acknowledged => reaction.by.as_deref().unwrap_or_default(),
-                Stage::Assessed => reaction.assessment.map_or("", |assessment| assessment.as_str()),
+                Stage::Assessed => reaction
+                    .assessment
+                    .map_or("", |assessment| assessment.as_str()),
                 _ => "",
             },
         })
@@ -66,12 +93,20 @@ impl Inject {
 ///
 /// The result is not escaped, so it must contain only numbers, times and member codes.
 fn timeline(report: &Report) -> String {
-    let event_times = report
-        .injects
-        .iter()
-        .flat_map(|inject| inject.members.values().flat_map(|reaction| reaction.stages.values()).chain([&inject.sent]));
+    let event_times = report.injects.iter().flat_map(|inject| {
+        inject
+            .members
+            .values()
+            .flat_map(|reaction| reaction.stages.values())
+            .chain([&inject.sent])
+    });
     let last = event_times
-        .chain(report.cuts.iter().map(|cut| cut.to.as_ref().unwrap_or(&cut.from)))
+        .chain(
+            report
+                .cuts
+                .iter()
+                .map(|cut| cut.to.as_ref().unwrap_or(&cut.from)),
+        )
         .map(|moment| moment.time.0)
         .max()
         .unwrap_or(0);
@@ -83,16 +118,25 @@ fn timeline(report: &Report) -> String {
         .unwrap_or(last / 8);
     let (ticks, members) = (last / tick + 1, report.exercise.members.members());
     let x = |time: ExerciseTime| {
-        60 + 860 * u128::from(time.0.min(ticks.saturating_mul(tick))) / (u128::from(ticks) * u128::from(tick))
+        60 + 860 * u128::from(time.0.min(ticks.saturating_mul(tick)))
+            / (u128::from(ticks) * u128::from(tick))
     };
     let bottom = 36 * members.len() + 4;
     let mut svg = String::new();
     for time in (0..=ticks).map(|nth| ExerciseTime(nth.saturating_mul(tick))) {
-        svg += &format!("<path d='M{0} 0V{bottom}'/><text x='{0}' y='{1}'>{time}</text>\n", x(time), bottom + 12);
+        svg += &format!(
+            "<path d='M{0} 0V{bottom}'/><text x='{0}' y='{1}'>{time}</text>\n",
+            x(time),
+            bottom + 12
+        );
     }
     for (member, y) in members.iter().zip((20..).step_by(36)) {
         let bar = |class: &str, from: EventTime, to: EventTime| {
-            format!("<path class='{class}' d='M{} {y}H{}'/>\n", x(from.time), x(to.time).max(x(from.time) + 2))
+            format!(
+                "<path class='{class}' d='M{} {y}H{}'/>\n",
+                x(from.time),
+                x(to.time).max(x(from.time) + 2)
+            )
         };
         svg += &format!("<text x='22' y='{y}'>{member}</text>");
         svg.extend(
@@ -103,14 +147,28 @@ fn timeline(report: &Report) -> String {
                 .map(|cut| bar("cut", cut.from, cut.to.unwrap_or(report.made))),
         );
         svg.extend(report.injects.iter().filter_map(|inject| {
-            Some(bar("wait", inject.sent, *inject.members.get(member)?.stages.get(&Stage::Acknowledged)?))
+            Some(bar(
+                "wait",
+                inject.sent,
+                *inject
+                    .members
+                    .get(member)?
+                    .stages
+                    .get(&Stage::Acknowledged)?,
+            ))
         }));
-        for (number, inject) in (1..).zip(&report.injects).filter(|(_, inject)| inject.member == *member) {
+        for (number, inject) in (1..)
+            .zip(&report.injects)
+            .filter(|(_, inject)| inject.member == *member)
+        {
             svg += &format!(
                 "<circle cx='{0}' cy='{y}' r='10'/><text class='number' x='{0}' y='{y}'>{number}</text>\n",
                 x(inject.sent.time)
             );
         }
     }
-    format!("<svg role='img' aria-label='Timeline' viewBox='0 0 950 {}'>{svg}</svg>", bottom + 26)
+    format!(
+        "<svg role='img' aria-label='Timeline' viewBox='0 0 950 {}'>{svg}</svg>",
+        bottom + 26
+    )
 }

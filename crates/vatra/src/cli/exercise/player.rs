@@ -56,10 +56,17 @@ struct Player<'a> {
 
 pub(super) fn run(args: &RunArgs, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut state = ExerciseState::read(api, &args.which.name)?;
-    let (name, script) = (state.exercise.name.clone(), Script::read(&args.script, &state.exercise)?);
+    let (name, script) = (
+        state.exercise.name.clone(),
+        Script::read(&args.script, &state.exercise)?,
+    );
     let me = api.call(ReadMe {})?.identity.member;
     ensure!(state.exercise.running, "exercise {name} has ended");
-    for step in script.steps.iter().filter(|step| step.member == me && step.cut().is_some() && state.is_pending(step)) {
+    for step in script
+        .steps
+        .iter()
+        .filter(|step| step.member == me && step.cut().is_some() && state.is_pending(step))
+    {
         ensure!(
             args.allow_cuts.is_some(),
             "step {} cuts this node's links, which also delays real alerts; pass --allow-cuts DURATION, or ask \
@@ -70,10 +77,19 @@ pub(super) fn run(args: &RunArgs, api: &Api, out: &mut Printer) -> anyhow::Resul
     if state.exercise.controller == me && last_speed(&state.exercise).is_none() {
         control(api, &name, ControlCommand::Run { speed: args.speed })?;
     }
-    let bar = ProgressBar::new(script.steps.len() as u64)
-        .with_style(ProgressStyle::with_template("{bar:20} {pos}/{len} {wide_msg}")?);
-    let (mut player, mut is_retrying) =
-        (Player { api, me, cut_max: args.allow_cuts.unwrap_or_default(), bar, out }, false);
+    let bar = ProgressBar::new(script.steps.len() as u64).with_style(ProgressStyle::with_template(
+        "{bar:20} {pos}/{len} {wide_msg}",
+    )?);
+    let (mut player, mut is_retrying) = (
+        Player {
+            api,
+            me,
+            cut_max: args.allow_cuts.unwrap_or_default(),
+            bar,
+            out,
+        },
+        false,
+    );
     loop {
         let result = ExerciseState::read(api, &name).and_then(|latest| {
             state = latest;
@@ -84,18 +100,25 @@ pub(super) fn run(args: &RunArgs, api: &Api, out: &mut Printer) -> anyhow::Resul
             Ok(false) => is_retrying = false,
             Err(error) if is_transient(&error) && input::now() < state.exercise.until => {
                 if !std::mem::replace(&mut is_retrying, true) {
-                    player.bar.suspend(|| print::warning(&format!("{error:#}; retrying")));
+                    player
+                        .bar
+                        .suspend(|| print::warning(&format!("{error:#}; retrying")));
                 }
             }
             Err(error) => return Err(error),
         }
         std::thread::sleep(Duration::from_millis(
-            (POLL_INTERVAL_MS.0 / u64::from(last_speed(&state.exercise).unwrap_or(1))).max(POLL_INTERVAL_MS.1),
+            (POLL_INTERVAL_MS.0 / u64::from(last_speed(&state.exercise).unwrap_or(1)))
+                .max(POLL_INTERVAL_MS.1),
         ));
     }
     let state = ExerciseState::read(api, &name)?;
     let unplayed = Vec::from_iter(
-        script.steps.iter().filter(|step| step.member == me && state.is_pending(step)).map(|step| step.id.as_str()),
+        script
+            .steps
+            .iter()
+            .filter(|step| step.member == me && state.is_pending(step))
+            .map(|step| step.id.as_str()),
     );
     if unplayed.is_empty() {
         return Ok(Exit::Success);
@@ -129,30 +152,51 @@ impl Player<'_> {
                 (Some(alert), _, Some(response)) => self.script(progress, step, alert, response)?,
                 _ if !progress.is_pending(step) => true,
                 // The controller keeps running until the last step, to display progress.
-                _ if step.at.0 > now || speed == 0 => !is_own && response.is_none() && exercise.controller != self.me,
+                _ if step.at.0 > now || speed == 0 => {
+                    !is_own && response.is_none() && exercise.controller != self.me
+                }
                 _ if !is_own => response.is_none(),
                 (_, Some(cut), _) => self.cut(progress, step, cut, ExerciseTime(now), speed)?,
                 _ => self.publish(progress, step).map(|()| true)?,
             };
         }
-        let next = script
-            .steps
-            .iter()
-            .find(|step| (step.at.0 > now || step.answers.contains_key(&self.me)) && progress.is_pending(step));
+        let next = script.steps.iter().find(|step| {
+            (step.at.0 > now || step.answers.contains_key(&self.me)) && progress.is_pending(step)
+        });
         let next = next
-            .map(|step| format!("; {} {}: {}", step.id, progress.state(step), step.labelled_title()))
+            .map(|step| {
+                format!(
+                    "; {} {}: {}",
+                    step.id,
+                    progress.state(step),
+                    step.labelled_title()
+                )
+            })
             .unwrap_or_default();
-        self.bar.set_position(script.steps.iter().filter(|step| !progress.is_pending(step)).count() as u64);
-        self.bar.set_message(print::sanitize(&(describe_clock(exercise) + &next)));
+        self.bar.set_position(
+            script
+                .steps
+                .iter()
+                .filter(|step| !progress.is_pending(step))
+                .count() as u64,
+        );
+        self.bar
+            .set_message(print::sanitize(&(describe_clock(exercise) + &next)));
         Ok(is_done)
     }
 
     fn publish(&mut self, state: &ExerciseState, step: &Step) -> anyhow::Result<()> {
-        match self.api.call(CreateAlert { key: None, preview: false, republish: false, body: step.alert.clone() }) {
+        match self.api.call(CreateAlert {
+            key: None,
+            preview: false,
+            republish: false,
+            body: step.alert.clone(),
+        }) {
             Ok(_) => self.report(state, step, &step.labelled_title()),
             // A conflict means that the alert was published and then erased, or that the exercise has just ended.
             Err(Error::Rejected(problem))
-                if problem.status == 409 && matches!(problem.field.as_deref(), Some("exercise" | "external_id")) =>
+                if problem.status == 409
+                    && matches!(problem.field.as_deref(), Some("exercise" | "external_id")) =>
             {
                 Ok(())
             }
@@ -162,7 +206,14 @@ impl Player<'_> {
 
     /// Returns the reason of the node's active drill, if any.
     fn drill(&self) -> anyhow::Result<Option<String>> {
-        Ok(self.api.call(ReadStatus {})?.status.cuts.into_iter().next().map(|cut| cut.reason))
+        Ok(self
+            .api
+            .call(ReadStatus {})?
+            .status
+            .cuts
+            .into_iter()
+            .next()
+            .map(|cut| cut.reason))
     }
 
     /// Cuts links for the remainder of the step's duration. Returns `true` if no time remains.
@@ -176,13 +227,33 @@ impl Player<'_> {
         now: ExerciseTime,
         speed: u32,
     ) -> anyhow::Result<bool> {
-        let seconds = cut.length.since(now.since(step.at)).0.div_ceil(1_000 * u64::from(speed)).min(CUT_SECONDS_MAX);
-        let seconds =
-            seconds.min(self.cut_max.as_secs()).min(state.exercise.until.0.saturating_sub(input::now().0) / 1_000);
+        let seconds = cut
+            .length
+            .since(now.since(step.at))
+            .0
+            .div_ceil(1_000 * u64::from(speed))
+            .min(CUT_SECONDS_MAX);
+        let seconds = seconds
+            .min(self.cut_max.as_secs())
+            .min(state.exercise.until.0.saturating_sub(input::now().0) / 1_000);
         // A node runs one drill at a time, so do not replace a drill that an operator started.
-        if seconds > 0 && self.drill()?.is_none_or(|drill| drill == drill_reason(state, step)) {
-            let members = if cut.from.is_empty() { CutTarget::All } else { CutTarget::Members(cut.from.clone()) };
-            self.api.call(CutLinks { body: CutRequest { members, seconds, reason: drill_reason(state, step) } })?;
+        if seconds > 0
+            && self
+                .drill()?
+                .is_none_or(|drill| drill == drill_reason(state, step))
+        {
+            let members = if cut.from.is_empty() {
+                CutTarget::All
+            } else {
+                CutTarget::Members(cut.from.clone())
+            };
+            self.api.call(CutLinks {
+                body: CutRequest {
+                    members,
+                    seconds,
+                    reason: drill_reason(state, step),
+                },
+            })?;
             if let Err(error) = self.publish(state, step) {
                 self.api.call(HealLinks {})?;
                 return Err(error);
@@ -193,7 +264,12 @@ impl Player<'_> {
 
     /// Resolves a cut's alert once the drill has expired or an operator has healed it. Returns `true` when the alert is
     /// closed.
-    fn follow_cut(&mut self, state: &ExerciseState, step: &Step, alert: &AlertView) -> anyhow::Result<bool> {
+    fn follow_cut(
+        &mut self,
+        state: &ExerciseState,
+        step: &Step,
+        alert: &AlertView,
+    ) -> anyhow::Result<bool> {
         if alert.status != AlertStatus::Active {
             return Ok(true);
         }
@@ -203,8 +279,14 @@ impl Player<'_> {
             }
             self.api.call(HealLinks {})?;
         }
-        let body = ClosingBody { reason: Some("The cut has ended".to_owned()) };
-        self.api.call(ResolveAlert { id: alert.id, if_match: IfMatch::default(), body })?;
+        let body = ClosingBody {
+            reason: Some("The cut has ended".to_owned()),
+        };
+        self.api.call(ResolveAlert {
+            id: alert.id,
+            if_match: IfMatch::default(),
+            body,
+        })?;
         self.report(state, step, "cut ended").map(|()| true)
     }
 
@@ -224,9 +306,15 @@ impl Player<'_> {
             None => self.api.call(ReadAlert { id: alert.id })?.alert.received_at,
         };
         let (elapsed, mut is_done) = (state.time(input::now()).since(state.time(received)), true);
-        let seen = ResponseDraft { seen_at: Patched::To(input::now()), ..ResponseDraft::default() };
+        let seen = ResponseDraft {
+            seen_at: Patched::To(input::now()),
+            ..ResponseDraft::default()
+        };
         let acknowledged = ResponseDraft {
-            acknowledged: Patched::To(AcknowledgementDraft { by: "the script".to_owned(), at: None }),
+            acknowledged: Patched::To(AcknowledgementDraft {
+                by: "the script".to_owned(),
+                at: None,
+            }),
             ..ResponseDraft::default()
         };
         let assessed = ResponseDraft {
@@ -235,13 +323,31 @@ impl Player<'_> {
             ..ResponseDraft::default()
         };
         for (stage, after, body) in [
-            (Stage::Seen, answer.seen.filter(|_| existing.seen_at.is_none()), seen),
-            (Stage::Acknowledged, answer.acknowledged.filter(|_| existing.acknowledged.is_none()), acknowledged),
-            (Stage::Assessed, answer.assessed.filter(|_| existing.assessment.is_none()), assessed),
+            (
+                Stage::Seen,
+                answer.seen.filter(|_| existing.seen_at.is_none()),
+                seen,
+            ),
+            (
+                Stage::Acknowledged,
+                answer
+                    .acknowledged
+                    .filter(|_| existing.acknowledged.is_none()),
+                acknowledged,
+            ),
+            (
+                Stage::Assessed,
+                answer.assessed.filter(|_| existing.assessment.is_none()),
+                assessed,
+            ),
         ] {
             match after {
                 Some(after) if after <= elapsed => {
-                    self.api.call(RespondToAlert { id: alert.id, if_match: Default::default(), body })?;
+                    self.api.call(RespondToAlert {
+                        id: alert.id,
+                        if_match: Default::default(),
+                        body,
+                    })?;
                     self.report(state, step, &format!("{stage:?}").to_lowercase())?;
                 }
                 later => is_done &= later.is_none(),
@@ -254,9 +360,12 @@ impl Player<'_> {
         let (time, me, id) = (state.time(input::now()), self.me, &step.id);
         Ok(self.bar.suspend(|| {
             if self.out.is_json() {
-                self.out.json_line(&json!({"time": time, "member": me, "step": id, "message": message}))
+                self.out
+                    .json_line(&json!({"time": time, "member": me, "step": id, "message": message}))
             } else {
-                self.out.line(&print::sanitize(&format!("{time:>10}  {me}  {id}: {message}")))
+                self.out.line(&print::sanitize(&format!(
+                    "{time:>10}  {me}  {id}: {message}"
+                )))
             }
         })?)
     }

@@ -107,20 +107,39 @@ impl ExerciseState {
         let has_run = super::last_speed(&self.exercise).is_some();
         EventTime {
             at,
-            time: if has_run { self.time(at) } else { ExerciseTime(at.0.saturating_sub(self.exercise.since.0)) },
+            time: if has_run {
+                self.time(at)
+            } else {
+                ExerciseTime(at.0.saturating_sub(self.exercise.since.0))
+            },
         }
     }
 
     fn reaction(&self, alert: &AlertView, history: &[HistoryItem], member: MemberCode) -> Reaction {
-        let Some(response) = alert.responses.get(&member) else { return Reaction::default() };
-        let by = response.acknowledged.as_ref().map(|acknowledged| acknowledged.by.clone());
-        let mut reaction = Reaction { by, assessment: response.assessment, ..Reaction::default() };
+        let Some(response) = alert.responses.get(&member) else {
+            return Reaction::default();
+        };
+        let by = response
+            .acknowledged
+            .as_ref()
+            .map(|acknowledged| acknowledged.by.clone());
+        let mut reaction = Reaction {
+            by,
+            assessment: response.assessment,
+            ..Reaction::default()
+        };
         let section = HistoryItem::section_name(SectionId::Response(member));
-        for change in history.iter().filter(|change| change.section == section && change.at <= self.exercise.end()) {
+        for change in history
+            .iter()
+            .filter(|change| change.section == section && change.at <= self.exercise.end())
+        {
             // Use the timestamp of the change, not a field value that its author could choose.
             let moment = self.event_time(change.at);
             for op in &change.ops {
-                let (HistoryOp::Set { field, value } | HistoryOp::Add { field, value, .. }) = op else { continue };
+                let (HistoryOp::Set { field, value } | HistoryOp::Add { field, value, .. }) = op
+                else {
+                    continue;
+                };
                 if value.is_null() {
                     continue;
                 }
@@ -128,7 +147,11 @@ impl ExerciseState {
                     let first = reaction.stages.entry(stage).or_insert(moment);
                     *first = std::cmp::min_by_key(*first, moment, |moment| moment.at);
                 } else if field == "note" || field == "assistance_text" {
-                    reaction.said.push(value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+                    reaction.said.push(
+                        value
+                            .as_str()
+                            .map_or_else(|| value.to_string(), str::to_owned),
+                    );
                 }
             }
         }
@@ -138,7 +161,12 @@ impl ExerciseState {
                 .filter(|at| *at <= self.exercise.end())
                 .map(|at| (Stage::Received, self.event_time(at))),
         );
-        reaction.said.extend(response.impact.as_ref().and_then(|impact| impact.text.clone()));
+        reaction.said.extend(
+            response
+                .impact
+                .as_ref()
+                .and_then(|impact| impact.text.clone()),
+        );
         reaction
     }
 
@@ -149,21 +177,37 @@ impl ExerciseState {
         step: Option<&Step>,
         responders: &[MemberCode],
     ) -> anyhow::Result<Inject> {
-        let history = all_pages(|cursor| api.call(ReadAlertHistory { id: alert.id, limit: None, cursor }))?;
+        let history = all_pages(|cursor| {
+            api.call(ReadAlertHistory {
+                id: alert.id,
+                limit: None,
+                cursor,
+            })
+        })?;
         let sent = self.event_time(alert.issued_at);
         let others = responders.iter().filter(|member| **member != alert.owner);
-        let members = BTreeMap::from_iter(others.map(|member| (*member, self.reaction(alert, &history, *member))));
+        let members = BTreeMap::from_iter(
+            others.map(|member| (*member, self.reaction(alert, &history, *member))),
+        );
         let check_target = |target: &Target| {
             let is_in_time = |moment: &EventTime| moment.time.since(sent.time) <= target.within;
             // Any later stage implies that the alert was received and seen.
-            let satisfies =
-                |stage: Stage| stage == target.stage || (target.stage <= Stage::Seen && stage > target.stage);
+            let satisfies = |stage: Stage| {
+                stage == target.stage || (target.stage <= Stage::Seen && stage > target.stage)
+            };
             let has_met = |member: &MemberCode| {
                 members.get(member).is_some_and(|reaction| {
-                    reaction.stages.iter().any(|(stage, moment)| satisfies(*stage) && is_in_time(moment))
+                    reaction
+                        .stages
+                        .iter()
+                        .any(|(stage, moment)| satisfies(*stage) && is_in_time(moment))
                 })
             };
-            let mut lacking = if target.by.is_empty() { members.keys().copied().collect() } else { target.by.clone() };
+            let mut lacking = if target.by.is_empty() {
+                members.keys().copied().collect()
+            } else {
+                target.by.clone()
+            };
             lacking.retain(|member| !has_met(member));
             let result = if lacking.is_empty() {
                 "met"
@@ -174,9 +218,17 @@ impl ExerciseState {
             } else {
                 "void"
             };
-            Verdict { target: target.clone(), result, lacking }
+            Verdict {
+                target: target.clone(),
+                result,
+                lacking,
+            }
         };
-        let targets = step.iter().flat_map(|step| &step.targets).map(check_target).collect();
+        let targets = step
+            .iter()
+            .flat_map(|step| &step.targets)
+            .map(check_target)
+            .collect();
         Ok(Inject {
             step: step.map(|step| step.id.clone()),
             alert: alert.id,
@@ -196,31 +248,58 @@ fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow:
     let (status, charter) = (api.call(ReadStatus {})?.status, api.call(ReadCharter {})?);
     // Observers cannot respond to alerts.
     let mut responders = progress.exercise.members.members().to_vec();
-    responders.retain(|member| !charter.members.iter().any(|entry| entry.code == *member && entry.role == "observer"));
+    responders.retain(|member| {
+        !charter
+            .members
+            .iter()
+            .any(|entry| entry.code == *member && entry.role == "observer")
+    });
     let is_caught_up = |member: &MemberCode| {
         status.members.iter().any(|entry| {
-            entry.member == *member && entry.reachability != Reachability::Unreachable && entry.behind.entries == 0
+            entry.member == *member
+                && entry.reachability != Reachability::Unreachable
+                && entry.behind.entries == 0
         })
     };
-    let (cuts, injects): (Vec<_>, Vec<_>) = progress
-        .alerts
-        .iter()
-        .partition(|alert| alert.external_id.as_ref().is_some_and(|id| id.starts_with(CUT_ID_PREFIX)));
+    let (cuts, injects): (Vec<_>, Vec<_>) = progress.alerts.iter().partition(|alert| {
+        alert
+            .external_id
+            .as_ref()
+            .is_some_and(|id| id.starts_with(CUT_ID_PREFIX))
+    });
     let cut = |alert: &AlertView| Cut {
         member: alert.owner,
         message: alert.title.replacen(TITLE_PREFIX, "", 1),
         from: progress.event_time(alert.issued_at),
         to: alert.timeline.last().map(|end| progress.event_time(end.at)),
     };
-    let inject = |alert| progress.inject(api, alert, script.steps.iter().find(|step| step.matches(alert)), &responders);
+    let inject = |alert| {
+        progress.inject(
+            api,
+            alert,
+            script.steps.iter().find(|step| step.matches(alert)),
+            &responders,
+        )
+    };
     Ok(Report {
         exercise: progress.exercise.clone(),
         title: script.title.clone(),
-        tlp: script.steps.iter().map(|step| step.alert.tlp).fold(progress.tlp, Tlp::max),
+        tlp: script
+            .steps
+            .iter()
+            .map(|step| step.alert.tlp)
+            .fold(progress.tlp, Tlp::max),
         made: progress.event_time(input::now()),
         node: status.name.clone(),
-        incomplete: responders.iter().copied().filter(|member| !is_caught_up(member)).collect(),
-        injects: injects.into_iter().map(inject).collect::<anyhow::Result<_>>()?,
+        incomplete: responders
+            .iter()
+            .copied()
+            .filter(|member| !is_caught_up(member))
+            .collect(),
+        injects: injects
+            .into_iter()
+            .map(inject)
+            .collect::<anyhow::Result<_>>()?,
         cuts: cuts.into_iter().map(cut).collect(),
         not_played: script
             .steps
@@ -242,13 +321,20 @@ pub(super) fn run(
     let report = build_report(
         api,
         &state,
-        &script.map(|path| Script::read(path, &state.exercise)).transpose()?.unwrap_or_default(),
+        &script
+            .map(|path| Script::read(path, &state.exercise))
+            .transpose()?
+            .unwrap_or_default(),
     )?;
     if let Some(file) = file {
-        as_owner(file, || std::fs::write(file, html::page(&report))).with_context(|| file.display().to_string())?;
+        as_owner(file, || std::fs::write(file, html::page(&report)))
+            .with_context(|| file.display().to_string())?;
     }
     if !report.incomplete.is_empty() {
-        print::warning(&format!("responses from {} may not have reached this node yet", codes(&report.incomplete)));
+        print::warning(&format!(
+            "responses from {} may not have reached this node yet",
+            codes(&report.incomplete)
+        ));
     }
     if out.is_json() {
         out.json(&report)?;
@@ -256,7 +342,11 @@ pub(super) fn run(
     }
     let rows = report.injects.iter().flat_map(|inject| {
         inject.targets.iter().map(|verdict| {
-            vec![inject.step.clone().unwrap_or_default(), verdict.target.text.clone(), verdict.describe()]
+            vec![
+                inject.step.clone().unwrap_or_default(),
+                verdict.target.text.clone(),
+                verdict.describe(),
+            ]
         })
     });
     out.line(&tlp::heading(report.tlp))?;

@@ -34,15 +34,29 @@ impl TryFrom<String> for ExerciseTime {
     type Error = humantime::DurationError;
 
     fn try_from(text: String) -> Result<ExerciseTime, Self::Error> {
-        Ok(ExerciseTime(humantime::parse_duration(&text)?.as_millis().try_into().unwrap_or(u64::MAX)))
+        Ok(ExerciseTime(
+            humantime::parse_duration(&text)?
+                .as_millis()
+                .try_into()
+                .unwrap_or(u64::MAX),
+        ))
     }
 }
 
 impl fmt::Display for ExerciseTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0 / 1_000;
-        let rounded = std::time::Duration::from_secs(if seconds < 3_600 { seconds } else { seconds / 60 * 60 });
-        f.pad(&humantime::format_duration(rounded).to_string().replace("days", "d").replace("day", "d"))
+        let rounded = std::time::Duration::from_secs(if seconds < 3_600 {
+            seconds
+        } else {
+            seconds / 60 * 60
+        });
+        f.pad(
+            &humantime::format_duration(rounded)
+                .to_string()
+                .replace("days", "d")
+                .replace("day", "d"),
+        )
     }
 }
 
@@ -57,7 +71,12 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    pub(super) const ALL: [Stage; 4] = [Stage::Received, Stage::Seen, Stage::Acknowledged, Stage::Assessed];
+    pub(super) const ALL: [Stage; 4] = [
+        Stage::Received,
+        Stage::Seen,
+        Stage::Acknowledged,
+        Stage::Assessed,
+    ];
 
     /// Returns the name of the response field that records this stage.
     pub(super) fn field(self) -> &'static str {
@@ -88,8 +107,11 @@ impl TryFrom<String> for Target {
         let read = || {
             let (stage, rest) = text.split_once(" by ")?;
             let (by, within) = rest.split_once(" within ")?;
-            let by =
-                by.split(',').filter(|_| by != "all").map(|code| code.trim().parse().ok()).collect::<Option<_>>()?;
+            let by = by
+                .split(',')
+                .filter(|_| by != "all")
+                .map(|code| code.trim().parse().ok())
+                .collect::<Option<_>>()?;
             Some(Target {
                 text: text.clone(),
                 stage: serde_json::from_value(stage.into()).ok()?,
@@ -172,25 +194,47 @@ impl Step {
     }
 
     fn from_inject(
-        Inject { id, at, member, targets, answers, mut alert }: Inject,
+        Inject {
+            id,
+            at,
+            member,
+            targets,
+            answers,
+            mut alert,
+        }: Inject,
         exercise: &str,
     ) -> anyhow::Result<Step> {
         alert.entry("kind").or_insert("incident".into());
         alert.entry("tlp").or_insert("green".into());
-        for (field, value) in
-            [("exercise", Some(exercise.to_owned())), ("external_id", Some(format!("inject:{id}"))), ("audience", None)]
-        {
+        for (field, value) in [
+            ("exercise", Some(exercise.to_owned())),
+            ("external_id", Some(format!("inject:{id}"))),
+            ("audience", None),
+        ] {
             ensure!(
                 alert.insert(field.to_owned(), value.into()).is_none(),
                 "inject {id}: remove {field}, which is set by the exercise"
             );
         }
-        let alert = AlertDraft::from_json(&serde_json::to_vec(&alert)?).with_context(|| format!("inject {id}"))?;
-        Ok(Step { id, at, member, alert, targets, answers, cut: None })
+        let alert = AlertDraft::from_json(&serde_json::to_vec(&alert)?)
+            .with_context(|| format!("inject {id}"))?;
+        Ok(Step {
+            id,
+            at,
+            member,
+            alert,
+            targets,
+            answers,
+            cut: None,
+        })
     }
 
     fn from_cut(cut: Cut, exercise: &str) -> anyhow::Result<Step> {
-        let from = if cut.from.is_empty() { "all".to_owned() } else { codes(&cut.from) };
+        let from = if cut.from.is_empty() {
+            "all".to_owned()
+        } else {
+            codes(&cut.from)
+        };
         let alert = AlertDraft {
             exercise: Some(exercise.to_owned()),
             external_id: Some(format!("{CUT_ID_PREFIX}{}", cut.id)),
@@ -202,7 +246,9 @@ impl Step {
                 Tlp::Green,
             )
         };
-        alert.check().with_context(|| format!("invalid reason in cut {}", cut.id))?;
+        alert
+            .check()
+            .with_context(|| format!("invalid reason in cut {}", cut.id))?;
         ensure!(
             !cut.from.contains(&cut.member),
             "cut {}: `from` must not include the member that cuts its links",
@@ -228,8 +274,15 @@ impl Step {
     }
 
     fn check(&self, exercise: &ExerciseStatus) -> anyhow::Result<()> {
-        ensure!(Exercise::from_name(&self.id).is_ok(), "invalid id: expected 1 to 32 letters, digits and hyphens");
-        let mut responders = self.targets.iter().flat_map(|target| &target.by).chain(self.answers.keys());
+        ensure!(
+            Exercise::from_name(&self.id).is_ok(),
+            "invalid id: expected 1 to 32 letters, digits and hyphens"
+        );
+        let mut responders = self
+            .targets
+            .iter()
+            .flat_map(|target| &target.by)
+            .chain(self.answers.keys());
         for member in responders.clone().chain([&self.member]) {
             ensure!(
                 exercise.members.contains(*member),
@@ -237,7 +290,11 @@ impl Step {
                 exercise.members
             );
         }
-        ensure!(responders.all(|member| *member != self.member), "{} cannot respond to its own inject", self.member);
+        ensure!(
+            responders.all(|member| *member != self.member),
+            "{} cannot respond to its own inject",
+            self.member
+        );
         for (member, response) in &self.answers {
             ensure!(
                 response.assessed.is_some() == response.assessment.is_some()
@@ -268,15 +325,22 @@ impl Script {
 
     fn parse(bytes: &[u8], exercise: &ExerciseStatus) -> anyhow::Result<Script> {
         let ScriptFile { title, inject, cut } = toml::from_str(std::str::from_utf8(bytes)?)?;
-        let cuts = cut.into_iter().map(|cut| Step::from_cut(cut, &exercise.name));
+        let cuts = cut
+            .into_iter()
+            .map(|cut| Step::from_cut(cut, &exercise.name));
         let mut steps = cuts
-            .chain(inject.into_iter().map(|inject| Step::from_inject(inject, &exercise.name)))
+            .chain(
+                inject
+                    .into_iter()
+                    .map(|inject| Step::from_inject(inject, &exercise.name)),
+            )
             .collect::<anyhow::Result<Vec<_>>>()?;
         steps.sort_by_key(|step| step.at);
         let mut ids = BTreeSet::new();
         for step in &steps {
             ensure!(ids.insert(&step.id), "duplicate step id {}", step.id);
-            step.check(exercise).with_context(|| format!("step {}", step.id))?;
+            step.check(exercise)
+                .with_context(|| format!("step {}", step.id))?;
         }
         Ok(Script { title, steps })
     }

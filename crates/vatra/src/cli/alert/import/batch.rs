@@ -53,7 +53,8 @@ impl Batch {
     }
 
     pub(super) fn has_capacity_for(&self, line: &[u8]) -> bool {
-        self.items.is_empty() || (self.items.len() < LINES_MAX && self.lines.len() + line.len() < BYTES_MAX)
+        self.items.is_empty()
+            || (self.items.len() < LINES_MAX && self.lines.len() + line.len() < BYTES_MAX)
     }
 
     pub(super) fn push(&mut self, item: ItemRef, line: &[u8]) {
@@ -63,9 +64,24 @@ impl Batch {
     }
 
     /// Sends the batch and calls `on_outcome` for each line, in response order.
-    pub(super) fn send(self, api: &Api, on_outcome: impl FnMut(&ItemRef, LineOutcome)) -> anyhow::Result<()> {
-        let mut results = wait(api.publish_bulk(CreateAlerts { key: None, update: true }, self.lines.into()))?;
-        Ok(match_results(std::iter::from_fn(|| wait(results.next()).transpose()), &self.items, on_outcome, api)?)
+    pub(super) fn send(
+        self,
+        api: &Api,
+        on_outcome: impl FnMut(&ItemRef, LineOutcome),
+    ) -> anyhow::Result<()> {
+        let mut results = wait(api.publish_bulk(
+            CreateAlerts {
+                key: None,
+                update: true,
+            },
+            self.lines.into(),
+        ))?;
+        Ok(match_results(
+            std::iter::from_fn(|| wait(results.next()).transpose()),
+            &self.items,
+            on_outcome,
+            api,
+        )?)
     }
 }
 
@@ -80,8 +96,12 @@ fn match_results(
     for result in results {
         let result = result?;
         let item = unanswered.remove(&result.line);
-        let item =
-            item.ok_or_else(|| api.unexpected(format!("duplicate or out-of-range result for line {}", result.line)))?;
+        let item = item.ok_or_else(|| {
+            api.unexpected(format!(
+                "duplicate or out-of-range result for line {}",
+                result.line
+            ))
+        })?;
         on_outcome(item, outcome(result));
     }
     match unanswered.len() {
@@ -92,7 +112,9 @@ fn match_results(
 
 fn outcome(result: BulkLine) -> LineOutcome {
     match (result.problem, result.created, result.changed) {
-        (Some(problem), ..) if problem.kind == "gone" && problem.field.as_deref() == Some("update_only") => {
+        (Some(problem), ..)
+            if problem.kind == "gone" && problem.field.as_deref() == Some("update_only") =>
+        {
             LineOutcome::Returned
         }
         (Some(problem), ..) if problem.kind == "gone" => LineOutcome::Skipped,
@@ -111,16 +133,30 @@ mod tests {
     use super::*;
 
     fn item(line: usize) -> ItemRef {
-        ItemRef { location: ItemLocation::Line(line), external_id: String::new() }
+        ItemRef {
+            location: ItemLocation::Line(line),
+            external_id: String::new(),
+        }
     }
 
     fn read(response: &str, lines: usize) -> anyhow::Result<Vec<(ItemLocation, LineOutcome)>> {
         let items: Vec<ItemRef> = (0..lines).map(|index| item(10 + index)).collect();
         let mut outcomes = Vec::new();
-        let api =
-            Api::new("http://127.0.0.1:1", None, crate::cli::api::IO_TIMEOUT, &crate::cli::api::TlsArgs::default())?;
-        let results = response.lines().map(|line| Ok(serde_json::from_str(line).unwrap()));
-        match_results(results, &items, |sent, outcome| outcomes.push((sent.location, outcome)), &api)?;
+        let api = Api::new(
+            "http://127.0.0.1:1",
+            None,
+            crate::cli::api::IO_TIMEOUT,
+            &crate::cli::api::TlsArgs::default(),
+        )?;
+        let results = response
+            .lines()
+            .map(|line| Ok(serde_json::from_str(line).unwrap()));
+        match_results(
+            results,
+            &items,
+            |sent, outcome| outcomes.push((sent.location, outcome)),
+            &api,
+        )?;
         Ok(outcomes)
     }
 
@@ -146,7 +182,12 @@ mod tests {
 
     #[test]
     fn mismatched_responses_are_rejected() {
-        for bad in ["{\"line\":0}\n", "{\"line\":3}\n", "{\"line\":1}\n{\"line\":1}\n", "{\"line\":1}\n"] {
+        for bad in [
+            "{\"line\":0}\n",
+            "{\"line\":3}\n",
+            "{\"line\":1}\n{\"line\":1}\n",
+            "{\"line\":1}\n",
+        ] {
             assert!(read(bad, 2).is_err(), "{bad:?} was accepted");
         }
     }

@@ -26,7 +26,10 @@ pub(super) struct ImportedAlerts<'a> {
 
 impl<'a> ImportedAlerts<'a> {
     pub(super) fn new(api: &'a Api) -> anyhow::Result<ImportedAlerts<'a>> {
-        Ok(ImportedAlerts { api, member: api.call(ReadStatus {})?.status.member })
+        Ok(ImportedAlerts {
+            api,
+            member: api.call(ReadStatus {})?.status.member,
+        })
     }
 
     /// Cancels the active alerts of an item that its source withdrew at time `at`.
@@ -39,13 +42,19 @@ impl<'a> ImportedAlerts<'a> {
         reason: Option<&str>,
         tally: &mut Tally,
     ) -> anyhow::Result<()> {
-        let body = ClosingBody { reason: Some(reconciliation::withdrawal_reason(reason)) };
+        let body = ClosingBody {
+            reason: Some(reconciliation::withdrawal_reason(reason)),
+        };
         let mut cancelled = 0;
         for alert in self.active_alerts_of(item)? {
             if !reconciliation::is_withdrawn(&alert, at) {
                 continue;
             }
-            match self.api.call(CancelAlert { id: alert.id, if_match: IfMatch::default(), body: body.clone() }) {
+            match self.api.call(CancelAlert {
+                id: alert.id,
+                if_match: IfMatch::default(),
+                body: body.clone(),
+            }) {
                 Ok(_) => cancelled += 1,
                 Err(error @ Error::Rejected(_)) => {
                     tally.reject(item, &error.to_string(), hints::for_error(&error));
@@ -63,7 +72,11 @@ impl<'a> ImportedAlerts<'a> {
     }
 
     /// Warns about active alerts that were imported from the item before its TLP label became stricter.
-    pub(super) fn warn_if_still_active(&self, item: &ItemRef, tally: &mut Tally) -> anyhow::Result<()> {
+    pub(super) fn warn_if_still_active(
+        &self,
+        item: &ItemRef,
+        tally: &mut Tally,
+    ) -> anyhow::Result<()> {
         for alert in self.active_alerts_of(item)? {
             let remedy = "to limit further distribution, withdraw it with `vatra alert cancel`; copies that others have \
                      already read cannot be recalled";
@@ -75,8 +88,16 @@ impl<'a> ImportedAlerts<'a> {
     /// Returns the external IDs of active alerts that are no longer listed in `catalogue`, sorted.
     ///
     /// Ignores alerts that were imported from a newer release of the catalogue.
-    pub(super) fn delisted(&self, catalogue: &Catalogue, listed_ids: &BTreeSet<String>) -> anyhow::Result<Vec<String>> {
-        Ok(reconciliation::delisted(catalogue, listed_ids, self.active_alerts(&format!("{}*", catalogue.prefix))?))
+    pub(super) fn delisted(
+        &self,
+        catalogue: &Catalogue,
+        listed_ids: &BTreeSet<String>,
+    ) -> anyhow::Result<Vec<String>> {
+        Ok(reconciliation::delisted(
+            catalogue,
+            listed_ids,
+            self.active_alerts(&format!("{}*", catalogue.prefix))?,
+        ))
     }
 
     /// Returns this member's active alerts that were imported from `item`.
@@ -88,11 +109,22 @@ impl<'a> ImportedAlerts<'a> {
 
     /// Returns this member's active alerts with the given external ID. A trailing `*` matches by prefix.
     fn active_alerts(&self, external_id: &str) -> anyhow::Result<Vec<AlertView>> {
-        let filters =
-            Filters::default().with("external_id", external_id).with("owner", self.member).with("status", "active");
-        let query = ListParameters { limit: Some(PageLimit(PAGE_ITEMS_MAX)), filters, ..ListParameters::default() };
+        let filters = Filters::default()
+            .with("external_id", external_id)
+            .with("owner", self.member)
+            .with("status", "active");
+        let query = ListParameters {
+            limit: Some(PageLimit(PAGE_ITEMS_MAX)),
+            filters,
+            ..ListParameters::default()
+        };
         let page = join_pages(None, usize::MAX, |cursor, _| {
-            self.api.call(ListAlerts { query: ListParameters { cursor, ..query.clone() } })
+            self.api.call(ListAlerts {
+                query: ListParameters {
+                    cursor,
+                    ..query.clone()
+                },
+            })
         })?;
         Ok(page.items.into_iter().map(|item| item.alert.view).collect())
     }

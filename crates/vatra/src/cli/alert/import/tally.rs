@@ -80,10 +80,15 @@ impl Tally {
                 self.updated += 1;
                 if !kept.is_empty() {
                     self.kept += 1;
-                    let (label, edits): (Vec<String>, Vec<String>) = kept.into_iter().partition(|field| field == "tlp");
+                    let (label, edits): (Vec<String>, Vec<String>) =
+                        kept.into_iter().partition(|field| field == "tlp");
                     if !label.is_empty() {
                         let remedy = "to lower a label, an operator runs `vatra alert readdress`";
-                        self.warn(item, "kept the stricter tlp, because an import cannot lower a label", remedy);
+                        self.warn(
+                            item,
+                            "kept the stricter tlp, because an import cannot lower a label",
+                            remedy,
+                        );
                     }
                     if !edits.is_empty() {
                         self.report(item, &format!("kept local changes to {}", edits.join(", ")));
@@ -93,9 +98,15 @@ impl Tally {
             // The alert is closed or belongs to another member, so the local state takes precedence.
             LineOutcome::Rejected(error) if error.status() == Some(409) => {
                 self.kept += 1;
-                self.reject(item, &format!("not updated: {error}"), hints::for_error(&error));
+                self.reject(
+                    item,
+                    &format!("not updated: {error}"),
+                    hints::for_error(&error),
+                );
             }
-            LineOutcome::Rejected(error) => self.reject(item, &error.to_string(), hints::for_error(&error)),
+            LineOutcome::Rejected(error) => {
+                self.reject(item, &error.to_string(), hints::for_error(&error))
+            }
         }
     }
 
@@ -126,11 +137,16 @@ impl Tally {
     fn report(&mut self, item: &ItemRef, problem: &str) {
         let (location, id) = (item.location.to_string(), item.external_id.as_str());
         // NDJSON items without an external ID get a generated `line:` ID, which would mean nothing to the user.
-        let label =
-            if id.is_empty() || id.starts_with("line:") { location.clone() } else { format!("{location} ({id})") };
-        self.bar.suspend(|| print::error(&format!("{label}: {problem}")));
+        let label = if id.is_empty() || id.starts_with("line:") {
+            location.clone()
+        } else {
+            format!("{location} ({id})")
+        };
+        self.bar
+            .suspend(|| print::error(&format!("{label}: {problem}")));
         if self.problems.len() < LISTED_MAX {
-            self.problems.push(json!({"place": location, "external_id": id, "problem": problem}));
+            self.problems
+                .push(json!({"place": location, "external_id": id, "problem": problem}));
         }
     }
 
@@ -159,16 +175,33 @@ impl Tally {
 
     /// Prints what was not imported, and the suggested next steps, to standard error.
     pub(super) fn print_notes(&self) {
-        let unmapped = self.unmapped.iter().filter(|(kind, _)| *kind != INVALID_INDICATOR);
-        let types: Vec<String> = unmapped.map(|(kind, count)| format!("{count} {kind}")).collect();
+        let unmapped = self
+            .unmapped
+            .iter()
+            .filter(|(kind, _)| *kind != INVALID_INDICATOR);
+        let types: Vec<String> = unmapped
+            .map(|(kind, count)| format!("{count} {kind}"))
+            .collect();
         if !types.is_empty() {
             print::note(&format!("not mapped to any alert: {}", types.join(", ")));
         }
         if !self.delisted.is_empty() {
-            let ids = self.delisted.iter().take(DELISTED_SHOWN_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
+            let ids = self
+                .delisted
+                .iter()
+                .take(DELISTED_SHOWN_MAX)
+                .map(String::as_str)
+                .collect::<Vec<_>>()
+                .join(", ");
             let more = self.delisted.len().saturating_sub(DELISTED_SHOWN_MAX);
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            print::note(&format!("no longer in the catalogue but still active: {ids}{more}"));
+            let more = if more > 0 {
+                format!(" and {more} more")
+            } else {
+                String::new()
+            };
+            print::note(&format!(
+                "no longer in the catalogue but still active: {ids}{more}"
+            ));
             print::hint("review these alerts, then withdraw them with `vatra alert cancel`");
         }
         for remedy in &self.remedies {
@@ -177,18 +210,29 @@ impl Tally {
     }
 
     pub(super) fn summary(&self, dry_run: bool) -> String {
-        let optional =
-            |count: usize, outcome: &str| if count > 0 { format!(", {count} {outcome}") } else { String::new() };
+        let optional = |count: usize, outcome: &str| {
+            if count > 0 {
+                format!(", {count} {outcome}")
+            } else {
+                String::new()
+            }
+        };
         let omitted = optional(self.skipped, "skipped as ended or erased")
             + &optional(self.returned, "skipped as this federation's own")
             + &optional(self.unpublished, "skipped as unpublished")
             + &optional(self.rejected, "rejected")
-            + &optional(self.unmapped.get(INVALID_INDICATOR).copied().unwrap_or(0), "invalid indicator(s) left out");
+            + &optional(
+                self.unmapped.get(INVALID_INDICATOR).copied().unwrap_or(0),
+                "invalid indicator(s) left out",
+            );
         if dry_run {
             return format!("{} valid{omitted}; dry run, nothing was sent", self.new);
         }
         let withdrawn = optional(self.withdrawn, "withdrawn");
-        format!("{} new, {} updated{withdrawn}, {} unchanged{omitted}", self.new, self.updated, self.unchanged)
+        format!(
+            "{} new, {} updated{withdrawn}, {} unchanged{omitted}",
+            self.new, self.updated, self.unchanged
+        )
     }
 
     pub(super) fn exit(&self) -> Exit {
