@@ -1,0 +1,63 @@
+#!/usr/bin/env bash
+# Installs one set of pinned tools into DIRECTORY. Run by `make client-tools`, `console-tools` and `python-tools`.
+#
+# Usage: install-tools.sh clients|console|python DIRECTORY
+#
+# DIRECTORY/installed records the pinned versions. Nothing is installed while they are unchanged.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+
+directory=$2
+
+# Third-party clients that test the API. Outside CI a failure is not an error, because their tests are then skipped.
+install_clients() {
+  local requirements=chaos-tests/clients/requirements.txt
+  local npm_packages=(cloudevents@10.0.0 @secvisogram/csaf-validator-lib@2.0.10 oidc-provider@9.16.1)
+  local pins
+  pins=$(cat "$requirements" && echo "${npm_packages[*]}")
+  if cmp -s - "$directory/installed" <<<"$pins"; then
+    return
+  fi
+
+  echo "installing test clients: schemathesis, selenium, STIX and MISP tools, and others"
+  rm -rf "$directory"
+  if python3 -m venv "$directory" &&
+    "$directory/bin/pip" install --quiet -r "$requirements" &&
+    npm install --silent --ignore-scripts --no-audit --prefix "$directory" "${npm_packages[@]}"; then
+    echo "$pins" >"$directory/installed"
+    return
+  fi
+
+  rm -rf "$directory"
+  echo "failed to install the test clients: they require python3 with venv (Debian: python3-venv), PyPI and npm" >&2
+  test -z "${CI:-}"
+}
+
+install_console() {
+  local project=crates/vatra-api/console-dev
+  if cmp -s "$project/package-lock.json" "$directory/installed"; then
+    return
+  fi
+
+  echo "installing the console's development tools: TypeScript, openapi-typescript and Biome"
+  rm -rf "$directory"
+  mkdir -p "$directory"
+  cp "$project/package.json" "$project/package-lock.json" "$directory"
+  (cd "$directory" && npm ci --loglevel=error --ignore-scripts --no-audit --no-fund)
+  cp "$project/package-lock.json" "$directory/installed"
+}
+
+install_python() {
+  local requirements=clients/python/requirements-dev.txt
+  if cmp -s "$requirements" "$directory/installed"; then
+    return
+  fi
+
+  echo "installing the Python development tools"
+  rm -rf "$directory"
+  python3 -m venv "$directory"
+  "$directory/bin/pip" install --quiet --disable-pip-version-check -r "$requirements"
+  cp "$requirements" "$directory/installed"
+}
+
+"install_$1"
