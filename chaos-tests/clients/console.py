@@ -144,7 +144,7 @@ def forbidden_label_changes_are_not_offered(ua, lt):
     assert ua.run(offered, "[name=tlp]") == ["amber", "amber+strict", "red"]
 
     # The dialog depends on the role that the node reported for the token.
-    set_me = "return import('/js/state.js').then(({ default: state }) => { state.me = arguments[0]; })"
+    set_me = "return import('/js/lib/state.js').then(({ default: state }) => { state.me = arguments[0]; })"
     me = lt.call("GET", "/me")
     lt.go(f"#/alert/{shared}")
     lt.find("h1", "Joint investigation")
@@ -269,7 +269,7 @@ def cross_origin_page_cannot_read_or_write(ua):
 def exercise_alerts_are_kept_separate(ua, lt):
     ua.call("POST", "/exercises", {"name": "lantern", "members": ["LT"], "until": "2100-01-01T00:00:00Z"})
     lt.go("#/mesh")
-    lt.until("the exercise", lambda: lt.run("return import('/js/state.js').then(state => state.exercises().length)"))
+    lt.until("the exercise", lambda: lt.run("return import('/js/lib/state.js').then(state => state.exercises().length)"))
     lt.go("#/publish")
     lt.find("[name=title]").send_keys("Simulated blackout")
     for choice in ("[name=exercise][value=LANTERN]", "[name=severity][value=extreme]", "[name=tlp][value=green]"):

@@ -19,7 +19,7 @@ from pathlib import Path
 
 DEFAULT_DIRECTORY = Path(__file__).resolve().parents[2] / "crates/vatra-api/console/js"
 # The CLDR plural categories of each catalogue's language.
-CATALOGUES = {"messages.js": {"one", "other"}, "messages-uk.js": {"one", "few", "many", "other"}}
+CATALOGUES = {"locales/en.js": {"one", "other"}, "locales/uk.js": {"one", "few", "many", "other"}}
 # The label group for each list in enums.js.
 ENUM_GROUPS = {
     "ACTIONS": "action",
@@ -142,7 +142,7 @@ def check_source(name, source, catalogue, used):
                 yield f"{location(call)}: {key} contains markup; use rich()"
     for literal in re.finditer(STRING, source):
         if re.match(r".\s*[A-Z][a-z]", literal[0]) and literal[0][1:-1] not in UNTRANSLATED:
-            yield f"{location(literal)}: move {literal[0]} to messages.js"
+            yield f"{location(literal)}: move {literal[0]} to locales/en.js"
 
 
 def check_enums(source, catalogue):
@@ -159,16 +159,17 @@ def main():
     directory = Path(sys.argv[1]) if len(sys.argv) > 1 else DEFAULT_DIRECTORY
     problems, used = [], set()
     catalogues = {name: parse_catalogue(directory / name, problems) for name in CATALOGUES}
-    catalogue = catalogues["messages.js"]
+    catalogue = catalogues["locales/en.js"]
     for name, messages in catalogues.items():
         problems += check_translation(name, messages, catalogue)
         for key, forms in messages.items():
             problems += check_message(name, key, forms)
-    for path in sorted(directory.glob("*.js")):
-        if path.name not in CATALOGUES:
-            problems += check_source(path.name, read_source(path), catalogue, used)
-    problems += check_enums(read_source(directory / "enums.js"), catalogue)
-    problems += [f"messages.js: unused key {key}" for key in catalogue if key not in used]
+    for path in sorted(directory.rglob("*.js")):
+        name = path.relative_to(directory).as_posix()
+        if name not in CATALOGUES:
+            problems += check_source(name, read_source(path), catalogue, used)
+    problems += check_enums(read_source(directory / "lib/enums.js"), catalogue)
+    problems += [f"locales/en.js: unused key {key}" for key in catalogue if key not in used]
     if problems:
         sys.exit("\n".join(problems))
     print(f"ok: {len(catalogue)} messages")

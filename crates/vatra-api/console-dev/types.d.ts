@@ -130,7 +130,7 @@ declare global {
     isObserver: boolean;
   }
 
-  type Duty = ReturnType<typeof import('../console/js/state.js').onDuty>;
+  type Duty = ReturnType<typeof import('../console/js/lib/state.js').onDuty>;
 
   /** The title and body of an alert in the language to display. */
   interface AlertText extends Pick<Api<'AlertView'>, 'title' | 'body' | 'lang'> {
@@ -141,7 +141,7 @@ declare global {
     outdated?: Api<'Translation'> & { lang: string };
   }
 
-  type FilterName = keyof ReturnType<typeof import('../console/js/filters.js').filterOptions>;
+  type FilterName = keyof ReturnType<typeof import('../console/js/board/filters.js').filterOptions>;
   type BoardQuery = NonNullable<QueryOf<'GET', '/board'>>;
   type SearchQuery = { text: string; scope: BoardQuery };
 
@@ -237,7 +237,7 @@ declare global {
 
   type Child = Node | string | number | false | null | undefined | Child[];
   type Props<Target> = Handlers<Target> & Record<string, unknown>;
-  type MessageKey = keyof typeof import('../console/js/messages.js').MESSAGES;
+  type MessageKey = keyof typeof import('../console/js/locales/en.js').MESSAGES;
 
   /** Chromium implements this option of the Notifications standard, but TypeScript's DOM library omits it. */
   interface NotificationOptions {

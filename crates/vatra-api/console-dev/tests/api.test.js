@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
 import './globals.js';
-import { NetworkError, authorize, fetchAll, request, streamEvents } from '../../console/js/api.js';
+import { NetworkError, authorize, fetchAll, request, streamEvents } from '../../console/js/lib/api.js';
 
 /** Makes `fetch` return the given responses in turn. Returns a function that lists the requested URLs. */
 function serve(context, ...responses) {

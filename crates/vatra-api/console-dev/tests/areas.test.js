@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import './globals.js';
-import { project } from '../../console/js/areas.js';
+import { project } from '../../console/js/alert/areas.js';
 
 test('a polygon across the antimeridian keeps its shape, north up', () => {
   const { rings } = project({ polygons: ['1,179 1,-179 -1,-179 1,179'] });

@@ -1,13 +1,13 @@
 import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
 import { NOW, addAlert, minutesAgo, signIn } from './fixtures.js';
-import state from '../../console/js/state.js';
-import { addedItems, escalatedItems } from '../../console/js/attention.js';
-import { setChanges } from '../../console/js/contact-dialogs.js';
-import { boardHash, boardQuery, matches, readFilters } from '../../console/js/filters.js';
-import { allocateRows } from '../../console/js/handover.js';
-import { throttled } from '../../console/js/throttle.js';
-import { FILE_BYTES_MAX, fileProblem } from '../../console/js/uploads.js';
+import state from '../../console/js/lib/state.js';
+import { addedItems, escalatedItems } from '../../console/js/lib/attention.js';
+import { setChanges } from '../../console/js/roster/contact-dialogs.js';
+import { boardHash, boardQuery, matches, readFilters } from '../../console/js/board/filters.js';
+import { allocateRows } from '../../console/js/roster/handover.js';
+import { throttled } from '../../console/js/lib/throttle.js';
+import { FILE_BYTES_MAX, fileProblem } from '../../console/js/alert/uploads.js';
 
 const item = (alert, fields) => ({
   alert,

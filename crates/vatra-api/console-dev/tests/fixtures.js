@@ -1,7 +1,7 @@
 // The node data that the unit tests need. Import this module before the console's.
 
 import { storage } from './globals.js';
-import state, { withDefaults } from '../../console/js/state.js';
+import state, { withDefaults } from '../../console/js/lib/state.js';
 
 export const NOW = Date.parse('2026-03-04T12:00:00Z');
 export const minutesAgo = minutes => new Date(NOW - minutes * 60000).toISOString();

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
 import { addAlert, minutesAgo, signIn } from './fixtures.js';
-import { changesOf, confirmPaste, openDraft, publishRequest, reviewRows, saveDraft } from '../../console/js/draft.js';
+import { changesOf, confirmPaste, openDraft, publishRequest, reviewRows, saveDraft } from '../../console/js/alert/draft.js';
 import {
   defangedValue,
   filterIndicators,
@@ -10,7 +10,7 @@ import {
   toCsv,
   toList,
   usageOf,
-} from '../../console/js/indicators.js';
+} from '../../console/js/alert/indicators.js';
 
 const active = fields => addAlert('a', { status: 'active', ...fields });
 const domain = { type: 'domain', value: 'bad.example' };

@@ -1,8 +1,8 @@
 import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
 import { addAlert, signIn } from './fixtures.js';
-import { changesOf, hasDraft, openDraft, publishRequest, rebase, saveDraft } from '../../console/js/draft.js';
-import { allowedTlpLevels, recipientsOf, removedRecipients } from '../../console/js/recipients.js';
+import { changesOf, hasDraft, openDraft, publishRequest, rebase, saveDraft } from '../../console/js/alert/draft.js';
+import { allowedTlpLevels, recipientsOf, removedRecipients } from '../../console/js/alert/recipients.js';
 
 beforeEach(signIn);
 

@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import './fixtures.js';
-import { liveSearch, planSearch } from '../../console/js/search.js';
+import { liveSearch, planSearch } from '../../console/js/board/search.js';
 
 test('only an unfinished word becomes a prefix', () => {
   assert.equal(planSearch('wiper підстанц').text, 'wiper підстанц*');

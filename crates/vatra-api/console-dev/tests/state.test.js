@@ -9,8 +9,8 @@ import state, {
   onDuty,
   progressOf,
   readOnlyReason,
-} from '../../console/js/state.js';
-import { peersOf } from '../../console/js/peers.js';
+} from '../../console/js/lib/state.js';
+import { peersOf } from '../../console/js/mesh/peers.js';
 
 const ids = items => items.map(item => item.id);
 const acknowledged = { at: minutesAgo(1), by: 'desk' };

@@ -1,13 +1,13 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NOW, addAlert, minutesAgo } from './fixtures.js';
-import { label, t } from '../../console/js/i18n.js';
-import { shortcutOf } from '../../console/js/keyboard.js';
-import { textOf } from '../../console/js/language.js';
-import { parseBlocks } from '../../console/js/markdown.js';
-import { dialString, firstGap } from '../../console/js/phones.js';
-import { externalTitle } from '../../console/js/marking.js';
-import { formatDuration, formatTime, localTime, now, setClock } from '../../console/js/time.js';
+import { label, t } from '../../console/js/lib/i18n.js';
+import { shortcutOf } from '../../console/js/lib/keyboard.js';
+import { textOf } from '../../console/js/lib/language.js';
+import { parseBlocks } from '../../console/js/lib/markdown.js';
+import { dialString, firstGap } from '../../console/js/lib/phones.js';
+import { externalTitle } from '../../console/js/lib/marking.js';
+import { formatDuration, formatTime, localTime, now, setClock } from '../../console/js/lib/time.js';
 
 test('a restricted title does not leave the page', () => {
   const titleOf = alert => externalTitle(alert, textOf(alert));

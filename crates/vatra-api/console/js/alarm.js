@@ -1,7 +1,7 @@
 // Alarms: a sound and desktop notifications for the items of the attention list, and for a lost connection.
 
-import state, { ownMember } from './state.js';
-import { h, setChildren } from './dom.js';
+import state, { ownMember } from './lib/state.js';
+import { h, setChildren } from './lib/dom.js';
 import {
   ESCALATION_MS,
   attentionItems,
@@ -11,14 +11,14 @@ import {
   identityOf,
   itemText,
   waitingDrafts,
-} from './attention.js';
-import { errorLine, openDialog } from './dialog.js';
-import { label, rich, t } from './i18n.js';
-import { tlpText } from './icons.js';
-import { textOf } from './language.js';
-import { externalTitle } from './marking.js';
-import { getPreference, setPreference } from './preferences.js';
-import { pad } from './time.js';
+} from './lib/attention.js';
+import { errorLine, openDialog } from './lib/dialog.js';
+import { label, rich, t } from './lib/i18n.js';
+import { tlpText } from './lib/icons.js';
+import { textOf } from './lib/language.js';
+import { externalTitle } from './lib/marking.js';
+import { getPreference, setPreference } from './lib/preferences.js';
+import { pad } from './lib/time.js';
 
 const TONE_HZ = 880;
 const TONE_S = 0.35;

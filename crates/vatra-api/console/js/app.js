@@ -1,25 +1,25 @@
 // The application shell: sign-in, header, keyboard shortcuts and routing.
 
-import state, { currentUser, hasRole, subscribe } from './state.js';
-import { h, kbd, required, setChildren, svg } from './dom.js';
+import state, { currentUser, hasRole, subscribe } from './lib/state.js';
+import { h, kbd, required, setChildren, svg } from './lib/dom.js';
 import { alarmState, openAlarmSettings, raiseAlarms, remind, reportSignedOut, resumeAudioOnInput } from './alarm.js';
-import { openAlert } from './alert.js';
-import { COOKIE, NetworkError, messageOf, request } from './api.js';
-import { attentionItems } from './attention.js';
-import { shortcutOf } from './keyboard.js';
-import { openBoard } from './board.js';
-import { boardHash, clearFilters, searchBoard } from './filters.js';
-import { openForm } from './form.js';
-import { openHandover } from './handover.js';
+import { openAlert } from './alert/alert.js';
+import { COOKIE, NetworkError, messageOf, request } from './lib/api.js';
+import { attentionItems } from './lib/attention.js';
+import { shortcutOf } from './lib/keyboard.js';
+import { openBoard } from './board/board.js';
+import { boardHash, clearFilters, searchBoard } from './board/filters.js';
+import { openForm } from './alert/form.js';
+import { openHandover } from './roster/handover.js';
 import { openHelp } from './help.js';
-import { IS_REVIEWED, LOCALE, OTHER_LANGUAGE, label, rich, switchLanguage, t } from './i18n.js';
-import { tlpText } from './icons.js';
-import { openInbox, openSubmission } from './inbox.js';
-import { openIntegrations } from './integrations.js';
-import { markPrintedPages } from './marking.js';
-import { openMesh } from './mesh.js';
-import { getPreference, setPreference } from './preferences.js';
-import { openRoster } from './roster.js';
+import { IS_REVIEWED, LOCALE, OTHER_LANGUAGE, label, rich, switchLanguage, t } from './lib/i18n.js';
+import { tlpText } from './lib/icons.js';
+import { openInbox, openSubmission } from './alert/inbox.js';
+import { openIntegrations } from './mesh/integrations.js';
+import { markPrintedPages } from './lib/marking.js';
+import { openMesh } from './mesh/mesh.js';
+import { getPreference, setPreference } from './lib/preferences.js';
+import { openRoster } from './roster/roster.js';
 import {
   beginSso,
   expireSession,
@@ -33,9 +33,9 @@ import {
   takeSsoResponse,
 } from './session.js';
 import { renderStatusBar } from './status-bar.js';
-import { formatTime, now, pad } from './time.js';
-import { toast } from './toast.js';
-import { discardUploads, hasUnsentFiles } from './uploads.js';
+import { formatTime, now, pad } from './lib/time.js';
+import { toast } from './lib/toast.js';
+import { discardUploads, hasUnsentFiles } from './alert/uploads.js';
 
 /** @type {[RegExp, (main: HTMLElement, route: Route) => View][]} */
 const ROUTES = [

@@ -1,10 +1,10 @@
 // The help dialog (`?`): keyboard shortcuts and the icon legend.
 
-import { h, kbd } from './dom.js';
-import { openDialog } from './dialog.js';
-import { SEVERITIES } from './enums.js';
-import { label, t } from './i18n.js';
-import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './icons.js';
+import { h, kbd } from './lib/dom.js';
+import { openDialog } from './lib/dialog.js';
+import { SEVERITIES } from './lib/enums.js';
+import { label, t } from './lib/i18n.js';
+import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './lib/icons.js';
 
 /** @type {[keys: string[], description: string][]} */
 const SHORTCUTS = [

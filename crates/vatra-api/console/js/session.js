@@ -1,10 +1,10 @@
 // Sign-in with a token, a one-time login code or an identity provider. Each opens a session that expires.
 // A token is only exchanged for a session, and is never stored.
 
-import { ApiError, COOKIE, authorize, request } from './api.js';
-import { t } from './i18n.js';
-import { start, stop } from './live-updates.js';
-import { clearItems, loadItem, removeItem, saveItem } from './session-storage.js';
+import { ApiError, COOKIE, authorize, request } from './lib/api.js';
+import { t } from './lib/i18n.js';
+import { start, stop } from './lib/live-updates.js';
+import { clearItems, loadItem, removeItem, saveItem } from './lib/session-storage.js';
 
 const TOKEN_KEY = 'token';
 const VIEW_KEY = 'view';

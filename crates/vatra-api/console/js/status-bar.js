@@ -10,11 +10,11 @@ import state, {
   otherMembers,
   ownContacts,
   ownMember,
-} from './state.js';
-import { h, patch, required, separated } from './dom.js';
-import { attentionItems, callsTo, escalatedItems, headline } from './attention.js';
-import { IS_REVIEWED, formatList, rich, t } from './i18n.js';
-import { formatAgo, formatSeconds, formatTime } from './time.js';
+} from './lib/state.js';
+import { h, patch, required, separated } from './lib/dom.js';
+import { attentionItems, callsTo, escalatedItems, headline } from './lib/attention.js';
+import { IS_REVIEWED, formatList, rich, t } from './lib/i18n.js';
+import { formatAgo, formatSeconds, formatTime } from './lib/time.js';
 
 /** Maximum number of unreachable members that get an item each. More are combined into one item. */
 const SEPARATE_ITEMS_MAX = 3;

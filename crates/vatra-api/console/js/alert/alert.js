@@ -1,0 +1,339 @@
+// The alert page: attention items, instructions, responses, comments, files, indicators and history.
+
+import state, {
+  isUnacknowledged,
+  isUnreachable,
+  nameOf,
+  ownMember,
+  progressOf,
+  readOnlyReason,
+  withDefaults,
+} from '../lib/state.js';
+import { h, kbd, patch, required, setChildren } from '../lib/dom.js';
+import { markdown } from '../lib/markdown.js';
+import { openEndDialog, openResponseDialog } from './dialogs.js';
+import { alertHeader } from './header.js';
+import { deliverySection, detailsSection, historySection, relatedSection } from './sidebar.js';
+import { ApiError, NetworkError, fetchAll, isStaleWrite, messageOf, request } from '../lib/api.js';
+import { areasSection } from './areas.js';
+import { attachmentsSection } from './attachments.js';
+import { alertAttention } from './attention-list.js';
+import { commentThread } from './comments.js';
+import { conflictsSection } from './conflicts.js';
+import { formatList, label, rich, t } from '../lib/i18n.js';
+import { displayStatus, statusBadge, tlpText } from '../lib/icons.js';
+import { indicatorTable } from './indicator-table.js';
+import { textOf } from '../lib/language.js';
+import { loadClaims } from '../lib/live-updates.js';
+import { externalTitle } from '../lib/marking.js';
+import { openReaddressDialog, removedRecipients } from './recipients.js';
+import { responseForm } from './response-form.js';
+import { membersByImpact, responseTable } from './response-table.js';
+import { throttled } from '../lib/throttle.js';
+import { formatTime } from '../lib/time.js';
+import { toast } from '../lib/toast.js';
+import { openTranslationDialog, outdatedNotice } from './translations.js';
+
+/**
+ * @param {HTMLElement} main
+ * @param {Route} route
+ * @returns {View}
+ */
+export function openAlert(main, { id = '', parameters }) {
+  /** Starts as the board's copy, and is replaced when the full alert has loaded. */
+  let alert = state.alerts.get(id);
+  /** @type {string | null} */
+  let etag = null;
+  /** @type {Api<'Reach'> | null} */
+  let reach = null;
+  /** @type {Api<'HistoryItem'>[]} */
+  let history = [];
+  /** @type {Api<'RelatedAlerts'> | null} */
+  let related = null;
+  /**
+   * Members that received the superseded alert but are not recipients of this one.
+   * @type {string[]}
+   */
+  let formerRecipients = [];
+  /**
+   * Fixed at the first render, so that later responses do not move the rows.
+   * @type {string[] | null}
+   */
+  let memberOrder = null;
+  let showsOriginal = false;
+  let isClosed = false;
+  let isLoading = false;
+  let isStale = false;
+  let hasFailed = false;
+  let replyTo = parameters.get('reply');
+
+  const top = h('div');
+  const content = h('div');
+  const thread = commentThread(id);
+  const attention = alertAttention(id, thread.compose);
+  const areas = areasSection();
+  const attachments = attachmentsSection(id);
+  const indicators = indicatorTable(() => required(alert));
+  const ownStatus = h('div');
+  const detailsForm = responseForm(id, () => alert);
+  const sidebar = h('div');
+  const article = h(
+    'article',
+    { class: 'alert' },
+    top,
+    attention.element,
+    h(
+      'div',
+      { class: 'columns' },
+      h('div', content, areas.element, attachments.element, thread.element, indicators.element),
+      h(
+        'aside',
+        h('section', { class: 'own-response', id: 'own-response', tabindex: -1 }, ownStatus, detailsForm),
+        sidebar,
+      ),
+    ),
+  );
+  setChildren(main, article);
+
+  const canWrite = () => etag !== null && required(alert).writers.includes(ownMember()) && !readOnlyReason(alert);
+  const claimToken = () => state.claims.get(id)?.token;
+  /** @type {AlertActions} */
+  const actions = {
+    respond: () => openResponseDialog(alert, () => document.getElementById('own-response')?.focus()),
+    end: action => openEndDialog(required(alert), etag, action),
+    readdress: () => openReaddressDialog(required(alert), etag),
+    translate: () => openTranslationDialog(required(alert), etag),
+    keepActive: () => resolveConflict('status', 'active'),
+    assign: () =>
+      changeAssignment(request('POST', '/alerts/{id}/claim', { id, body: { takes_over: claimToken() ?? null } })),
+    unassign: () => {
+      const token = claimToken();
+      if (token !== undefined) changeAssignment(request('DELETE', '/alerts/{id}/claim', { id, query: { token } }));
+    },
+    toggleOriginal: () => {
+      showsOriginal = !showsOriginal;
+      render();
+    },
+  };
+
+  async function load() {
+    if (isLoading) {
+      isStale = true;
+      return;
+    }
+    isLoading = true;
+    try {
+      const [view, delivery, changes, comments] = await Promise.all([
+        request('GET', '/alerts/{id}', { id }),
+        request('GET', '/alerts/{id}/reach', { id }),
+        fetchAll('/alerts/{id}/history', { id }),
+        request('GET', '/alerts/{id}/comments', { id }),
+      ]);
+      alert = withDefaults(view.data);
+      if (view.etag !== etag) refreshRelated();
+      [etag, reach, history, hasFailed] = [view.etag, delivery.data, changes, false];
+      thread.setComments(comments.data.items);
+      if (alert.audience && alert.supersedes?.length) {
+        // This request fails for a new recipient, which does not have the previous version.
+        formerRecipients = await request('GET', '/alerts/{id}', { id: alert.supersedes[0] }).then(
+          ({ data }) => removedRecipients(data, view.data),
+          () => [],
+        );
+      }
+      if (isClosed) return;
+      if (!article.isConnected) setChildren(main, article);
+      render();
+      if (replyTo) thread.compose(replyTo);
+      replyTo = null;
+    } catch (error) {
+      if (!(error instanceof ApiError || error instanceof NetworkError)) throw error;
+      hasFailed = true;
+      // The page must not keep showing an alert that has been erased or relabelled.
+      if (!isClosed && error instanceof ApiError && [400, 403, 404, 410, 422].includes(error.status)) renderNotFound();
+    } finally {
+      isLoading = false;
+    }
+    if (isStale && !isClosed) {
+      isStale = false;
+      load();
+    }
+  }
+
+  /** @type {() => void} */
+  const refreshRelated = throttled(
+    async () => {
+      if (isClosed || !alert) return;
+      const response = await request('GET', '/alerts/{id}/related', { id }).catch(() => null);
+      if (isClosed) return;
+      related = response?.data ?? related;
+      if (!response || related?.index_behind) refreshRelated();
+      render();
+    },
+    { pauseMs: 2000, factor: 10 },
+  );
+
+  function renderNotFound() {
+    [alert, etag] = [undefined, null];
+    setChildren(
+      main,
+      h(
+        'div',
+        { class: 'empty' },
+        h('p', t('alert.notFound')),
+        h('a', { class: 'button', href: '#/board' }, t('alert.backToBoard')),
+      ),
+    );
+  }
+
+  function render() {
+    article.classList.toggle('loading', !alert);
+    if (!alert) return patch(top, h('p', { class: 'hint' }, t('alert.loading')));
+    memberOrder ??= membersByImpact(alert);
+    const text = textOf(showsOriginal ? { ...alert, translations: {} } : alert);
+    article.className = `alert ${alert.exercise ? 'exercise' : alert.severity}`;
+    article.dataset.label = alert.tlp;
+    const newerId = related?.items.find(item => item.relation === 'superseded_by')?.id;
+    patch(
+      top,
+      alertHeader(alert, { text, showsOriginal, canWrite: canWrite(), actions, formerRecipients, newerId }),
+      h('div', outdatedNotice(text)),
+      etag && conflictsSection(alert, canWrite() && resolveConflict),
+    );
+    patch(
+      content,
+      alert.instruction &&
+        h(
+          'section',
+          { class: 'todo' },
+          h('h2', t('field.instruction')),
+          h('div', { class: 'markdown', lang: alert.lang }, markdown(alert.instruction)),
+        ),
+      text.body && h('section', { class: 'prose markdown', lang: text.lang }, markdown(text.body)),
+      responseTable(alert, reach, memberOrder),
+    );
+    attention.render();
+    areas.update(alert.areas);
+    attachments.update(alert, etag, canWrite());
+    thread.render(alert);
+    indicators.update(etag);
+    patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse(alert));
+    detailsForm.hidden = readOnlyReason(alert) !== null;
+    patch(
+      sidebar,
+      h('div', deliverySection(alert, reach)),
+      relatedSection(alert, related),
+      h('div', historySection(history)),
+      detailsSection(alert),
+    );
+  }
+
+  /** @param {Alert} alert */
+  function ownResponse(alert) {
+    const { acknowledged } = alert.responses[ownMember()] ?? {};
+    if (!acknowledged && isUnacknowledged(alert)) {
+      return h(
+        'p',
+        h('b', t('alert.unacknowledged')),
+        !readOnlyReason(alert) && [' ', rich('alert.acknowledgeHint', { keys: [kbd('a'), ' ', kbd('Enter')] })],
+      );
+    }
+    return h(
+      'p',
+      statusBadge(displayStatus(progressOf(alert, ownMember()))),
+      acknowledged &&
+        h('small', ' ', t('alert.acknowledgedAt', { time: formatTime(acknowledged.at), name: acknowledged.by })),
+    );
+  }
+
+  /** @param {Promise<unknown>} writing */
+  async function changeAssignment(writing) {
+    try {
+      await writing;
+    } catch (error) {
+      toast(messageOf(error));
+    }
+    await loadClaims().catch(() => null);
+    if (!isClosed) render();
+  }
+
+  /**
+   * @param {string} field
+   * @param {unknown} value
+   */
+  async function resolveConflict(field, value) {
+    try {
+      await request('PATCH', '/alerts/{id}', { id, body: { [field]: value }, headers: { 'If-Match': etag } });
+      toast(t('conflicts.resolved', { field: label('field', field) }));
+    } catch (error) {
+      toast(isStaleWrite(error) ? t('conflicts.stale') : messageOf(error));
+    }
+    load();
+  }
+
+  /**
+   * Opens the alert that is `offset` rows away in board order.
+   * @param {number} offset
+   */
+  function openAdjacent(offset) {
+    const next = state.boardOrder[state.boardOrder.indexOf(id) + offset];
+    if (next) location.hash = `#/alert/${next}`;
+  }
+
+  /** @param {Changes} changes */
+  function update(changes) {
+    /** @param {[string, Alert | null]} entry */
+    const isLinked = ([otherId, other]) =>
+      other?.related?.includes(id) ||
+      other?.supersedes?.includes(id) ||
+      related?.items.some(item => item.id === otherId);
+    if ([...changes.alerts].some(isLinked)) refreshRelated();
+    const isDelivering = reach?.members.some(({ member, holds }) => !holds && !isUnreachable(member));
+    const needsRetry = changes.isStatus && (hasFailed || isDelivering);
+    if (changes.alerts.has(id) || changes.isReloaded || needsRetry || (changes.isReach && isDelivering)) load();
+    if (changes.isStatus || changes.isClaims || changes.attention) render();
+  }
+
+  function openDetailsForm() {
+    const reason = readOnlyReason(alert);
+    if (reason) return toast(reason);
+    detailsForm.open = true;
+    detailsForm.querySelector('textarea')?.focus();
+  }
+
+  function openEditor() {
+    if (canWrite()) location.hash = `#/alert/${id}/update`;
+    else toast(readOnlyReason(alert) ?? t('alert.editForbidden', { members: formatList(alert?.writers ?? []) }));
+  }
+
+  render();
+  load();
+  return {
+    get title() {
+      // The board's copy shows a raised label before the page has reloaded the alert.
+      const latest = state.alerts.get(id) ?? alert;
+      return latest ? `${tlpText(latest.tlp)} ${externalTitle(latest, textOf(latest))}` : t('alert.title');
+    },
+    tab: '#/board',
+    keys: {
+      a: () => {
+        if (alert) actions.respond();
+      },
+      m: () => {
+        const reason = readOnlyReason();
+        if (reason) toast(reason);
+        else actions.assign();
+      },
+      r: openDetailsForm,
+      w: () => thread.compose(),
+      u: openEditor,
+      j: () => openAdjacent(1),
+      k: () => openAdjacent(-1),
+    },
+    update,
+    tick: render,
+    close: () => {
+      isClosed = true;
+      attachments.close();
+    },
+  };
+}

@@ -1,0 +1,200 @@
+// The attention list with its actions, on the board and on the page of an alert.
+
+import state, { ACKNOWLEDGEABLE_KINDS, byUrgency, isObserver, ownMember, readOnlyReason } from '../lib/state.js';
+import { h, patch } from '../lib/dom.js';
+import { acknowledgement, respondIfUnchanged } from './dialogs.js';
+import { messageOf, request } from '../lib/api.js';
+import { attentionItems, headline, identityOf, itemDetail, itemText, itemsOf, waitingDrafts } from '../lib/attention.js';
+import { formatNumber, t } from '../lib/i18n.js';
+import { outdatedTag, restriction, severityIcon } from '../lib/icons.js';
+import { refreshAttention } from '../lib/live-updates.js';
+import { formatTime } from '../lib/time.js';
+import { toast } from '../lib/toast.js';
+
+/** Number of alerts that the board lists at first, and that "Show more" adds. */
+const ALERTS_STEP = 20;
+
+/**
+ * Clears items of one alert for the whole member. An item that has changed since it was read stays in the list.
+ * @param {AttentionItem[]} items
+ */
+export const clearItems = items =>
+  request('POST', '/alerts/{id}/attention/clear', { id: items[0].alert, body: { keys: items.map(item => item.key) } });
+
+/**
+ * Renders the items of one alert.
+ * @param {AttentionItem[]} items
+ * @param {HTMLElement} container Receives the focus when a button is about to disappear.
+ * @param {(member: string) => void} onReply
+ */
+function itemList(items, container, onReply) {
+  const canRespond = !readOnlyReason() && !isObserver(ownMember());
+  /**
+   * @param {string} text
+   * @param {AttentionItem[]} targets
+   * @param {() => void} action
+   */
+  const button = (text, targets, action) =>
+    // `patch` keeps the listener of an equal button, so the attributes must identify the items.
+    h(
+      'button',
+      {
+        'aria-label': `${text}: ${targets[0].code}`,
+        'data-items': targets.map(identityOf).join(),
+        // The second click of a double click may hit the button of the next item.
+        onclick: event => event.detail < 2 && action(),
+      },
+      text,
+    );
+  /**
+   * @param {Promise<unknown>} writing
+   * @param {string} successMessage
+   */
+  const act = async (writing, successMessage) => {
+    container.focus({ preventScroll: true });
+    toast(await writing.then(() => successMessage, messageOf));
+    refreshAttention();
+  };
+  /** @param {AttentionItem[]} targets */
+  const clear = targets => act(clearItems(targets), t('attention.cleared', { count: targets.length }));
+  /** @param {AttentionItem} item */
+  const acknowledge = item => {
+    const shown = new Set(itemsOf(item.alert).map(identityOf));
+    const isAsShown = async () => {
+      const { data } = await request('GET', '/attention');
+      return data.items.every(other => other.alert !== item.alert || shown.has(identityOf(other)));
+    };
+    const writing = respondIfUnchanged(item.alert, acknowledgement(), isAsShown);
+    return act(writing, t('response.acknowledged', { title: itemText(item).title }));
+  };
+  /** @param {AttentionItem} item */
+  const row = item => {
+    const { kind, member } = item;
+    const detail = itemDetail(item);
+    return h(
+      'li',
+      { 'data-kind': kind },
+      h('p', { class: 'reason-line' }, h('b', headline(item)), ' ', h('small', formatTime(item.at))),
+      detail && h('p', { class: 'detail' }, detail),
+      canRespond &&
+        h(
+          'p',
+          { class: 'buttons' },
+          ACKNOWLEDGEABLE_KINDS.includes(kind) && button(t('alert.acknowledge'), [item], () => acknowledge(item)),
+          member &&
+            ['question', 'assistance'].includes(kind) &&
+            button(t('comments.reply'), [item], () => onReply(member)),
+          button(t('attention.clear'), [item], () => clear([item])),
+        ),
+    );
+  };
+  return [
+    h('ul', items.map(row)),
+    canRespond &&
+      items.length > 1 &&
+      h(
+        'p',
+        { class: 'buttons all' },
+        button(t('attention.clearAll', { count: items.length }), items, () => clear(items)),
+      ),
+  ];
+}
+
+/**
+ * Creates the list for the page of an alert. It is hidden while the alert has no items.
+ * @param {string} id
+ * @param {(member: string) => void} onReply
+ */
+export function alertAttention(id, onReply) {
+  const element = h('section', { class: 'attention own', tabindex: -1, hidden: true });
+  function render() {
+    // The header already asks for the first acknowledgement, so a lone item of that kind would only repeat it.
+    const items = itemsOf(id);
+    element.hidden = items.every(item => item.kind === 'new' && item.status === 'active');
+    patch(element, !element.hidden && [h('h2', t('attention.title')), itemList(items, element, onReply)]);
+  }
+  return { element, render };
+}
+
+/** @param {Api<'WaitingDrafts'>} waiting */
+const submitter = ({ by, drafts, since }) =>
+  h(
+    'li',
+    h(
+      'a',
+      { class: 'link', href: `#/inbox?by=${encodeURIComponent(by)}` },
+      t('inbox.waitingFrom', { count: drafts, name: by }),
+    ),
+    h('small', formatTime(since)),
+  );
+
+/** Creates the list for the board, grouped by alert. */
+export function attentionPanel() {
+  const element = h('section', { class: 'attention panel', tabindex: 0, 'aria-labelledby': 'attention-title' });
+  let limit = ALERTS_STEP;
+  /** @type {string[]} */
+  let order = [];
+  let isPointerInside = false;
+
+  /** @param {AttentionItem[]} items */
+  function group(items) {
+    const [{ alert: id, severity, owner, tlp, sealed }] = items;
+    const text = itemText(items[0]);
+    /** @param {string} member */
+    const reply = member => {
+      location.hash = `#/alert/${id}?reply=${member}`;
+    };
+    return h(
+      'article',
+      { class: severity, 'data-alert': id },
+      h(
+        'h3',
+        severityIcon(severity),
+        h('a', { href: `#/alert/${id}` }, h('small', owner), ' ', h('bdi', { lang: text.lang }, text.title)),
+      ),
+      (text.outdated || sealed) && h('p', restriction({ tlp, sealed }), outdatedTag(text)),
+      itemList(items, element, reply),
+    );
+  }
+
+  function render() {
+    const items = attentionItems();
+    // Among equally urgent alerts, new ones come last. The board lists them too, but not a question or a diff.
+    const sorted = items.toSorted((a, b) => byUrgency(a, b) || Number(a.kind === 'new') - Number(b.kind === 'new'));
+    const ids = [...new Set(sorted.map(item => item.alert))];
+    // New alerts go last while the user points at the list, so that they cannot move a button under the pointer.
+    order = isPointerInside ? [...new Set([...order.filter(id => ids.includes(id)), ...ids])] : ids;
+    const showMore = () => {
+      limit += ALERTS_STEP;
+      render();
+    };
+    element.setAttribute('aria-busy', String(!state.attention));
+    patch(
+      element,
+      h('h2', { id: 'attention-title' }, t('attention.title'), items.length > 0 && h('i', formatNumber(items.length))),
+      h(
+        'div',
+        state.attentionError && h('p', { class: 'problem' }, t('attention.failed', { reason: state.attentionError })),
+        state.attention?.truncated && h('p', { class: 'stale' }, t('attention.truncated')),
+        !items.length &&
+          !waitingDrafts().length &&
+          !state.attentionError &&
+          h('p', { class: 'hint' }, state.attention ? t('attention.empty') : t('common.loading')),
+      ),
+      h('div', order.slice(0, limit).map(itemsOf).map(group)),
+      order.length > limit && h('button', { onclick: showMore }, t('attention.more', { count: order.length - limit })),
+      waitingDrafts().length > 0 &&
+        h('article', { class: 'waiting' }, h('h3', t('inbox.title')), h('ul', waitingDrafts().map(submitter))),
+    );
+  }
+
+  element.addEventListener('pointerenter', () => {
+    isPointerInside = true;
+  });
+  element.addEventListener('pointerleave', () => {
+    isPointerInside = false;
+    render();
+  });
+  render();
+  return { element, render };
+}

@@ -1,0 +1,71 @@
+// Conflict resolution. Shows the concurrent values of a field side by side, each with its author and time.
+
+import { h, separated } from '../lib/dom.js';
+import { fieldValueLabel } from '../lib/fields.js';
+import { formatList, label, t } from '../lib/i18n.js';
+import { formatTime } from '../lib/time.js';
+
+/**
+ * Underlines the words that do not occur in the other values.
+ * @param {string} text
+ * @param {string[]} others
+ */
+function highlightDifferences(text, others) {
+  const otherWords = new Set(others.flatMap(other => other.split(/\s+/)));
+  return text.split(/(\s+)/).map(word => (!word.trim() || otherWords.has(word) ? word : h('mark', word)));
+}
+
+/**
+ * Renders an alert's conflicts. `resolve(field, value)` writes the chosen value; without it, there are no buttons.
+ * @param {Alert} alert
+ * @param {false | ((field: string, value: unknown) => void)} resolve
+ */
+export function conflictsSection(alert, resolve) {
+  const fields = Object.entries(alert.conflict_writers ?? {});
+  if (!fields.length) return null;
+  /**
+   * @param {string} field
+   * @param {Api<'ConflictingValue'>} candidate
+   * @param {Api<'ConflictingValue'>[]} others
+   * @param {boolean} isShown
+   */
+  const option = (field, { value, member, at }, others, isShown) => {
+    const text = fieldValueLabel(field, value);
+    const otherTexts = others.map(other => fieldValueLabel(field, other.value));
+    const buttonLabel = t('conflicts.useLabel', { field: label('field', field), value: text });
+    return h(
+      'div',
+      { class: 'value' },
+      h('p', h('bdi', value === null ? h('i', text) : highlightDifferences(text, otherTexts))),
+      resolve && h('button', { 'aria-label': buttonLabel, onclick: () => resolve(field, value) }, t('conflicts.use')),
+      h('small', separated(' · ', separated(', ', member, at && formatTime(at)), isShown && t('conflicts.current'))),
+    );
+  };
+  const hint = resolve
+    ? t('conflicts.chooseHint')
+    : t('conflicts.readOnlyHint', { members: formatList(alert.writers) });
+  return h(
+    'section',
+    { class: 'conflicts', 'aria-label': t('conflicts.label') },
+    h('h2', t('conflicts.title', { count: fields.length }), h('small', ' ', hint)),
+    fields.map(([field, values]) =>
+      h(
+        'div',
+        { class: 'conflict' },
+        h('h3', label('field', field)),
+        h(
+          'div',
+          { class: 'values' },
+          values.map((item, index) =>
+            option(
+              field,
+              item,
+              values.filter(other => other !== item),
+              index === 0,
+            ),
+          ),
+        ),
+      ),
+    ),
+  );
+}

@@ -1,0 +1,261 @@
+// Dialogs for responding to an alert (`a`, then one more key), reporting a sighting, and resolving or withdrawing it.
+
+import { currentUser, nameOf, needsAcknowledgement, ownMember, readOnlyReason } from '../lib/state.js';
+import { h, kbd, separated } from '../lib/dom.js';
+import { ApiError, request } from '../lib/api.js';
+import { errorLine, openDialog, submit } from '../lib/dialog.js';
+import { newKey } from './draft.js';
+import { shortcutOf } from '../lib/keyboard.js';
+import { ASSESSMENTS, SIGHTING_KINDS } from '../lib/enums.js';
+import { label, rich, t } from '../lib/i18n.js';
+import { statusIcon, statusLabel } from '../lib/icons.js';
+import { currentSightings, defangedValue, sightingKind } from './indicators.js';
+import { textOf } from '../lib/language.js';
+import { formatTime, now } from '../lib/time.js';
+import { toast } from '../lib/toast.js';
+
+/**
+ * Updates this member's response, provided that `isAsShown` accepts the alert that the node has now.
+ * @param {string} id
+ * @param {Api<'ResponseDraft'>} fields
+ * @param {(current: Api<'AlertDetail'>) => boolean | Promise<boolean>} isAsShown
+ */
+export async function respondIfUnchanged(id, fields, isAsShown) {
+  // An edit that the user need not read, such as a new serial number, can fall between the two requests.
+  for (let attempt = 0; attempt < 3; attempt++) {
+    const { data, etag } = await request('GET', '/alerts/{id}', { id });
+    if (!(await isAsShown(data))) break;
+    try {
+      return await request('PUT', '/alerts/{id}/response', { id, body: fields, headers: { 'If-Match': etag } });
+    } catch (error) {
+      if (!(error instanceof ApiError && error.status === 412)) throw error;
+    }
+  }
+  throw new Error(t('response.changed'));
+}
+
+/**
+ * Updates this member's response to the alert as it is `shown`. Omitted fields keep their values.
+ * @param {Alert} shown
+ * @param {Api<'ResponseDraft'>} fields
+ */
+export function sendResponse(shown, fields) {
+  const { id, severity, status, instruction } = shown;
+  if (!fields.acknowledged) return request('PUT', '/alerts/{id}/response', { id, body: fields });
+  // An acknowledgement clears the attention items about changes, so it must not cover one that the user has not seen.
+  return respondIfUnchanged(
+    id,
+    fields,
+    current => current.severity === severity && current.status === status && current.instruction === instruction,
+  );
+}
+
+/** Returns the response fields for an acknowledgement by the current user. */
+export const acknowledgement = () => ({ acknowledged: { by: currentUser().name } });
+
+/**
+ * @param {Alert | undefined} alert
+ * @param {() => void} onClose
+ */
+export function openResponseDialog(alert, onClose) {
+  if (!alert) return;
+  const reason = readOnlyReason(alert);
+  if (reason) return toast(reason);
+  const { title } = textOf(alert);
+  const previous = alert.responses[ownMember()];
+  const needsAck = alert.owner === ownMember() ? !previous?.acknowledged : needsAcknowledgement(alert);
+  const problem = errorLine();
+  /** @param {Api<'Assessment'> | null} assessment */
+  const respond = assessment =>
+    submit(dialog, problem, async () => {
+      await sendResponse(alert, { ...(needsAck && acknowledgement()), ...(assessment && { assessment }) });
+      toast(
+        assessment
+          ? t('response.statusSet', { status: statusLabel(assessment), title })
+          : t('response.acknowledged', { title }),
+      );
+    });
+  /**
+   * @param {Api<'Assessment'>} assessment
+   * @param {number} index
+   */
+  const choice = (assessment, index) => {
+    const isPressed = String(previous?.assessment === assessment);
+    return h(
+      'button',
+      { type: 'button', 'aria-pressed': isPressed, onclick: () => respond(assessment) },
+      kbd(index + 1),
+      statusIcon(assessment),
+      statusLabel(assessment),
+    );
+  };
+  const confirm = () => (needsAck ? respond(null) : dialog.close());
+  const props = { class: alert.exercise ? 'prompt exercise' : 'prompt', 'aria-labelledby': 'response-title' };
+  const dialog = openDialog(
+    props,
+    [
+      h(
+        'p',
+        { id: 'response-title' },
+        h('b', t('response.title', { member: nameOf(ownMember()) })),
+        ' ',
+        h('bdi', title),
+      ),
+      h(
+        'div',
+        { class: 'choices' },
+        h(
+          'button',
+          { type: 'button', class: 'primary', autofocus: true, onclick: confirm },
+          kbd('Enter'),
+          needsAck ? t('alert.acknowledge') : t('response.keep'),
+        ),
+        ASSESSMENTS.map(choice),
+      ),
+      problem,
+      h(
+        'p',
+        { class: 'hint' },
+        separated(
+          ' ',
+          previous?.acknowledged &&
+            t('response.previouslyAcknowledged', {
+              time: formatTime(previous.acknowledged.at),
+              name: previous.acknowledged.by,
+            }),
+          previous?.outdated && t('response.outdated'),
+          rich('response.hint', { key: kbd('Esc') }),
+        ),
+      ),
+    ],
+    onClose,
+  );
+  dialog.addEventListener('keydown', event => {
+    // Otherwise the page would handle the digit as a navigation shortcut once the dialog has closed.
+    event.stopPropagation();
+    const assessment = ASSESSMENTS[Number(shortcutOf(event)) - 1];
+    if (assessment) {
+      event.preventDefault();
+      respond(assessment);
+    }
+  });
+}
+
+/**
+ * Opens the dialog that adds a sighting of `indicator` to this member's response.
+ * @param {Alert} alert
+ * @param {Api<'Indicator'>} indicator
+ */
+export function openSightingDialog(alert, indicator) {
+  const [key, openedAt] = [newKey(), new Date(now()).toISOString()];
+  const problem = errorLine();
+  let [kind] = SIGHTING_KINDS;
+  const count = h('input', { id: 'count', type: 'number', min: 1, max: 999999999, value: 1, required: true });
+  const earlier = currentSightings(alert.responses[ownMember()]).filter(item => item.of === indicator.iid);
+  const replaces = h(
+    'select',
+    { 'aria-label': t('sighting.earlier'), hidden: !earlier.length },
+    h('option', { value: '' }, t('sighting.keep')),
+    earlier.map(item =>
+      h(
+        'option',
+        { value: item.id },
+        t('sighting.replace', { kind: label('sightingKind', sightingKind(item)), time: formatTime(item.last_seen) }),
+      ),
+    ),
+  );
+  /** @param {Api<'SightingKind'>} value */
+  const choice = value => {
+    const onchange = () => {
+      kind = value;
+      count.disabled = kind === 'not-seen';
+    };
+    return h(
+      'label',
+      h('input', { type: 'radio', name: 'kind', value, checked: value === kind, onchange }),
+      label('sightingKind', value),
+    );
+  };
+  /** @param {Event} event */
+  const onSubmit = event => {
+    event.preventDefault();
+    const number = count.disabled ? 0 : count.valueAsNumber;
+    // A retry has the same ID, so it counts once. Sightings are immutable, so different input needs another ID.
+    const id = [key, kind, number, replaces.selectedIndex].join('-');
+    const sighting = {
+      id,
+      of: indicator.iid,
+      kind,
+      count: number,
+      last_seen: openedAt,
+      replaces: replaces.value || undefined,
+    };
+    submit(dialog, problem, async () => {
+      await sendResponse(alert, { sightings: [sighting] });
+      toast(t('response.sent'));
+    });
+  };
+  const dialog = openDialog(
+    { class: alert.exercise ? 'prompt sighting exercise' : 'prompt sighting', 'aria-labelledby': 'sighting-title' },
+    h(
+      'form',
+      { onsubmit: onSubmit },
+      h('p', { id: 'sighting-title' }, h('b', t('sighting.report')), ' ', h('code', defangedValue(indicator))),
+      h('div', { class: 'choice', role: 'radiogroup', 'aria-label': t('sighting.result') }, SIGHTING_KINDS.map(choice)),
+      h(
+        'p',
+        { class: 'reason' },
+        h('label', { for: 'count' }, t('sighting.count')),
+        count,
+        replaces,
+        h('button', { class: 'primary' }, t('response.send')),
+        h('button', { type: 'button', onclick: () => dialog.close() }, t('common.back')),
+      ),
+      problem,
+      h('p', { class: 'hint' }, rich('response.hint', { key: kbd('Esc') })),
+    ),
+  );
+}
+
+/**
+ * Opens the dialog that ends the alert version `etag`. `action` is `resolve` or `cancel`.
+ * @param {Alert} alert
+ * @param {string | null} etag
+ * @param {'resolve' | 'cancel'} action
+ */
+export function openEndDialog(alert, etag, action) {
+  const { title } = alert;
+  const text =
+    action === 'resolve'
+      ? { heading: t('end.resolveTitle'), button: t('end.resolveSubmit'), done: t('end.resolved', { title }) }
+      : { heading: t('end.withdrawTitle'), button: t('end.withdrawSubmit'), done: t('end.withdrawn', { title }) };
+  const reason = h('input', { id: 'reason', maxlength: 256, autocomplete: 'off' });
+  const problem = errorLine();
+  const body = () => (reason.value.trim() ? { reason: reason.value.trim() } : {});
+  /** @param {Event} event */
+  const onSubmit = event => {
+    event.preventDefault();
+    submit(dialog, problem, async () => {
+      await request('POST', `/alerts/{id}/${action}`, { id: alert.id, body: body(), headers: { 'If-Match': etag } });
+      toast(text.done);
+    });
+  };
+  const dialog = openDialog(
+    { class: 'prompt', 'aria-labelledby': 'end-title' },
+    h(
+      'form',
+      { onsubmit: onSubmit },
+      h('p', { id: 'end-title' }, h('b', text.heading), ' ', h('bdi', title)),
+      h(
+        'p',
+        { class: 'reason' },
+        h('label', { for: 'reason' }, t('common.reason')),
+        reason,
+        h('button', { class: 'primary' }, text.button),
+        h('button', { type: 'button', onclick: () => dialog.close() }, t('common.back')),
+      ),
+      problem,
+      h('p', { class: 'hint' }, t('end.hint')),
+    ),
+  );
+}

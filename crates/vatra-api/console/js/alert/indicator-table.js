@@ -1,0 +1,183 @@
+// The indicator table of the alert page, with filtering, copying, export and sightings.
+
+import { readOnlyReason } from '../lib/state.js';
+import { h, patch, srOnly } from '../lib/dom.js';
+import { openSightingDialog } from './dialogs.js';
+import { fetchAll, messageOf } from '../lib/api.js';
+import { saveFile } from '../lib/downloads.js';
+import { searchBoard } from '../board/filters.js';
+import { formatNumber, label, t } from '../lib/i18n.js';
+import {
+  defangedValue,
+  filterIndicators,
+  isPositive,
+  plainValue,
+  sightingTotals,
+  toCsv,
+  toList,
+  usageOf,
+} from './indicators.js';
+import { pagedTable } from '../lib/paged-table.js';
+import { toast } from '../lib/toast.js';
+
+/**
+ * Formats a time with its year, because indicators can be years old.
+ * @param {string} time
+ */
+const dateOf = time => time.slice(0, 16).replace('T', ' ');
+
+/**
+ * Creates the section. `currentAlert()` returns the latest version of the alert.
+ * @param {() => Alert} currentAlert
+ */
+export function indicatorTable(currentAlert) {
+  /** @type {Api<'Indicator'>[]} */
+  let all = [];
+  let shown = all;
+  /** @type {ReturnType<typeof sightingTotals>} */
+  let sightings = new Map();
+  /** The version of the alert whose indicators are loaded or loading. */
+  let version = '';
+  let isLoading = false;
+  let problem = '';
+
+  const count = h('small');
+  const status = h('p', { class: 'notice', role: 'status' });
+  const filter = h('input', {
+    name: 'filter',
+    placeholder: t('indicators.filter'),
+    'aria-label': t('indicators.filter'),
+    autocomplete: 'off',
+    oninput: () => render(true),
+  });
+  const defanged = h('input', { type: 'checkbox', checked: true });
+  const bulkButtons = [
+    h('button', { onclick: () => copy(shown) }, t('indicators.copyAll')),
+    h('button', { onclick: () => download('txt', toList) }, t('indicators.exportList')),
+    h('button', { onclick: () => download('csv', toCsv) }, t('indicators.exportCsv')),
+  ];
+  const headings = [
+    t('indicators.type'),
+    t('indicators.value'),
+    t('indicators.usage'),
+    t('indicators.observed'),
+    t('field.sightings'),
+    srOnly(t('indicators.actions')),
+  ];
+  const table = pagedTable(t('field.indicators'), headings, cells);
+  const element = h(
+    'section',
+    { class: 'indicators', hidden: true },
+    h('h2', t('field.indicators'), ' ', count),
+    h(
+      'div',
+      { class: 'actions' },
+      filter,
+      h('span', { class: 'grow' }),
+      h('label', defanged, ' ', t('indicators.copyDefanged')),
+      bulkButtons,
+    ),
+    status,
+    table.element,
+  );
+
+  /**
+   * @param {Api<'Indicator'>} item
+   * @returns {Child[]}
+   */
+  function cells(item) {
+    const [value, usage] = [defangedValue(item), usageOf(currentAlert(), item)];
+    /**
+     * @param {string} action
+     * @param {() => void} onclick
+     */
+    const button = (action, onclick) =>
+      h('button', { class: 'quiet', 'aria-label': `${action}: ${value}`, 'data-iid': item.iid, onclick }, action);
+    return [
+      item.type,
+      [h('code', value), item.comment && h('small', h('bdi', item.comment))],
+      [
+        h(usage === 'detection' ? 'b' : 'span', label('usage', usage)),
+        item.valid_from && h('small', t('indicators.validFrom', { time: dateOf(item.valid_from) })),
+        item.valid_until && h('small', t('indicators.validUntil', { time: dateOf(item.valid_until) })),
+      ],
+      [
+        item.first_seen && h('small', t('indicators.firstSeen', { time: dateOf(item.first_seen) })),
+        item.last_seen && h('small', t('indicators.lastSeen', { time: dateOf(item.last_seen) })),
+      ],
+      sightings.get(item.iid)?.map(total => {
+        const [{ member, count }, kind] = [total, label('sightingKind', total.kind)];
+        return isPositive(total.kind)
+          ? h('p', h('b', t('sighting.positive', { member, kind, count })))
+          : h('small', t('sighting.negative', { member, kind }));
+      }),
+      h(
+        'div',
+        { class: 'actions' },
+        button(t('indicators.copy'), () => copy([item])),
+        // The search text is not part of the URL, because the browser's history would keep a sealed value.
+        item.value && button(t('app.search'), () => searchBoard(plainValue(item))),
+        !readOnlyReason(currentAlert()) && button(t('sighting.report'), () => openSightingDialog(currentAlert(), item)),
+      ),
+    ];
+  }
+
+  /** @param {Api<'Indicator'>[]} items */
+  async function copy(items) {
+    try {
+      await navigator.clipboard.writeText(items.map(defanged.checked ? defangedValue : plainValue).join('\n'));
+    } catch {
+      return toast(t('indicators.copyFailed'));
+    }
+    const others = items.filter(item => usageOf(currentAlert(), item) !== 'detection').length;
+    const sentences = [t('indicators.copied', { count: items.length })];
+    if (others) sentences.push(t('indicators.copiedContext', { count: others }));
+    toast(sentences.join(' '));
+  }
+
+  /**
+   * @param {string} extension
+   * @param {typeof toList} format
+   */
+  function download(extension, format) {
+    const alert = currentAlert();
+    saveFile(`${alert.code}-TLP-${alert.tlp.toUpperCase()}.${extension}`, format(alert, shown));
+  }
+
+  function render(isNewList = false) {
+    const alert = currentAlert();
+    const missing = alert.indicators_total - all.length;
+    shown = filterIndicators(alert, all, filter.value);
+    sightings = sightingTotals(alert);
+    table.setItems(shown, isNewList);
+    element.hidden = alert.indicators_total === 0;
+    count.textContent = filter.value
+      ? t('indicators.filtered', { shown: shown.length, total: all.length })
+      : formatNumber(alert.indicators_total);
+    for (const button of bulkButtons) button.disabled = isLoading || problem !== '' || !shown.length;
+    if (isLoading) patch(status, t('indicators.loading'));
+    else patch(status, problem || (missing > 0 && t('indicators.missing', { count: missing })));
+  }
+
+  /**
+   * Renders the table. Loads all pages if the alert has changed, or if the last attempt did not get every indicator.
+   * @param {string | null} etag
+   */
+  async function update(etag) {
+    const { id, indicators = [], indicators_total: total } = currentAlert();
+    const wanted = `${etag} ${total}`;
+    if (wanted === version && (isLoading || (!problem && all.length >= total))) return render();
+    [version, problem, isLoading] = [wanted, '', indicators.length < total];
+    if (!isLoading || !all.length) all = indicators;
+    render();
+    if (!isLoading || !etag) return;
+    const result = await fetchAll('/alerts/{id}/indicators', { id, query: { limit: 1000 } }).catch(messageOf);
+    if (version !== wanted) return;
+    if (typeof result === 'string') problem = t('indicators.loadFailed', { reason: result });
+    else all = result;
+    isLoading = false;
+    render();
+  }
+
+  return { element, update };
+}

@@ -1,0 +1,216 @@
+// Recipients of an alert: the preview beside the form, the TLP:RED confirmation and the readdress dialog.
+
+import state, {
+  connectionOf,
+  currentUser,
+  hasRole,
+  isUnreachable,
+  mayAddress,
+  members,
+  nameOf,
+  onDuty,
+  otherMembers,
+  ownMember,
+  unreachableLabel,
+} from '../lib/state.js';
+import { h, patch, setChildren } from '../lib/dom.js';
+import { messageOf, request } from '../lib/api.js';
+import { errorLine, openDialog } from '../lib/dialog.js';
+import { TLP_LEVELS } from '../lib/enums.js';
+import { controls } from '../lib/fields.js';
+import { formatList, label, rich, t } from '../lib/i18n.js';
+import { sealedBadge, tlpBadge } from '../lib/icons.js';
+import { toast } from '../lib/toast.js';
+
+/**
+ * Returns the TLP levels from `lowest` up to the token's clearance.
+ * @param {Tlp | null} lowest
+ */
+export const allowedTlpLevels = lowest =>
+  TLP_LEVELS.slice(TLP_LEVELS.indexOf(lowest ?? 'clear'), TLP_LEVELS.indexOf(currentUser().clearance) + 1);
+/** @param {Tlp | null} tlp */
+export const needsAudience = tlp => ![null, 'clear', 'green'].includes(tlp);
+
+/** Returns the members and groups that the token may address. */
+export const audienceOptions = () =>
+  [...otherMembers(), ...Object.keys(state.charter.groups).map(name => `@${name}`), '@all'].filter(name =>
+    mayAddress(recipientsOf({ audience: [name] })),
+  );
+
+/**
+ * Returns the other members that could read the alert. A restricted alert without an audience has no recipients.
+ * @param {{ tlp?: Tlp | null, audience: string[] }} values
+ */
+export function recipientsOf({ tlp = null, audience }) {
+  if (!audience.length) return needsAudience(tlp) ? [] : otherMembers();
+  const expanded = audience.flatMap(name =>
+    name === '@all' ? members() : name.startsWith('@') ? (state.charter.groups[name.slice(1)] ?? []) : name,
+  );
+  return otherMembers().filter(member => expanded.includes(member));
+}
+
+/**
+ * Renders the recipients of a draft, with the expected delivery time for each.
+ * @param {FormValues} values
+ */
+export function recipientsPreview(values) {
+  const { tlp, severity, audience } = values;
+  const recipients = recipientsOf(values);
+  const count = otherMembers().length;
+  // Flash alerts are sent ahead of any backlog on the link.
+  const isFlash = severity === 'extreme' || severity === 'severe';
+  /** @param {string} member */
+  const delivery = member => {
+    if (isUnreachable(member)) return unreachableLabel(member);
+    return isFlash || !connectionOf(member).behind.entries ? t('recipients.immediate') : t('recipients.delayed');
+  };
+  const total =
+    audience.length || needsAudience(tlp)
+      ? rich('recipients.some', { selected: recipients.length, count })
+      : rich('recipients.all', { count });
+  return [
+    h('h2', t('recipients.title')),
+    tlp ? [h('p', { class: 'count' }, total), h('p', label('tlpDescription', tlp))] : h('p', t('recipients.selectTlp')),
+    audience.length > 0 &&
+      h('p', rich('recipients.readableBy', { members: sealedBadge([ownMember(), ...recipients].sort()) })),
+    audience.length > 0 && recipients.length < count && h('p', t('recipients.othersRelay')),
+    h(
+      'ul',
+      { class: 'recipients' },
+      recipients.map(member =>
+        h(
+          'li',
+          { class: isUnreachable(member) ? 'later' : 'now' },
+          h('b', member),
+          h('span', nameOf(member)),
+          h('small', delivery(member)),
+        ),
+      ),
+    ),
+    recipients
+      .filter(isUnreachable)
+      .map(member =>
+        h(
+          'p',
+          { class: 'call hatch-edge', 'data-label': onDuty(member).tlp },
+          h('b', t('recipients.call', { member: nameOf(member) })),
+          h('span', { class: 'number' }, onDuty(member).number ?? t('member.noPhone')),
+        ),
+      ),
+  ];
+}
+
+/**
+ * Asks for confirmation before a TLP:RED alert is sent. Resolves to true if the user confirms.
+ * @param {Pick<FormValues, 'tlp' | 'audience'>} values
+ * @returns {Promise<boolean>}
+ */
+export const confirmRed = values =>
+  new Promise(resolve => {
+    const dialog = openDialog(
+      { class: 'prompt', 'aria-label': t('recipients.confirmLabel') },
+      [
+        h(
+          'p',
+          rich('recipients.confirm', { tlp: tlpBadge('red'), members: formatList(recipientsOf(values).map(nameOf)) }),
+        ),
+        h(
+          'p',
+          { class: 'reason' },
+          h('button', { onclick: () => dialog.close() }, t('common.back')),
+          h('button', { class: 'primary', onclick: () => dialog.close('yes') }, t('recipients.confirmSubmit')),
+        ),
+      ],
+      () => resolve(dialog.returnValue === 'yes'),
+    );
+  });
+
+/**
+ * Returns a warning if a write receipt lists members that have no key for the alert.
+ * @param {Api<'Receipt'>} receipt
+ */
+export const missingKeyWarning = ({ without_key: codes }) =>
+  codes && t('recipients.missingKey', { members: formatList(codes) });
+
+/**
+ * Returns the members that can read `before` but not `after`.
+ * @param {Pick<Alert, 'audience'>} before
+ * @param {Pick<Alert, 'audience'>} after
+ */
+export const removedRecipients = (before, after) =>
+  (before.audience ?? members()).filter(member => after.audience && !after.audience.includes(member));
+
+/**
+ * @param {Alert} alert
+ * @param {string | null} etag
+ */
+export function openReaddressDialog(alert, etag) {
+  // Only an operator may lower the label or add readers.
+  const mayWiden = hasRole('operator');
+  const mayAddReaders = mayWiden || !alert.audience;
+  const options = audienceOptions().filter(
+    name => mayAddReaders || recipientsOf({ audience: [name] }).every(code => alert.audience?.includes(code)),
+  );
+  const selected = (alert.audience ?? ['@all']).filter(code => options.includes(code));
+  /** @type {{ tlp: Tlp, audience: string[], reason: string, open: string[] }} */
+  const values = { tlp: alert.tlp, audience: selected, reason: '', open: [] };
+  const [summary, problem] = [h('div', { role: 'status' }), errorLine()];
+  const button = h('button', { class: 'primary', type: 'button', onclick: send }, t('readdress.submit'));
+  const { radios, checkboxes, text } = controls(values, render);
+  const isUnsealed = () => values.open.length > 0;
+
+  function render() {
+    const audience = [ownMember(), ...(values.audience.length ? recipientsOf(values) : [])].sort();
+    const removed = isUnsealed() ? [] : removedRecipients(alert, { audience });
+    button.disabled = isUnsealed() ? needsAudience(values.tlp) : !values.audience.length;
+    patch(
+      summary,
+      h(
+        'p',
+        isUnsealed()
+          ? t('readdress.federationSummary')
+          : rich('recipients.readableBy', { members: sealedBadge(audience) }),
+      ),
+      removed.length > 0 && h('p', rich('readdress.alreadyDelivered', { members: formatList(removed) })),
+    );
+  }
+
+  async function send() {
+    if (values.tlp === 'red' && !(await confirmRed(values))) return;
+    const audience = isUnsealed() ? ['@federation'] : values.audience;
+    const body = { tlp: values.tlp, audience, reason: values.reason.trim() || null };
+    try {
+      const { data } = await request('POST', '/alerts/{id}/readdress', {
+        id: alert.id,
+        body,
+        headers: { 'If-Match': etag },
+      });
+      dialog.close();
+      const leftOut =
+        data.left_out &&
+        t('readdress.leftOut', { fields: formatList(data.left_out.map(field => label('field', field))) });
+      toast([missingKeyWarning(data), leftOut].filter(Boolean).join(' ') || t('readdress.done'));
+      location.hash = `#/alert/${data.id}`;
+    } catch (error) {
+      setChildren(problem, messageOf(error));
+    }
+  }
+
+  const dialog = openDialog({ class: 'prompt readdress', 'aria-label': t('readdress.title') }, [
+    h(
+      'div',
+      { class: 'fields' },
+      radios('tlp', t('field.tlp'), allowedTlpLevels(mayWiden ? null : alert.tlp), tlpBadge),
+      checkboxes('audience', t('field.audience'), options, String),
+      mayAddReaders &&
+        mayAddress(null) &&
+        checkboxes('open', t('readdress.or'), ['@federation'], () => t('readdress.federation')),
+      text('reason', t('common.reason'), { maxlength: 200 }),
+    ),
+    !mayWiden && h('p', { class: 'hint' }, t('readdress.operatorHint')),
+    summary,
+    h('p', { class: 'reason' }, button, h('button', { onclick: () => dialog.close() }, t('common.back'))),
+    problem,
+  ]);
+  render();
+}

@@ -1,0 +1,94 @@
+// The queue of files to attach. Uploads run one at a time, and continue when the user opens another view.
+
+import { messageOf, sendFile } from '../lib/api.js';
+import { formatBytes, t } from '../lib/i18n.js';
+import { toast } from '../lib/toast.js';
+
+/** The node's limits for one file, and for the files of one member on one alert. */
+export const FILE_BYTES_MAX = 16 * 1024 ** 2;
+export const FILES_MAX = 32;
+
+/**
+ * The files of the alert that is being drafted.
+ * @type {File[]}
+ */
+export const draftFiles = [];
+/** @type {Set<Upload>} */
+const uploads = new Set();
+/** @type {Set<() => void>} */
+export const uploadListeners = new Set();
+let queue = Promise.resolve();
+
+const changed = () => {
+  for (const listener of uploadListeners) listener();
+};
+
+/** @param {string} id */
+export const uploadsOf = id => [...uploads].filter(item => item.alert === id);
+
+export const hasUnsentFiles = () => draftFiles.length > 0 || [...uploads].some(item => !item.error);
+
+/** @param {Upload} item */
+export function dismissUpload(item) {
+  uploads.delete(item);
+  changed();
+}
+
+/** Forgets all files that are not being sent yet, so that the next user of the tab cannot send them. */
+export function discardUploads() {
+  draftFiles.length = 0;
+  uploads.clear();
+}
+
+/**
+ * Returns the reason why the node would reject a file, or null.
+ * @param {Pick<File, 'name' | 'size'>} file
+ */
+export function fileProblem({ name, size }) {
+  if (size === 0) return t('files.empty', { name });
+  if (size <= FILE_BYTES_MAX) return null;
+  return t('files.tooLarge', { name, size: formatBytes(size), limit: formatBytes(FILE_BYTES_MAX) });
+}
+
+/**
+ * Returns the SHA-256 hash of `content` in hexadecimal. Browsers offer no hashing outside a secure context.
+ * @param {ArrayBuffer} content
+ */
+async function hashOf(content) {
+  if (!crypto.subtle) return undefined;
+  const hash = new Uint8Array(await crypto.subtle.digest('SHA-256', content));
+  return Array.from(hash, byte => byte.toString(16).padStart(2, '0')).join('');
+}
+
+/** @param {Upload} item */
+async function send(item) {
+  const { name, type } = item.file;
+  try {
+    const content = await item.file.arrayBuffer();
+    const sha256 = await hashOf(content);
+    if (!uploads.has(item)) return;
+    await sendFile(item.alert, { name, sha256 }, new Blob([content], { type }), sentBytes => {
+      item.sentBytes = sentBytes;
+      changed();
+    });
+    uploads.delete(item);
+  } catch (error) {
+    item.error = messageOf(error);
+    if (uploads.has(item)) toast(t('files.failed', { name, reason: item.error }));
+  }
+  changed();
+}
+
+/**
+ * Queues files for the alert `id`.
+ * @param {string} id
+ * @param {File[]} files
+ */
+export function upload(id, files) {
+  for (const file of files) {
+    const item = { alert: id, file, sentBytes: 0, error: null };
+    uploads.add(item);
+    queue = queue.then(() => send(item));
+  }
+  changed();
+}

@@ -1,0 +1,155 @@
+// Actions on several selected alerts. Each alert is a separate request, so an action can fail for some of them.
+
+import { needsAcknowledgement, ownMember, readOnlyReason, statusOf } from '../lib/state.js';
+import { h, patch } from '../lib/dom.js';
+import { acknowledgement, sendResponse } from '../alert/dialogs.js';
+import { NetworkError, isStaleWrite, messageOf, request } from '../lib/api.js';
+import { itemsOf } from '../lib/attention.js';
+import { clearItems } from '../alert/attention-list.js';
+import { confirmAction } from '../lib/dialog.js';
+import { formatNumber, t } from '../lib/i18n.js';
+import { statusLabel } from '../lib/icons.js';
+import { textOf } from '../lib/language.js';
+import { now } from '../lib/time.js';
+import { toast } from '../lib/toast.js';
+
+/**
+ * @typedef {object} Action
+ * @property {string} name
+ * @property {(alert: Alert) => boolean} appliesTo
+ * @property {(alert: Alert) => (reason: string) => Promise<unknown>} prepare Binds a write to what the user sees now.
+ * @property {string} [question] Asks for confirmation and a reason.
+ */
+
+/** @param {Alert} alert */
+const isOthers = alert => alert.owner !== ownMember();
+/** @param {Alert} alert */
+const canEnd = alert => alert.writers.includes(ownMember()) && statusOf(alert) === 'active';
+
+/**
+ * @param {'resolve' | 'cancel'} action
+ * @returns {Action['prepare']}
+ */
+const ending =
+  action =>
+  ({ id, version }) =>
+  async reason => {
+    const { data, etag } = await request('GET', '/alerts/{id}', { id });
+    if (data.version.join() !== version.join()) throw new Error(t('selection.stale'));
+    const body = reason ? { reason } : {};
+    return request('POST', `/alerts/{id}/${action}`, { id, body, headers: { 'If-Match': etag } });
+  };
+
+/** @type {Action[]} */
+const ACTIONS = [
+  {
+    name: t('alert.acknowledge'),
+    appliesTo: alert => isOthers(alert) && needsAcknowledgement(alert),
+    prepare: alert => () => sendResponse(alert, acknowledgement()),
+  },
+  {
+    name: statusLabel('not-affected'),
+    appliesTo: alert => isOthers(alert) && alert.responses[ownMember()]?.assessment !== 'not-affected',
+    prepare: alert => () =>
+      sendResponse(alert, { ...(needsAcknowledgement(alert) && acknowledgement()), assessment: 'not-affected' }),
+  },
+  {
+    name: t('selection.markViewed'),
+    appliesTo: alert => {
+      const { seen_at: seenAt, acknowledged } = alert.responses[ownMember()] ?? {};
+      return isOthers(alert) && !seenAt && !acknowledged;
+    },
+    prepare: alert => () => sendResponse(alert, { seen_at: new Date(now()).toISOString() }),
+  },
+  {
+    name: t('selection.clearAttention'),
+    appliesTo: alert => itemsOf(alert.id).length > 0,
+    prepare: alert => {
+      const items = itemsOf(alert.id);
+      return () => clearItems(items);
+    },
+  },
+  { name: t('alert.resolve'), appliesTo: canEnd, prepare: ending('resolve'), question: t('selection.resolveTitle') },
+  {
+    name: t('selection.withdraw'),
+    appliesTo: canEnd,
+    prepare: ending('cancel'),
+    question: t('selection.withdrawTitle'),
+  },
+];
+
+/**
+ * Creates the bar of actions, which is hidden while nothing is selected.
+ * @param {() => Alert[]} selectedAlerts Returns the selected alerts among the rows of the page.
+ * @param {(ids: string[]) => void} select Replaces the selection.
+ */
+export function selectionBar(selectedAlerts, select) {
+  const element = h('div', { class: 'selection', role: 'group', 'aria-label': t('selection.label'), hidden: true });
+  /** @type {{ alert: Alert, reason: string }[]} */
+  let failures = [];
+  let isBusy = false;
+
+  /** @param {Action} action */
+  const targetsOf = action => selectedAlerts().filter(alert => !readOnlyReason(alert) && action.appliesTo(alert));
+
+  /** @param {Action} action */
+  async function run(action) {
+    const targets = targetsOf(action).map(alert => ({ alert, write: action.prepare(alert) }));
+    const reason = h('input', { maxlength: 256, autocomplete: 'off' });
+    if (action.question) {
+      const titles = targets.map(({ alert }) => h('li', h('code', alert.code), ' ', h('bdi', textOf(alert).title)));
+      const isConfirmed = await confirmAction(action.question, action.name, [
+        h('ul', { class: 'targets', tabindex: 0, 'aria-label': t('selection.label') }, titles),
+        h('label', { class: 'reason' }, t('common.reason'), reason),
+        h('p', { class: 'hint' }, t('end.hint')),
+      ]);
+      if (!isConfirmed) return;
+    }
+    [isBusy, failures] = [true, []];
+    render();
+    /** @type {NetworkError | null} */
+    let outage = null;
+    for (const { alert, write } of targets) {
+      try {
+        // After one timeout, do not wait for another per alert.
+        if (outage) throw outage;
+        await write(reason.value.trim());
+      } catch (error) {
+        if (error instanceof NetworkError) outage = error;
+        failures.push({ alert, reason: isStaleWrite(error) ? t('selection.stale') : messageOf(error) });
+      }
+    }
+    isBusy = false;
+    toast(t('selection.done', { action: action.name, done: targets.length - failures.length, count: targets.length }));
+    select(failures.map(({ alert }) => alert.id));
+  }
+
+  function render() {
+    const count = selectedAlerts().length;
+    element.hidden = count === 0;
+    if (!count && !isBusy) failures = [];
+    /** @param {Action} action */
+    const button = action => {
+      const { length } = targetsOf(action);
+      const props = { disabled: isBusy, onclick: () => run(action) };
+      return length > 0 && h('button', props, action.name, ' ', h('i', formatNumber(length)));
+    };
+    patch(
+      element,
+      h(
+        'ul',
+        { class: 'problem targets', tabindex: 0, 'aria-label': t('selection.failures') },
+        failures.map(({ alert, reason }) => h('li', t('selection.failed', { code: alert.code, reason }))),
+      ),
+      h(
+        'p',
+        { class: 'buttons' },
+        h('b', t('selection.count', { count })),
+        ACTIONS.map(button),
+        h('button', { class: 'quiet', onclick: () => select([]) }, t('selection.none')),
+      ),
+    );
+  }
+
+  return { element, render };
+}

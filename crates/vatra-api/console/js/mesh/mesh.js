@@ -1,0 +1,185 @@
+// The mesh view, from this node's perspective: round-trip times, replication backlogs, problems and drills.
+
+import state, { hasRole, isUnreachable, otherMembers } from '../lib/state.js';
+import { closestTo, h, inlineCode, patch, setChildren } from '../lib/dom.js';
+import { request } from '../lib/api.js';
+import { drillControls } from './drill.js';
+import { formatList, formatNumber, label, rich, t } from '../lib/i18n.js';
+import { peersOf } from './peers.js';
+import { radar, radarLegend } from './radar.js';
+import { formatAgo, formatSeconds, formatTime } from '../lib/time.js';
+
+const COLUMNS = [
+  [t('common.member')],
+  [t('mesh.link')],
+  [t('mesh.transport')],
+  [t('mesh.roundTrip'), 'number-cell'],
+  [t('mesh.linkType')],
+  [t('mesh.since')],
+  [t('mesh.toReceive')],
+  [t('mesh.toSend')],
+];
+
+function summary() {
+  const others = otherMembers();
+  const reachable = others.filter(member => !isUnreachable(member)).length;
+  const { name, store, digest } = state.status;
+  return h(
+    'p',
+    { class: 'sum' },
+    rich('mesh.summary', { reachable, total: others.length, node: name }),
+    h(
+      'span',
+      { title: t('mesh.fingerprint', { hash: state.charter.hash }) },
+      t('mesh.charter', { epoch: state.charter.epoch }),
+    ),
+    h('span', t('mesh.store', { state: label('storeState', store.state) })),
+    h('span', { title: t('mesh.digestTooltip') }, rich('mesh.digest', { digest: h('code', digest.slice(0, 8)) })),
+    h('a', { class: 'link', href: '#/integrations' }, t('integrations.title')),
+  );
+}
+
+/** @param {Peer} peer */
+function linkLabel(peer) {
+  if (peer.isUp) return t('mesh.connected');
+  if (peer.isUnreachable) return t('member.unreachable');
+  if (!peer.relays.length) return t('mesh.relayed');
+  return t('mesh.relayedVia', { members: formatList(peer.relays.map(relay => relay.id)) });
+}
+
+/**
+ * Renders a number of entries that remain to be replicated, with the estimated time if there is one.
+ * @param {number | null} entries
+ * @param {number | null} [eta]
+ */
+function backlog(entries, eta) {
+  if (!entries) return h('span', { class: 'none' }, entries === 0 ? '0' : t('mesh.unknown'));
+  return [
+    h('b', formatNumber(entries)),
+    h('small', ' ', eta ? t('mesh.eta', { duration: formatSeconds(eta) }) : t('mesh.queued')),
+  ];
+}
+
+/** @param {Peer} peer */
+function peerRow(peer) {
+  const { isUnreachable: isOff, rtt, behind } = peer;
+  const milliseconds = rtt === null ? null : rtt < 10 ? Math.round(rtt * 10) / 10 : Math.round(rtt);
+  const cost = peer.cost ? label('linkCost', peer.cost) : '–';
+  return h(
+    'tr',
+    { 'data-peer': peer.id, class: isOff && 'off' },
+    h('th', { scope: 'row' }, h('b', peer.label), peer.name !== peer.label && peer.name),
+    h(
+      'td',
+      { class: isOff && 'strong', title: peer.reason },
+      peer.isCut ? t('mesh.duringDrill', { state: linkLabel(peer) }) : linkLabel(peer),
+    ),
+    h('td', peer.transports.map(transport => label('transport', transport)).join(', ') || '–'),
+    h('td', { class: 'number-cell' }, milliseconds === null ? '–' : t('duration.milliseconds', { milliseconds })),
+    h('td', peer.cost === 'metered' ? h('b', cost) : cost),
+    h('td', formatTime(peer.since)),
+    h('td', isOff ? backlog(null) : backlog(behind.entries, behind.eta_seconds)),
+    h('td', isOff ? backlog(peer.lacks || null) : backlog(peer.lacks)),
+  );
+}
+
+/** @param {Peer[]} peers */
+function table(peers) {
+  // List unreachable peers first, then relayed or lagging ones.
+  /** @param {Peer} peer */
+  const rank = peer => (peer.isUnreachable ? 0 : !peer.isUp || peer.behind.entries ? 1 : 2);
+  return h(
+    'table',
+    { class: 'members' },
+    h(
+      'thead',
+      h(
+        'tr',
+        COLUMNS.map(([name, kind]) => h('th', { scope: 'col', class: kind }, name)),
+      ),
+    ),
+    h('tbody', [...peers].sort((a, b) => rank(a) - rank(b)).map(peerRow)),
+  );
+}
+
+/** @param {string} text */
+const sentence = text => inlineCode(text.replace(/^./, letter => letter.toUpperCase()));
+
+/** @param {Api<'Issue'> & Partial<Pick<Api<'Finding'>, 'remedy'>>} finding */
+export const issueItem = ({ severity, message, since, remedy }) =>
+  h(
+    'li',
+    { class: severity },
+    h('p', h('b', sentence(message)), since && h('small', ' ', formatAgo(since))),
+    remedy && h('p', sentence(remedy)),
+  );
+
+/** @param {Parameters<typeof issueItem>[0][]} findings */
+function issues(findings) {
+  return h(
+    'section',
+    { class: 'issues' },
+    h('h2', t('mesh.problems')),
+    findings.length ? h('ol', findings.map(issueItem)) : h('p', t('mesh.noProblems')),
+    !hasRole('operator') && h('p', { class: 'hint' }, t('mesh.remediesHidden')),
+  );
+}
+
+/**
+ * @param {HTMLElement} main
+ * @returns {View}
+ */
+export function openMesh(main) {
+  const map = h('div');
+  const report = h('div');
+  const drill = drillControls();
+  let isClosed = false;
+  const left = h('div', h('h1', { class: 'sr' }, t('mesh.title')), map, radarLegend(), drill.element);
+  const page = h('div', { class: 'mesh' }, left, report);
+  setChildren(main, page);
+
+  async function load() {
+    drill.render();
+    const requests = Promise.all([request('GET', '/mesh'), hasRole('operator') && request('GET', '/doctor')]);
+    // On failure, keep the previous data. The status bar reports that the node is offline.
+    const [mesh, doctor] = await requests.catch(() => []);
+    if (isClosed || !mesh) return;
+    const topology = peersOf(mesh.data);
+    patch(map, radar(topology));
+    patch(report, summary(), table(topology.peers), issues(doctor ? doctor.data.findings : state.status.issues));
+  }
+
+  /**
+   * Highlights a peer and its links on the map and in the table.
+   * @param {string | undefined} id
+   */
+  function highlight(id) {
+    map.firstElementChild?.classList.toggle('lit', id !== undefined);
+    for (const item of page.querySelectorAll('[data-peer], [data-ends]')) {
+      const ids = (item.getAttribute('data-peer') ?? item.getAttribute('data-ends') ?? '').split(' ');
+      item.classList.toggle(
+        'on',
+        ids.some(other => other === id),
+      );
+    }
+  }
+  page.addEventListener('pointerover', event => highlight(closestTo(event, '[data-peer]')?.dataset.peer));
+
+  load();
+  return {
+    title: t('mesh.title'),
+    tab: '#/mesh',
+    update: changes => {
+      if (changes.isStatus) load();
+    },
+    keys: {
+      d: () =>
+        /** @type {HTMLElement | null} */ (
+          page.querySelector('form.drill:not([hidden]) input, section.drill button')
+        )?.focus(),
+    },
+    close: () => {
+      isClosed = true;
+    },
+  };
+}

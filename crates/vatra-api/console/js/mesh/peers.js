@@ -1,0 +1,93 @@
+// The model behind the mesh view. A peer here is another member, or another node of our own member.
+
+import state, { connectionOf, isObserver, nameOf, otherMembers, ownMember } from '../lib/state.js';
+
+/** The round-trip time used to position a peer whose real value is unknown. */
+const DEFAULT_RTT_MS = 100;
+
+/** @param {(number | null)[]} values */
+function minimum(values) {
+  const known = values.filter(value => value !== null);
+  return known.length ? Math.min(...known) : null;
+}
+
+/**
+ * Converts a response from `/mesh` to `peers` and `remoteLinks` (the links between peers).
+ * A member's round-trip time and backlog are the minimum over its nodes.
+ * @param {Api<'MeshStatus'>} mesh
+ */
+export function peersOf(mesh) {
+  const self = state.status.node;
+  const siblings = connectionOf(ownMember())
+    .nodes.filter(node => node.node !== self)
+    .map(node => ({
+      ...node,
+      id: node.name,
+      label: ownMember(),
+      isObserver: false,
+      keys: [node.node],
+      behind: { entries: 0 },
+    }));
+  const others = otherMembers().map(member => ({
+    ...connectionOf(member),
+    id: member,
+    label: member,
+    name: nameOf(member),
+    isObserver: isObserver(member),
+    keys: connectionOf(member).nodes.map(node => node.node),
+  }));
+  /** @type {Peer[]} */
+  const peers = [...siblings, ...others].map(peer => {
+    const up = state.status.links.filter(link => link.state === 'up' && peer.keys.includes(link.node));
+    const rtt = minimum(up.map(link => link.rtt_ms));
+    const ownLink = mesh.links.find(
+      ({ from, to }) => (from === self && peer.keys.includes(to)) || (to === self && peer.keys.includes(from)),
+    );
+    return {
+      ...peer,
+      isCut: state.status.cuts.some(
+        ({ members: cut }) => cut.includes(peer.id) || (!cut.length && peer.label !== ownMember()),
+      ),
+      isUp: up.length > 0,
+      isUnreachable: peer.reachability === 'unreachable',
+      rtt,
+      transports: [...new Set(up.flatMap(link => link.transport ?? []))].sort(),
+      relays: [],
+      distance: rtt ?? DEFAULT_RTT_MS,
+      cost: ownLink?.cost ?? null,
+      lacks: minimum(mesh.nodes.filter(node => peer.keys.includes(node.key)).map(node => node.lacks)),
+    };
+  });
+  const peerOf = new Map(peers.flatMap(peer => peer.keys.map(nodeKey => [nodeKey, peer])));
+
+  /**
+   * @param {Peer} a
+   * @param {Peer} b
+   */
+  const pair = (a, b) => [a.id, b.id].sort().join(' ');
+  /** @type {Map<string, Api<'MeshLink'> & { ends: [Peer, Peer] }>} */
+  const remoteLinks = new Map();
+  for (const link of mesh.links) {
+    const [a, b] = [peerOf.get(link.from), peerOf.get(link.to)];
+    if (a && b && a !== b) remoteLinks.set(pair(a, b), { ...link, ends: [a, b] });
+  }
+  /**
+   * @param {Peer} a
+   * @param {Peer} b
+   */
+  const linkOf = (a, b) => remoteLinks.get(pair(a, b));
+
+  // Breadth-first search for the relays of each peer that has no direct link to this node.
+  let reached = peers.filter(peer => peer.isUp);
+  let rest = peers.filter(peer => !peer.isUp && !peer.isUnreachable);
+  while (reached.length) {
+    for (const peer of rest) {
+      peer.relays = reached.filter(relay => linkOf(peer, relay));
+      if (peer.relays.length)
+        peer.distance = peer.relays[0].distance + (linkOf(peer, peer.relays[0])?.rtt_ms ?? DEFAULT_RTT_MS);
+    }
+    reached = rest.filter(peer => peer.relays.length);
+    rest = rest.filter(peer => !peer.relays.length);
+  }
+  return { peers, remoteLinks: [...remoteLinks.values()] };
+}

@@ -1,0 +1,436 @@
+// Dialogs that add or edit one of our contacts with its shifts, and that import contacts from a vCard file.
+
+import state, { ownContacts } from '../lib/state.js';
+import { h, patch, separated, setChildren } from '../lib/dom.js';
+import { NetworkError, messageOf, request } from '../lib/api.js';
+import { errorLine, openDialog, submit } from '../lib/dialog.js';
+import { newKey } from '../alert/draft.js';
+import { CONTACT_ROLES, PHONE_USAGES, SHIFT_DUTIES, strictestTlp } from '../lib/enums.js';
+import { controls } from '../lib/fields.js';
+import { formatBytes, label, rich, t } from '../lib/i18n.js';
+import { restriction, sealedBadge, tlpBadge } from '../lib/icons.js';
+import { allowedTlpLevels, audienceOptions, needsAudience } from '../alert/recipients.js';
+import { HOUR_MS, localTime, now } from '../lib/time.js';
+import { toast } from '../lib/toast.js';
+
+const DEFAULT_SHIFT_MS = 12 * HOUR_MS;
+/** The node's limit for a request body. */
+const VCARD_BYTES_MAX = 8 * 1024 ** 2;
+
+/**
+ * @param {unknown} a
+ * @param {unknown} b
+ */
+const isSame = (a, b) => JSON.stringify(a) === JSON.stringify(b);
+
+/**
+ * Returns the additions and removals that turn `before` into `after`, or undefined if there are none.
+ * @template T
+ * @param {T[]} before
+ * @param {T[]} after
+ * @param {(item: T) => string} keyOf
+ */
+export function setChanges(before, after, keyOf) {
+  const add = after.filter(item => !before.some(old => isSame(old, item)));
+  const remove = before.map(keyOf).filter(key => !after.some(item => keyOf(item) === key));
+  return add.length || remove.length ? { add, remove } : undefined;
+}
+
+/**
+ * Creates a list of rows that the user can add to and remove from. `items` is modified in place.
+ * @template T
+ * @param {string} caption
+ * @param {string} addLabel
+ * @param {T[]} items
+ * @param {() => T} create
+ * @param {(item: T) => Child} cells
+ */
+function repeated(caption, addLabel, items, create, cells) {
+  /** @param {T} item */
+  const row = item => {
+    const remove = () => {
+      items.splice(items.indexOf(item), 1);
+      element.remove();
+      button.focus();
+    };
+    const element = h(
+      'p',
+      { class: 'buttons' },
+      cells(item),
+      h('button', { type: 'button', class: 'quiet', onclick: remove }, t('common.remove')),
+    );
+    return element;
+  };
+  const add = () => {
+    const item = create();
+    const element = row(item);
+    items.push(item);
+    button.before(element);
+    element.querySelector('input')?.focus();
+  };
+  const button = h('button', { type: 'button', onclick: add }, addLabel);
+  const rows = h('div', { class: 'repeated', role: 'group', 'aria-label': caption }, items.map(row), button);
+  return h('div', { class: 'line' }, h('span', caption), rows);
+}
+
+/**
+ * Creates a required input.
+ * @param {string} caption
+ * @param {Props<HTMLInputElement>} props
+ * @param {(value: string) => void} onInput
+ */
+const input = (caption, props, onInput) =>
+  h(
+    'label',
+    h('small', caption),
+    h('input', { required: true, autocomplete: 'off', oninput: event => onInput(event.target.value), ...props }),
+  );
+
+/**
+ * @template {string} T
+ * @param {string} caption
+ * @param {T[]} options
+ * @param {T | undefined} value
+ * @param {(option: T) => string} labelOf
+ * @param {(option: T) => void} onChange
+ */
+const menu = (caption, options, value, labelOf, onChange) =>
+  h(
+    'select',
+    { 'aria-label': caption, onchange: event => onChange(options[event.target.selectedIndex]) },
+    options.map(option => h('option', { value: option, selected: option === value }, labelOf(option))),
+  );
+
+/** @param {Api<'Phone'>} phone */
+const phoneCells = phone => [
+  input(t('contacts.number'), { type: 'tel', value: phone.number, placeholder: '+380 44 555 0100' }, number =>
+    Object.assign(phone, { number: number.trim() }),
+  ),
+  menu(
+    t('contacts.phoneType'),
+    PHONE_USAGES,
+    phone.usage,
+    usage => label('phoneUsage', usage),
+    usage => Object.assign(phone, { usage }),
+  ),
+];
+
+/** @param {Api<'Email'>} email */
+const emailCells = email =>
+  input(t('contacts.address'), { inputmode: 'email', value: email.address }, address =>
+    Object.assign(email, { address: address.trim() }),
+  );
+
+/**
+ * Renders a shift. Its times are entered in UTC, and repeated in the contact's time zone as a check.
+ * @param {Api<'Shift'>} shift
+ * @param {() => string} zone
+ * @param {(() => void)[]} previews Receives the function that updates the local times.
+ */
+function shiftCells(shift, zone, previews) {
+  const local = h('small', { class: 'local' });
+  const preview = () => {
+    const [from, to] = [shift.from, shift.to].map(time => localTime(zone(), Date.parse(time)));
+    patch(local, from && to && t('contacts.localShift', { from: from.time, to: to.time, zone: zone() }));
+  };
+  /**
+   * @param {'from' | 'to'} field
+   * @param {string} caption
+   */
+  const time = (field, caption) =>
+    input(caption, { type: 'datetime-local', name: field, value: shift[field].slice(0, 16) }, value => {
+      shift[field] = `${value}:00Z`;
+      preview();
+    });
+  /** @param {string} text */
+  const setPerson = text => {
+    // A reference to a contact lets other members see the numbers of the person on shift.
+    const named = ownContacts().filter(contact => contact.name === text.trim());
+    shift.person = named.length === 1 ? named[0].id : text.trim();
+  };
+  const person = state.contacts.get(shift.person)?.name ?? shift.person;
+  previews.push(preview);
+  preview();
+  return [
+    input(t('contacts.person'), { name: 'person', list: 'people', value: person }, setPerson),
+    time('from', t('contacts.from')),
+    time('to', t('contacts.to')),
+    menu(
+      t('contacts.duty'),
+      SHIFT_DUTIES,
+      shift.duty,
+      duty => label('shiftDuty', duty),
+      duty => Object.assign(shift, { duty }),
+    ),
+    local,
+  ];
+}
+
+/**
+ * Returns a shift that follows the last of `shifts` and is as long, or else starts at the current hour.
+ * @param {Api<'Shift'>[]} shifts
+ * @returns {Api<'Shift'>}
+ */
+function nextShift(shifts) {
+  const [lastFrom, lastTo] = [shifts.at(-1)?.from, shifts.at(-1)?.to].map(time => Date.parse(time ?? ''));
+  const start = lastTo > now() ? lastTo : Math.floor(now() / HOUR_MS) * HOUR_MS;
+  const end = start + (lastTo > lastFrom ? lastTo - lastFrom : DEFAULT_SHIFT_MS);
+  return {
+    id: newKey().slice(0, 16),
+    person: '',
+    from: new Date(start).toISOString(),
+    to: new Date(end).toISOString(),
+  };
+}
+
+/**
+ * @param {HTMLElement} problem
+ * @param {HTMLElement} button
+ * @param {() => void} onBack
+ */
+const formEnd = (problem, button, onBack) => [
+  problem,
+  h('p', { class: 'buttons' }, button, h('button', { type: 'button', onclick: onBack }, t('common.back'))),
+];
+
+/**
+ * Opens the dialog for a new contact, or for the version `etag` of `contact`. An edit sends only what was changed.
+ * @param {Contact | null} contact
+ * @param {string | null} etag
+ */
+export function openContactDialog(contact, etag) {
+  const base = {
+    name: contact?.name ?? '',
+    role: /** @type {Api<'ContactRole'> | ''} */ (contact?.role ?? ''),
+    team: contact?.team ?? '',
+    tz: contact ? (contact.tz ?? '') : Intl.DateTimeFormat().resolvedOptions().timeZone,
+    languages: contact?.languages ?? [],
+    tlp: contact?.tlp ?? 'green',
+    audience: /** @type {string[]} */ ([]),
+  };
+  const values = structuredClone(base);
+  const [phones, emails] = [structuredClone(contact?.phones ?? []), structuredClone(contact?.emails ?? [])];
+  const shifts = structuredClone(contact?.shifts ?? []).sort((a, b) => Date.parse(a.from) - Date.parse(b.from));
+  /** @type {(() => void)[]} */
+  const previews = [];
+  /** The last attempt to create the contact. A retry of the same body has the same idempotency key. */
+  let attempt = { json: '', key: '' };
+  const problem = errorLine();
+  const { text, list, radios, checkboxes } = controls(values, () => {
+    audience.hidden = !needsAudience(values.tlp);
+    for (const preview of previews) preview();
+  });
+  const audience = checkboxes('audience', t('field.audience'), audienceOptions(), String);
+  audience.hidden = true;
+  // The audience of a stored contact cannot change, so one without an audience cannot become restricted.
+  const levels = allowedTlpLevels(contact?.tlp ?? null).filter(
+    tlp => !contact || contact.audience || !needsAudience(tlp),
+  );
+
+  function create() {
+    const { name, role, team, tz, languages, tlp } = values;
+    if (needsAudience(tlp) && !values.audience.length) throw new Error(t('form.recipientsRequired'));
+    /** @type {Api<'ContactDraft'>} */
+    const body = {
+      ...{ name, role: role || undefined, team: team || undefined, tz: tz || undefined, languages, tlp },
+      ...{ audience: needsAudience(tlp) ? values.audience : undefined, phones, emails, shifts },
+    };
+    if (attempt.json !== JSON.stringify(body)) attempt = { json: JSON.stringify(body), key: newKey() };
+    return request('POST', '/contacts', { body, headers: { 'Idempotency-Key': attempt.key } });
+  }
+
+  /** @param {Contact} contact */
+  function update(contact) {
+    const changed = Object.entries(values).filter(([field, value]) => !isSame(value, Reflect.get(base, field)));
+    /** @type {Api<'ContactPatch'>} */
+    const body = {
+      ...Object.fromEntries(changed.map(([field, value]) => [field, value === '' ? null : value])),
+      phones: isSame(phones, contact.phones ?? []) ? undefined : phones,
+      emails: isSame(emails, contact.emails ?? []) ? undefined : emails,
+      shifts: setChanges(contact.shifts ?? [], shifts, shift => shift.id),
+    };
+    if (isSame(body, {})) throw new Error(t('form.noChanges'));
+    return request('PATCH', '/contacts/{id}', { id: contact.id, body, headers: { 'If-Match': etag } });
+  }
+
+  /** @param {Event} event */
+  function onsubmit(event) {
+    event.preventDefault();
+    const write = async () => {
+      await (contact ? update(contact) : create());
+      toast(t('contacts.saved', { name: values.name }));
+    };
+    submit(dialog, problem, write, t('contacts.stale'));
+  }
+
+  /**
+   * @param {string} id
+   * @param {string[]} options
+   */
+  const suggestions = (id, options) =>
+    h(
+      'datalist',
+      { id },
+      options.map(value => h('option', { value })),
+    );
+  const dialog = openDialog(
+    { class: 'editor', 'aria-labelledby': 'contact-title' },
+    h(
+      'form',
+      { class: 'fields', onsubmit },
+      h('h2', { id: 'contact-title' }, contact ? t('contacts.edit') : t('contacts.add')),
+      text('name', t('contacts.name'), { required: true, maxlength: 256 }),
+      radios('role', t('contacts.role'), [...CONTACT_ROLES, ''], role =>
+        role ? label('contactRole', role) : t('contacts.noRole'),
+      ),
+      text('team', t('contacts.team'), { maxlength: 256 }),
+      text('tz', t('contacts.timeZone'), { list: 'zones' }),
+      list('languages', t('roster.languages'), t('form.languageExample')),
+      repeated(t('contacts.phones'), t('contacts.addPhone'), phones, () => ({ number: '' }), phoneCells),
+      repeated(t('roster.email'), t('contacts.addEmail'), emails, () => ({ address: '' }), emailCells),
+      repeated(
+        t('contacts.shiftList'),
+        t('contacts.addShift'),
+        shifts,
+        () => nextShift(shifts),
+        shift => shiftCells(shift, () => values.tz, previews),
+      ),
+      radios('tlp', t('field.tlp'), levels, tlpBadge),
+      contact
+        ? contact.audience && h('p', rich('recipients.readableBy', { members: sealedBadge(contact.audience) }))
+        : audience,
+      suggestions('zones', Intl.supportedValuesOf('timeZone')),
+      suggestions(
+        'people',
+        ownContacts().map(item => item.name),
+      ),
+      formEnd(problem, h('button', { class: 'primary' }, t('contacts.save')), () => dialog.close()),
+    ),
+  );
+}
+
+/** Opens the dialog that previews the contacts in a vCard file and adds the selected ones. */
+export function openImportDialog() {
+  /** @type {{ draft: Api<'ContactDraft'>, key: string, isSelected: boolean, error?: string }[]} */
+  let cards = [];
+  /** @type {{ tlp: Tlp, audience: string[] }} */
+  const values = { tlp: 'green', audience: [] };
+  const [preview, warnings, problem] = [h('ul', { class: 'cards' }), h('div', { class: 'notice' }), errorLine()];
+  const button = h('button', { class: 'primary' });
+  const { radios, checkboxes } = controls(values, renderControls);
+  const audience = checkboxes('audience', t('field.audience'), audienceOptions(), String);
+  const selected = () => cards.filter(card => card.isSelected);
+  /** @param {Api<'ContactDraft'>} draft */
+  const labelOf = draft => strictestTlp([draft.tlp, values.tlp]) ?? values.tlp;
+
+  function renderControls() {
+    audience.hidden = !needsAudience(values.tlp) && !selected().some(card => needsAudience(labelOf(card.draft)));
+    button.disabled = !selected().length;
+    patch(button, t('contacts.importSubmit', { count: selected().length }));
+  }
+
+  /** @param {string} name */
+  const isKnown = name => ownContacts().some(contact => contact.name === name);
+
+  /** @param {(typeof cards)[number]} card */
+  function row(card) {
+    const { name, role, tlp, phones = [], emails = [] } = card.draft;
+    const onchange = () => {
+      card.isSelected = !card.isSelected;
+      renderControls();
+    };
+    const channels = [...phones.map(phone => phone.number), ...emails.map(email => email.address)];
+    return h(
+      'li',
+      h(
+        'label',
+        { class: 'check' },
+        h('input', { type: 'checkbox', checked: card.isSelected, onchange }),
+        h(
+          'span',
+          restriction({ tlp }),
+          h('b', h('bdi', name)),
+          ' ',
+          h('small', separated(' · ', label('contactRole', role), ...channels)),
+          isKnown(name) && h('span', { class: 'tag warn' }, t('contacts.known')),
+        ),
+      ),
+      card.error && h('p', { class: 'problem' }, card.error),
+    );
+  }
+
+  function render() {
+    setChildren(preview, cards.map(row));
+    renderControls();
+  }
+
+  /** @param {File | undefined} file */
+  async function read(file) {
+    cards = [];
+    for (const element of [problem, warnings]) setChildren(element);
+    render();
+    if (!file) return;
+    try {
+      const [size, limit] = [formatBytes(file.size), formatBytes(VCARD_BYTES_MAX)];
+      if (file.size > VCARD_BYTES_MAX) throw new Error(t('contacts.fileTooLarge', { size, limit }));
+      const { data } = await request('POST', '/contacts/extract', { body: { text: await file.text() } });
+      const drafts = /** @type {Api<'ContactDraft'>[]} */ (data.contacts);
+      cards = drafts.map(draft => ({ draft, key: newKey(), isSelected: !isKnown(draft.name) }));
+      setChildren(
+        warnings,
+        data.warnings.map(warning => h('p', t('paste.warning', { warning }))),
+      );
+      if (!cards.length) setChildren(problem, t('contacts.noCards'));
+    } catch (error) {
+      setChildren(problem, messageOf(error));
+    }
+    render();
+  }
+
+  async function addSelected() {
+    if (!audience.hidden && !values.audience.length) throw new Error(t('form.recipientsRequired'));
+    const chosen = selected();
+    for (const card of chosen) {
+      const tlp = labelOf(card.draft);
+      const body = { ...card.draft, tlp, audience: needsAudience(tlp) ? values.audience : undefined };
+      try {
+        await request('POST', '/contacts', { body, headers: { 'Idempotency-Key': card.key } });
+        cards = cards.filter(other => other !== card);
+      } catch (error) {
+        card.error = messageOf(error);
+        if (error instanceof NetworkError) break;
+      }
+    }
+    render();
+    const summary = t('contacts.imported', { done: chosen.length - selected().length, count: chosen.length });
+    if (selected().length) throw new Error(summary);
+    toast(summary);
+  }
+
+  const file = h('input', {
+    type: 'file',
+    accept: '.vcf,text/vcard',
+    onchange: event => read(event.target.files?.[0]),
+  });
+  /** @param {Event} event */
+  const onsubmit = event => {
+    event.preventDefault();
+    submit(dialog, problem, addSelected);
+  };
+  const dialog = openDialog(
+    { class: 'editor', 'aria-labelledby': 'import-title' },
+    h(
+      'form',
+      { class: 'fields', onsubmit },
+      h('h2', { id: 'import-title' }, t('contacts.import')),
+      h('label', { class: 'line' }, h('span', t('contacts.file')), h('div', file)),
+      warnings,
+      preview,
+      radios('tlp', t('field.tlp'), allowedTlpLevels(null), tlpBadge),
+      audience,
+      h('p', { class: 'hint' }, t('contacts.importHint')),
+      formEnd(problem, button, () => dialog.close()),
+    ),
+  );
+  render();
+}

@@ -1,0 +1,174 @@
+// The lists of contacts below the roster: our own with their actions, and those of other members that match a search.
+
+import state, { needsVerification, ownContacts, ownMember, readOnlyReason } from '../lib/state.js';
+import { h, separated } from '../lib/dom.js';
+import { isStaleWrite, messageOf, request } from '../lib/api.js';
+import { openContactDialog, openImportDialog } from './contact-dialogs.js';
+import { confirmAction } from '../lib/dialog.js';
+import { download } from '../lib/downloads.js';
+import { label, t } from '../lib/i18n.js';
+import { restriction } from '../lib/icons.js';
+import { phoneLink } from '../lib/phones.js';
+import { DAY_MS, now } from '../lib/time.js';
+import { toast } from '../lib/toast.js';
+
+/** Maximum number of contacts in one list. A search finds the others. */
+const LISTED_MAX = 100;
+
+/**
+ * Returns true if every word of `query` occurs in a contact's name, role, team, numbers or shifts.
+ * @param {Contact} contact
+ * @param {string} query In lower case.
+ */
+export function matchesContact({ name, owner, role, team, phones = [], shifts = [] }, query) {
+  const numbers = phones.map(phone => phone.number);
+  const names = shifts.map(shift => shift.person).filter(person => !state.contacts.has(person));
+  const text = [name, owner, role, label('contactRole', role), team, numbers, names].flat().join(' ').toLowerCase();
+  return query.split(/\s+/).every(word => text.includes(word));
+}
+
+/** @param {Contact} contact */
+export function verificationLabel({ last_verified: verifiedAt }) {
+  if (!verifiedAt) return t('roster.neverVerified');
+  const count = Math.floor((now() - Date.parse(verifiedAt)) / DAY_MS);
+  return count < 1 ? t('roster.verifiedToday') : t('roster.verifiedDaysAgo', { count });
+}
+
+/**
+ * Runs `write` with the ETag of `contact`, unless the contact has changed since it was displayed.
+ * @param {Contact} contact
+ * @param {(headers: { 'If-Match': string | null }) => Promise<unknown>} write
+ * @param {string} successMessage
+ */
+async function change({ id, version }, write, successMessage) {
+  try {
+    const { data, etag } = await request('GET', '/contacts/{id}', { id });
+    if (data.version.join() !== version.join()) return toast(t('contacts.stale'));
+    await write({ 'If-Match': etag });
+    toast(successMessage);
+  } catch (error) {
+    toast(isStaleWrite(error) ? t('contacts.stale') : messageOf(error));
+  }
+}
+
+/** @param {Contact} contact */
+function actions(contact) {
+  const { id, name, version } = contact;
+  const verify = () => {
+    const body = { last_verified: new Date(now()).toISOString() };
+    change(
+      contact,
+      headers => request('PATCH', '/contacts/{id}', { id, body, headers }),
+      t('contacts.saved', { name }),
+    );
+  };
+  const edit = () =>
+    request('GET', '/contacts/{id}', { id }).then(
+      ({ data, etag }) => openContactDialog(data, etag),
+      error => toast(messageOf(error)),
+    );
+  const remove = async () => {
+    if (await confirmAction(t('contacts.removeTitle', { name }), t('common.remove'), h('p', t('end.hint'))))
+      change(contact, headers => request('DELETE', '/contacts/{id}', { id, headers }), t('contacts.removed', { name }));
+  };
+  /**
+   * @param {string} text
+   * @param {() => void} onclick
+   */
+  const button = (text, onclick) =>
+    // `patch` keeps the listener of an equal button, so the attributes must identify the version.
+    h('button', { 'aria-label': `${text}: ${name}`, 'data-version': version.join(), onclick }, text);
+  return [button(t('contacts.verify'), verify), button(t('alert.edit'), edit), button(t('common.remove'), remove)];
+}
+
+/** @param {Contact} contact */
+function row(contact) {
+  const { owner, name, role, team, phones = [], shifts = [] } = contact;
+  const count = shifts.filter(shift => Date.parse(shift.to) > now()).length;
+  const isOwn = owner === ownMember();
+  const isDue = needsVerification(contact);
+  return h(
+    'li',
+    { 'data-contact': contact.id },
+    h(
+      'p',
+      restriction(contact),
+      h('b', h('bdi', name)),
+      h(
+        'small',
+        separated(
+          ' · ',
+          !isOwn && owner,
+          label('contactRole', role),
+          team,
+          count > 0 && t('contacts.shifts', { count }),
+        ),
+      ),
+    ),
+    h(
+      'p',
+      phones.map(({ number, usage }) =>
+        h(
+          'span',
+          { class: 'channel' },
+          h('small', label('phoneUsage', usage ?? 'voice')),
+          ' ',
+          usage === 'fax' ? number : phoneLink(number, 'link'),
+        ),
+      ),
+    ),
+    h('p', h('small', { class: isDue && 'stale' }, verificationLabel(contact))),
+    h('p', { class: 'buttons' }, isOwn && !readOnlyReason() && actions(contact)),
+  );
+}
+
+/** @param {Contact[]} contacts */
+const list = contacts => [
+  h('ul', contacts.slice(0, LISTED_MAX).map(row)),
+  contacts.length > LISTED_MAX &&
+    h('p', { class: 'hint' }, t('contacts.more', { count: contacts.length - LISTED_MAX })),
+];
+
+/**
+ * Renders the lists. They are not printed, so their labels do not affect the marking of the contact sheet.
+ * @param {string} query In lower case.
+ */
+export function contactLists(query) {
+  const own = ownContacts().sort((a, b) => Number(needsVerification(b)) - Number(needsVerification(a)));
+  const count = own.filter(needsVerification).length;
+  const found = [...state.contacts.values()].filter(
+    contact => query && contact.owner !== ownMember() && matchesContact(contact, query),
+  );
+  /**
+   * @param {string} text
+   * @param {string} name
+   */
+  const exportButton = (text, name) => h('button', { onclick: () => download(`/feeds/${name}`, name) }, text);
+  return h(
+    'div',
+    { class: 'contacts' },
+    h('div', found.length > 0 && h('section', h('h2', t('contacts.found')), list(found))),
+    h(
+      'section',
+      h(
+        'div',
+        { class: 'buttons' },
+        h('h2', t('contacts.title')),
+        !readOnlyReason() && [
+          h('button', { onclick: () => openContactDialog(null, null) }, t('contacts.add')),
+          h('button', { onclick: openImportDialog }, t('contacts.import')),
+        ],
+        h('span', { class: 'grow' }),
+        exportButton(t('contacts.exportContacts'), 'roster.vcf'),
+        exportButton(t('contacts.exportShifts'), 'shifts.ics'),
+      ),
+      h(
+        'div',
+        count > 0 &&
+          h('p', { class: 'notice' }, h('b', t('contacts.unverified', { count })), ' ', t('contacts.verifyHint')),
+        !own.length && h('p', { class: 'hint' }, t('contacts.none')),
+      ),
+      list(own.filter(contact => matchesContact(contact, query))),
+    ),
+  );
+}

@@ -1,0 +1,311 @@
+// The duty roster: whom to call at each member. Printed, it is the contact sheet for use during an outage.
+
+import state, {
+  fullNameOf,
+  isUnreachable,
+  members,
+  nameOf,
+  needsVerification,
+  onDuty,
+  otherMembers,
+  ownMember,
+  unreachableLabel,
+} from '../lib/state.js';
+import { h, kbd, patch, separated, setChildren } from '../lib/dom.js';
+import { callsTo, itemText } from '../lib/attention.js';
+import { contactLists, matchesContact, verificationLabel } from './contacts.js';
+import { label, rich, t } from '../lib/i18n.js';
+import { outdatedTag, restriction } from '../lib/icons.js';
+import { languageName } from '../lib/language.js';
+import { dialString, firstGap, phoneLink } from '../lib/phones.js';
+import { DAY_MS, formatDateTime, formatTime, localTime, now } from '../lib/time.js';
+import { toast } from '../lib/toast.js';
+
+/** A gap in on-call coverage is shown if it starts within this time. */
+const GAP_NOTICE_MS = 3 * DAY_MS;
+/** Maximum number of undelivered alerts listed per member. */
+const LISTED_ALERTS_MAX = 4;
+/** If more members than this are unreachable, only those with undelivered alerts get a callout. */
+const CALLOUTS_MAX = 3;
+const COLUMNS = [
+  t('common.member'),
+  t('roster.localTime'),
+  t('roster.onDuty'),
+  t('roster.phone'),
+  t('roster.otherChannels'),
+  t('roster.languages'),
+  t('roster.lastVerified'),
+];
+const PRINT_COLUMNS = [t('sheet.callLog'), t('sheet.undelivered')];
+
+/** @param {string | null} number */
+async function copyNumber(number) {
+  if (!number) return;
+  try {
+    await navigator.clipboard.writeText(dialString(number));
+    toast(t('roster.copied', { number }));
+  } catch {
+    toast(t('roster.copyFailed', { number }));
+  }
+}
+
+/** @param {Contact} contact */
+function localTimeCell({ tz }) {
+  const local = localTime(tz);
+  if (!local) return '–';
+  return [h('b', local.time), h('small', local.isNight ? t('roster.night', { offset: local.offset }) : local.offset)];
+}
+
+/**
+ * Warns of the next period in which none of a member's contacts has a shift. A member without shifts gets no warning.
+ * The warning is not printed, because it may derive from contacts with a stricter label than the row.
+ * @param {Contact} contact
+ */
+function gapNotice({ owner }) {
+  const shifts = [...state.contacts.values()].filter(item => item.owner === owner).flatMap(item => item.shifts ?? []);
+  const start = now();
+  const gap = shifts.length > 0 && firstGap(shifts, start, start + GAP_NOTICE_MS);
+  if (!gap) return null;
+  const [from, to] = [gap.from === start ? t('time.now') : formatTime(gap.from), formatTime(gap.to)];
+  return h('small', { class: 'stale gap' }, gap.to ? t('roster.gap', { from, to }) : t('roster.openGap', { from }));
+}
+
+/**
+ * @param {Contact} contact
+ * @param {Duty} duty
+ */
+function shiftCell(contact, { people: [first, second] }) {
+  if (!first) return [h('b', contact.name), h('small', t('roster.noShift'))];
+  const time = formatTime(first.to);
+  return [
+    h('b', first.name),
+    h('small', second ? t('roster.shiftWithBackup', { time, name: second.name }) : t('roster.shift', { time })),
+  ];
+}
+
+/**
+ * @param {string} member
+ * @param {Duty} duty
+ */
+const phoneCell = (member, { phones: [{ number, comment }] }) => [
+  phoneLink(number, 'number'),
+  h(
+    'button',
+    {
+      class: 'quiet',
+      'aria-label': t('roster.copyLabel', { member: nameOf(member) }),
+      onclick: () => copyNumber(number),
+    },
+    t('roster.copy'),
+  ),
+  comment && h('small', comment),
+];
+
+/**
+ * Lists the other phone numbers in calling order, then radio. Channels that need the internet come last and are not printed.
+ * @param {Contact} contact
+ * @param {Duty} duty
+ */
+function channelsCell(contact, { phones }) {
+  /**
+   * @param {string} name
+   * @param {Child} address
+   * @param {boolean} [isOnline]
+   */
+  const channel = (name, address, isOnline) => h('p', { class: isOnline && 'online' }, h('small', name), address);
+  const chats = [...(contact.chat ?? [])].sort((a, b) => Number(b.service === 'radio') - Number(a.service === 'radio'));
+  return [
+    phones.slice(1).map(({ person, usage, number }) => {
+      const kind = label('phoneUsage', usage ?? 'voice');
+      return channel(
+        person ? t('roster.phoneOf', { person, kind }) : kind,
+        usage === 'fax' ? number : phoneLink(number),
+      );
+    }),
+    chats.map(chat => channel(label('chatService', chat.service), chat.address, chat.service !== 'radio')),
+    (contact.emails ?? []).slice(0, 1).map(email => channel(t('roster.email'), email.address, true)),
+  ];
+}
+
+/**
+ * @param {string} member
+ * @param {Contact} contact
+ */
+function verifiedCell(member, contact) {
+  return [
+    isUnreachable(member)
+      ? h('b', { class: 'hatch since' }, unreachableLabel(member))
+      : h('span', member === ownMember() ? t('roster.ownSite') : t('roster.reachable')),
+    h('small', { class: needsVerification(contact) && 'stale' }, verificationLabel(contact)),
+  ];
+}
+
+/** @param {string} member */
+function row(member) {
+  const duty = onDuty(member);
+  const { contact } = duty;
+  const team = contact?.team ?? fullNameOf(member).split(', ')[1];
+  const codes = callsTo(member).map(item => item.code);
+  return h(
+    'tr',
+    { 'data-member': member, 'data-label': duty.tlp, class: isUnreachable(member) && 'off', tabindex: -1 },
+    h('th', { scope: 'row' }, h('b', member), h('span', nameOf(member) !== member && nameOf(member), h('small', team))),
+    contact
+      ? [
+          h('td', { class: 'local-time' }, localTimeCell(contact)),
+          h('td', restriction(duty), shiftCell(contact, duty), gapNotice(contact)),
+          h('td', { class: 'phone' }, phoneCell(member, duty)),
+          h('td', { class: 'channels' }, channelsCell(contact, duty)),
+          h('td', (contact.languages ?? []).map(languageName).join(', ')),
+          h('td', { class: 'verified' }, verifiedCell(member, contact)),
+        ]
+      : h('td', { colspan: COLUMNS.length - 1 }, t('roster.noPhone')),
+    h('td', { class: 'log' }),
+    h(
+      'td',
+      { class: 'log' },
+      separated(
+        ' ',
+        ...codes.slice(0, LISTED_ALERTS_MAX),
+        codes.length > LISTED_ALERTS_MAX && t('sheet.moreAlerts', { count: codes.length - LISTED_ALERTS_MAX }),
+      ),
+    ),
+  );
+}
+
+/**
+ * Renders the callout for an unreachable member: whom to call, and which alerts to report.
+ * @param {string} code
+ */
+function callout(code) {
+  const { contact, people, number, tlp } = onDuty(code);
+  const alerts = callsTo(code);
+  const [member, name] = [nameOf(code), people[0]?.name ?? contact?.name];
+  const advice = !number
+    ? t('roster.noPhone')
+    : contact?.languages?.includes('en')
+      ? t('roster.askForInEnglish', { name })
+      : t('roster.askFor', { name });
+  return h(
+    'section',
+    { class: 'callnow hatch-edge', 'data-label': tlp },
+    h(
+      'div',
+      h('h2', number ? t('roster.call', { member }) : t('roster.contact', { member })),
+      h('p', unreachableLabel(code)),
+      h('p', advice),
+    ),
+    h('p', { class: 'big' }, number && phoneLink(number)),
+    h(
+      'div',
+      h('h3', alerts.length ? t('roster.undelivered') : t('roster.allDelivered')),
+      h(
+        'ol',
+        alerts
+          .slice(0, LISTED_ALERTS_MAX)
+          .map(alert =>
+            h(
+              'li',
+              { 'data-label': alert.tlp },
+              h('code', alert.code),
+              restriction(alert),
+              alert.status !== 'active' && [h('b', label('alertStatus', alert.status)), ' '],
+              h('a', { href: `#/alert/${alert.alert}` }, h('bdi', itemText(alert).title)),
+              outdatedTag(itemText(alert)),
+            ),
+          ),
+      ),
+      alerts.length > LISTED_ALERTS_MAX && h('p', t('roster.moreAlerts', { count: alerts.length - LISTED_ALERTS_MAX })),
+    ),
+  );
+}
+
+/** Renders the header of the printed contact sheet. */
+function sheetHeader() {
+  const time = formatDateTime(now());
+  return h(
+    'header',
+    { class: 'sheet' },
+    h('b', t('sheet.title')),
+    h('p', t('sheet.printed', { node: state.status.name, time, epoch: state.charter.epoch })),
+    h('p', { class: 'copy-number' }, t('sheet.copyNumber')),
+  );
+}
+
+/**
+ * @param {HTMLElement} main
+ * @returns {View}
+ */
+export function openRoster(main) {
+  let query = '';
+  let selected = 0;
+  const page = h('div', { class: 'roster', 'data-label': 'green' });
+  setChildren(main, page);
+
+  /** @param {string} member */
+  const matches = member =>
+    `${member} ${fullNameOf(member)}`.toLowerCase().includes(query) ||
+    [...state.contacts.values()].some(contact => contact.owner === member && matchesContact(contact, query));
+
+  function render() {
+    const unreachable = otherMembers().filter(isUnreachable);
+    const toCall = unreachable.filter(member => unreachable.length <= CALLOUTS_MAX || callsTo(member).length > 0);
+    const shown = members().filter(matches);
+    patch(
+      page,
+      h('h1', { class: 'sr' }, t('roster.title')),
+      sheetHeader(),
+      h('div', toCall.map(callout)),
+      h(
+        'table',
+        h(
+          'thead',
+          h(
+            'tr',
+            COLUMNS.map(name => h('th', { scope: 'col' }, name)),
+            PRINT_COLUMNS.map(name => h('th', { scope: 'col', class: 'log' }, name)),
+          ),
+        ),
+        h(
+          'tbody',
+          shown.length ? shown.map(row) : h('tr', h('td', { colspan: COLUMNS.length }, t('roster.noMatches'))),
+        ),
+      ),
+      h(
+        'p',
+        { class: 'foot' },
+        h('button', { onclick: () => window.print() }, t('roster.print')),
+        h('span', rich('roster.shortcuts', { move: [kbd('j'), kbd('k')], copy: kbd('c') })),
+      ),
+      contactLists(query),
+    );
+  }
+
+  const rows = () => [...page.querySelectorAll('tr')].filter(item => item.dataset.member);
+  /** @param {number} offset */
+  function move(offset) {
+    const hasFocus = document.activeElement?.matches('tr');
+    selected = Math.max(0, Math.min(rows().length - 1, selected + (hasFocus ? offset : 0)));
+    rows()[selected]?.focus();
+  }
+
+  render();
+  return {
+    title: t('roster.title'),
+    tab: '#/roster',
+    search: value => {
+      query = value.trim().toLowerCase();
+      selected = 0;
+      render();
+    },
+    keys: {
+      j: () => move(1),
+      k: () => move(-1),
+      c: () => copyNumber(onDuty(rows()[selected]?.dataset.member ?? '').number),
+    },
+    update: changes => {
+      if (changes.isContacts || changes.isStatus || changes.attention) render();
+    },
+    tick: render,
+  };
+}
