@@ -3,26 +3,40 @@
 
 import type { components, paths } from './openapi.js';
 
-type Json<T> = T extends { content: { [type: string]: infer Body } } ? Body : never;
+type Json<T> = T extends { content: { [type: string]: infer Body } }
+  ? Body
+  : never;
 type Success<Responses> = Responses[keyof Responses & (200 | 201)];
 
 /** The API's paths without their common prefix. */
-type Routes = { [Path in keyof paths as Path extends `/api/v1${infer Rest}` ? Rest : Path]: paths[Path] };
+type Routes = {
+  [Path in keyof paths as Path extends `/api/v1${infer Rest}`
+    ? Rest
+    : Path]: paths[Path];
+};
 
-type Operation<M extends Method, P extends keyof Routes> = Routes[P][Lowercase<M>];
+type Operation<
+  M extends Method,
+  P extends keyof Routes,
+> = Routes[P][Lowercase<M>];
 
 /** `{ name: value }`, where the property is optional if `value` may be undefined. */
-type Option<Name extends string, Value> = undefined extends Value ? { [_ in Name]?: Value } : { [_ in Name]: Value };
+type Option<Name extends string, Value> = undefined extends Value
+  ? { [_ in Name]?: Value }
+  : { [_ in Name]: Value };
 
 type Handlers<Target> = {
-  [Type in keyof HTMLElementEventMap as `on${Type}`]?: (event: HTMLElementEventMap[Type] & { target: Target }) => void;
+  [Type in keyof HTMLElementEventMap as `on${Type}`]?: (
+    event: HTMLElementEventMap[Type] & { target: Target },
+  ) => void;
 };
 
 declare global {
   // The HTTP API
 
   /** A schema of the OpenAPI document. */
-  type Api<Name extends keyof components['schemas']> = components['schemas'][Name];
+  type Api<Name extends keyof components['schemas']> =
+    components['schemas'][Name];
 
   type Method = 'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE';
 
@@ -33,20 +47,30 @@ declare global {
     keyof Routes;
 
   type QueryOf<M extends Method, P extends keyof Routes> =
-    Operation<M, P> extends { parameters: { query?: infer Query } } ? Query : never;
+    Operation<M, P> extends { parameters: { query?: infer Query } }
+      ? Query
+      : never;
 
   type BodyOf<M extends Method, P extends keyof Routes> =
     Operation<M, P> extends { requestBody?: infer Body } ? Json<Body> : never;
 
   type DataOf<M extends Method, P extends keyof Routes> =
-    Operation<M, P> extends { responses: infer Responses } ? Json<Success<Responses>> : never;
+    Operation<M, P> extends { responses: infer Responses }
+      ? Json<Success<Responses>>
+      : never;
 
   /** The paths that return a paginated list. */
   type ListPath = {
-    [P in PathOf<'GET'>]: DataOf<'GET', P> extends { items: unknown[]; next: string | null } ? P : never;
+    [P in PathOf<'GET'>]: DataOf<'GET', P> extends {
+      items: unknown[];
+      next: string | null;
+    }
+      ? P
+      : never;
   }[PathOf<'GET'>];
 
-  type ItemOf<P extends ListPath> = DataOf<'GET', P> extends { items: (infer Item)[] } ? Item : never;
+  type ItemOf<P extends ListPath> =
+    DataOf<'GET', P> extends { items: (infer Item)[] } ? Item : never;
 
   /** The arguments of an operation. `id` replaces the placeholder in the path. */
   type RequestOptions<M extends Method, P extends keyof Routes> = Option<
@@ -55,12 +79,19 @@ declare global {
   > & {
     query?: QueryOf<M, P>;
     body?: BodyOf<M, P>;
-    headers?: { 'If-Match'?: string | null; 'Idempotency-Key'?: string; Authorization?: string };
+    headers?: {
+      'If-Match'?: string | null;
+      'Idempotency-Key'?: string;
+      Authorization?: string;
+    };
     timeoutMs?: number;
   };
 
   /** The options as a rest parameter, so that they are required only if the path has a placeholder. */
-  type RequestArguments<M extends Method, P extends keyof Routes> = P extends `${string}{${string}`
+  type RequestArguments<
+    M extends Method,
+    P extends keyof Routes,
+  > = P extends `${string}{${string}`
     ? [options: RequestOptions<M, P>]
     : [options?: RequestOptions<M, P>];
 
@@ -70,8 +101,15 @@ declare global {
   type Contact = Api<'ContactView'>;
   type AttentionItem = Api<'AttentionItem'>;
   /** The fields that decide whether a record is restricted. */
-  type Labelled = { tlp?: Tlp | null; audience?: string[] | null; sealed?: boolean };
-  type Marks = Record<string, Pick<Api<'BoardAlert'>['members'][string], 'mark'>>;
+  type Labelled = {
+    tlp?: Tlp | null;
+    audience?: string[] | null;
+    sealed?: boolean;
+  };
+  type Marks = Record<
+    string,
+    Pick<Api<'BoardAlert'>['members'][string], 'mark'>
+  >;
 
   /** An alert from the board, the event stream or `/alerts/{id}`. */
   type ReceivedAlert = Api<'AlertView'> &
@@ -79,10 +117,14 @@ declare global {
     Pick<Api<'AlertDetail'>, 'conflict_writers'> & { members?: Marks };
 
   /** An alert whose omitted collections have been filled in. */
-  type Alert = ReceivedAlert & Required<Pick<ReceivedAlert, 'responses' | 'conflicts' | 'members'>>;
+  type Alert = ReceivedAlert &
+    Required<Pick<ReceivedAlert, 'responses' | 'conflicts' | 'members'>>;
 
   /** A member's entry in `/status`. */
-  type Connection = Pick<Api<'MemberStatus'>, 'reachability' | 'since' | 'reason' | 'nodes'> & {
+  type Connection = Pick<
+    Api<'MemberStatus'>,
+    'reachability' | 'since' | 'reason' | 'nodes'
+  > & {
     behind: Pick<Api<'MemberStatus'>['behind'], 'entries' | 'eta_seconds'>;
   };
 
@@ -133,7 +175,8 @@ declare global {
   type Duty = ReturnType<typeof import('../console/js/lib/state.js').onDuty>;
 
   /** The title and body of an alert in the language to display. */
-  interface AlertText extends Pick<Api<'AlertView'>, 'title' | 'body' | 'lang'> {
+  interface AlertText
+    extends Pick<Api<'AlertView'>, 'title' | 'body' | 'lang'> {
     isTranslated: boolean;
     /** Whether the text is in none of the user's languages. */
     isForeign: boolean;
@@ -141,7 +184,9 @@ declare global {
     outdated?: Api<'Translation'> & { lang: string };
   }
 
-  type FilterName = keyof ReturnType<typeof import('../console/js/board/filters.js').filterOptions>;
+  type FilterName = keyof ReturnType<
+    typeof import('../console/js/board/filters.js').filterOptions
+  >;
   type BoardQuery = NonNullable<QueryOf<'GET', '/board'>>;
   type SearchQuery = { text: string; scope: BoardQuery };
 
@@ -158,12 +203,25 @@ declare global {
 
   // Forms
 
-  type Filled<Field extends keyof Api<'AlertDraft'>> = { [F in Field]-?: NonNullable<Api<'AlertDraft'>[F]> };
-  type Choice<Field extends keyof Api<'AlertDraft'>> = { [F in Field]-?: NonNullable<Api<'AlertDraft'>[F]> | null };
+  type Filled<Field extends keyof Api<'AlertDraft'>> = {
+    [F in Field]-?: NonNullable<Api<'AlertDraft'>[F]>;
+  };
+  type Choice<Field extends keyof Api<'AlertDraft'>> = {
+    [F in Field]-?: NonNullable<Api<'AlertDraft'>[F]> | null;
+  };
 
   /** The values of the publish form. A choice that has not been made is null. */
-  type FormValues = Filled<'title' | 'kind' | 'sectors' | 'instruction' | 'body' | 'actions'> &
-    Filled<'countries' | 'vulnerabilities' | 'related' | 'lang' | 'expires' | 'audience'> &
+  type FormValues = Filled<
+    'title' | 'kind' | 'sectors' | 'instruction' | 'body' | 'actions'
+  > &
+    Filled<
+      | 'countries'
+      | 'vulnerabilities'
+      | 'related'
+      | 'lang'
+      | 'expires'
+      | 'audience'
+    > &
     Choice<'severity' | 'tlp' | 'urgency' | 'certainty' | 'exercise'>;
 
   interface Draft {
@@ -181,13 +239,22 @@ declare global {
     indicators: ConfirmedIndicator[];
   }
 
-  type ConfirmedIndicator = Required<Pick<Api<'Indicator'>, 'type' | 'value' | 'to_ids'>>;
+  type ConfirmedIndicator = Required<
+    Pick<Api<'Indicator'>, 'type' | 'value' | 'to_ids'>
+  >;
 
   /** A row in the preview of pasted text. */
-  type ReviewRow = Api<'ExtractedIndicator'> & { isKnown: boolean; isSelected: boolean; isContext: boolean };
+  type ReviewRow = Api<'ExtractedIndicator'> & {
+    isKnown: boolean;
+    isSelected: boolean;
+    isContext: boolean;
+  };
 
   /** The fields of `Values` whose type is `Value`. */
-  type FieldOf<Values, Value> = { [F in keyof Values]: Values[F] extends Value ? F : never }[keyof Values] & string;
+  type FieldOf<Values, Value> = {
+    [F in keyof Values]: Values[F] extends Value ? F : never;
+  }[keyof Values] &
+    string;
 
   // Views and the DOM
 

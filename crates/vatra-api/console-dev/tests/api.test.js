@@ -1,17 +1,32 @@
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
 import './globals.js';
-import { NetworkError, authorize, fetchAll, request, streamEvents } from '../../console/js/lib/api.js';
+import {
+  NetworkError,
+  authorize,
+  fetchAll,
+  request,
+  streamEvents,
+} from '../../console/js/lib/api.js';
 
 /** Makes `fetch` return the given responses in turn. Returns a function that lists the requested URLs. */
 function serve(context, ...responses) {
-  const fetch = context.mock.method(globalThis, 'fetch', async () => responses.shift());
+  const fetch = context.mock.method(globalThis, 'fetch', async () =>
+    responses.shift(),
+  );
   return () => fetch.mock.calls.map(call => call.arguments[0]);
 }
 
 test('a list is fetched page by page with the same query', async context => {
-  const urls = serve(context, Response.json({ items: [1], next: 'a b' }), Response.json({ items: [2], next: null }));
-  assert.deepEqual(await fetchAll('/alerts/{id}/history', { id: 'x/y', query: { limit: 1 } }), [1, 2]);
+  const urls = serve(
+    context,
+    Response.json({ items: [1], next: 'a b' }),
+    Response.json({ items: [2], next: null }),
+  );
+  assert.deepEqual(
+    await fetchAll('/alerts/{id}/history', { id: 'x/y', query: { limit: 1 } }),
+    [1, 2],
+  );
   const first = '/api/v1/alerts/x%2Fy/history?limit=1';
   assert.deepEqual(urls(), [first, `${first}&cursor=a+b`]);
 });
@@ -19,7 +34,14 @@ test('a list is fetched page by page with the same query', async context => {
 test('a problem document becomes sentences and a top-level field', async context => {
   serve(
     context,
-    Response.json({ detail: 'invalid code', remedy: 'use ISO 3166.', field: 'countries[0]' }, { status: 422 }),
+    Response.json(
+      {
+        detail: 'invalid code',
+        remedy: 'use ISO 3166.',
+        field: 'countries[0]',
+      },
+      { status: 422 },
+    ),
   );
   await assert.rejects(request('POST', '/alerts'), {
     status: 422,
@@ -34,7 +56,11 @@ test('a gateway error without a problem document counts as no response', async c
 });
 
 test('a late 401 for a previous token does not end the session', async context => {
-  serve(context, Response.json({}, { status: 401 }), Response.json({}, { status: 401 }));
+  serve(
+    context,
+    Response.json({}, { status: 401 }),
+    Response.json({}, { status: 401 }),
+  );
   const onRejected = mock.fn();
   authorize('old', onRejected);
   const late = request('GET', '/me');
@@ -47,8 +73,14 @@ test('a late 401 for a previous token does not end the session', async context =
 
 test('a stream joins split lines and characters, and drops a truncated event', async context => {
   const bytes = new TextEncoder().encode('{"id":"ї"}\n\n{"id":"b"}\n{"id":');
-  serve(context, new Response(ReadableStream.from([...bytes].map(byte => Uint8Array.of(byte)))));
+  serve(
+    context,
+    new Response(
+      ReadableStream.from([...bytes].map(byte => Uint8Array.of(byte))),
+    ),
+  );
   const events = [];
-  for await (const event of streamEvents({}, new AbortController().signal)) events.push(event.id);
+  for await (const event of streamEvents({}, new AbortController().signal))
+    events.push(event.id);
   assert.deepEqual(events, ['ї', 'b']);
 });

@@ -4,7 +4,12 @@ import { NOW, addAlert, minutesAgo, signIn } from './fixtures.js';
 import state from '../../console/js/lib/state.js';
 import { addedItems, escalatedItems } from '../../console/js/lib/attention.js';
 import { setChanges } from '../../console/js/roster/contact-dialogs.js';
-import { boardHash, boardQuery, matches, readFilters } from '../../console/js/board/filters.js';
+import {
+  boardHash,
+  boardQuery,
+  matches,
+  readFilters,
+} from '../../console/js/board/filters.js';
 import { allocateRows } from '../../console/js/roster/handover.js';
 import { throttled } from '../../console/js/lib/throttle.js';
 import { FILE_BYTES_MAX, fileProblem } from '../../console/js/alert/uploads.js';
@@ -24,9 +29,18 @@ const alertsOf = items => items.map(({ alert }) => alert);
 beforeEach(signIn);
 
 test('an unacknowledged extreme alert is escalated after ten minutes', () => {
-  const others = [{ at: minutesAgo(9) }, { severity: 'severe' }, { status: 'cancelled' }, { kind: 'question' }];
+  const others = [
+    { at: minutesAgo(9) },
+    { severity: 'severe' },
+    { status: 'cancelled' },
+    { kind: 'question' },
+  ];
   state.attention = {
-    items: [item('new'), item('raised', { kind: 'severity_raised' }), ...others.map(fields => item('other', fields))],
+    items: [
+      item('new'),
+      item('raised', { kind: 'severity_raised' }),
+      ...others.map(fields => item('other', fields)),
+    ],
   };
   assert.deepEqual(alertsOf(escalatedItems()), ['new', 'raised']);
 });
@@ -34,22 +48,48 @@ test('an unacknowledged extreme alert is escalated after ten minutes', () => {
 test('an item is news if its key is, unless it only moved into a truncated list', () => {
   const items = [item('same'), item('changed')];
   const next = {
-    items: [item('same'), item('changed', { key: 'new=b' }), item('old'), item('recent', { at: minutesAgo(0) })],
+    items: [
+      item('same'),
+      item('changed', { key: 'new=b' }),
+      item('old'),
+      item('recent', { at: minutesAgo(0) }),
+    ],
   };
-  assert.deepEqual(alertsOf(addedItems({ items, truncated: false }, next, NOW)), ['changed', 'old', 'recent']);
-  assert.deepEqual(alertsOf(addedItems({ items, truncated: true }, next, NOW)), ['changed', 'recent']);
+  assert.deepEqual(
+    alertsOf(addedItems({ items, truncated: false }, next, NOW)),
+    ['changed', 'old', 'recent'],
+  );
+  assert.deepEqual(
+    alertsOf(addedItems({ items, truncated: true }, next, NOW)),
+    ['changed', 'recent'],
+  );
 });
 
 test('filters round-trip through the URL, and invalid values are ignored', () => {
-  readFilters(new URLSearchParams('view=feeds&tlp=amber%2Bstrict&kind=nonsense&since=constructor'));
+  readFilters(
+    new URLSearchParams(
+      'view=feeds&tlp=amber%2Bstrict&kind=nonsense&since=constructor',
+    ),
+  );
   assert.equal(boardHash(), '#/board?view=feeds&tlp=amber%2Bstrict');
-  assert.deepEqual([boardQuery().class, boardQuery().status], ['bulk', 'active']);
+  assert.deepEqual(
+    [boardQuery().class, boardQuery().status],
+    ['bulk', 'active'],
+  );
   const feed = addAlert('feed', { class: 'bulk', tlp: 'amber+strict' });
-  assert.deepEqual([feed, { ...feed, class: 'flash' }, { ...feed, expired: true }].map(matches), [true, false, false]);
+  assert.deepEqual(
+    [feed, { ...feed, class: 'flash' }, { ...feed, expired: true }].map(
+      matches,
+    ),
+    [true, false, false],
+  );
 });
 
 test('the lists of the handover share its lines', () => {
-  assert.deepEqual(allocateRows([Array(50).fill(3), [], [1], Array(50).fill(1)], 14), [3, 0, 1, 4]);
+  assert.deepEqual(
+    allocateRows([Array(50).fill(3), [], [1], Array(50).fill(1)], 14),
+    [3, 0, 1, 4],
+  );
   assert.deepEqual(allocateRows([[1, 1], []], 14), [2, 0]);
 });
 
@@ -74,7 +114,10 @@ test('empty and oversized files are rejected', () => {
 test('throttled runs do not overlap, and requests during a run cause one more', async context => {
   context.mock.timers.enable({ apis: ['setTimeout'] });
   const runs = [];
-  const request = throttled(() => new Promise(resolve => runs.push(resolve)), { pauseMs: 1000, factor: 0 });
+  const request = throttled(() => new Promise(resolve => runs.push(resolve)), {
+    pauseMs: 1000,
+    factor: 0,
+  });
   for (let count = 0; count < 5; count += 1) {
     request();
     context.mock.timers.tick(5000);

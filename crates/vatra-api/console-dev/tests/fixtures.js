@@ -4,14 +4,20 @@ import { storage } from './globals.js';
 import state, { withDefaults } from '../../console/js/lib/state.js';
 
 export const NOW = Date.parse('2026-03-04T12:00:00Z');
-export const minutesAgo = minutes => new Date(NOW - minutes * 60000).toISOString();
+export const minutesAgo = minutes =>
+  new Date(NOW - minutes * 60000).toISOString();
 
 Date.now = () => NOW;
 
 /** Resets the state to an operator at UA, which has a link to LT, reaches PL through LT and cannot reach EE. */
 export function signIn() {
   storage.clear();
-  const reachabilities = { EE: 'unreachable', LT: 'linked', PL: 'relayed', UA: 'own' };
+  const reachabilities = {
+    EE: 'unreachable',
+    LT: 'linked',
+    PL: 'relayed',
+    UA: 'own',
+  };
   Object.assign(state, {
     me: { name: 'desk', member: 'UA', role: 'operator', clearance: 'amber' },
     offlineSince: null,
@@ -20,7 +26,10 @@ export function signIn() {
     contacts: new Map(),
     charter: {
       groups: { baltic: ['EE', 'LT'] },
-      members: Object.keys(reachabilities).map(code => ({ code, role: code === 'EE' ? 'observer' : 'member' })),
+      members: Object.keys(reachabilities).map(code => ({
+        code,
+        role: code === 'EE' ? 'observer' : 'member',
+      })),
     },
     status: {
       name: 'ua-1',

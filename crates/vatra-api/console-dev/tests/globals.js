@@ -10,4 +10,5 @@ const globals = {
     removeItem: key => storage.delete(key),
   },
 };
-for (const [name, value] of Object.entries(globals)) Object.defineProperty(globalThis, name, { value });
+for (const [name, value] of Object.entries(globals))
+  Object.defineProperty(globalThis, name, { value });

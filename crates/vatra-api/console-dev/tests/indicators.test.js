@@ -1,7 +1,14 @@
 import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
 import { addAlert, minutesAgo, signIn } from './fixtures.js';
-import { changesOf, confirmPaste, openDraft, publishRequest, reviewRows, saveDraft } from '../../console/js/alert/draft.js';
+import {
+  changesOf,
+  confirmPaste,
+  openDraft,
+  publishRequest,
+  reviewRows,
+  saveDraft,
+} from '../../console/js/alert/draft.js';
 import {
   defangedValue,
   filterIndicators,
@@ -44,7 +51,14 @@ test('only an actionable indicator is for detection', () => {
 });
 
 test('the filter accepts defanged text', () => {
-  assert.deepEqual(filterIndicators(active(), [domain, { ...domain, to_ids: false }], 'BAD[.]ex detection'), [domain]);
+  assert.deepEqual(
+    filterIndicators(
+      active(),
+      [domain, { ...domain, to_ids: false }],
+      'BAD[.]ex detection',
+    ),
+    [domain],
+  );
 });
 
 test('negative, empty and replaced sightings are not positive', () => {
@@ -57,7 +71,9 @@ test('negative, empty and replaced sightings are not positive', () => {
     { kind: 'true-positive', count: 0 },
   ].map((item, index) => ({ id: String(index), of: 'i', ...item }));
   assert.equal(positiveCount({ sightings }), 3);
-  const totals = sightingTotals(active({ responses: { LT: { sightings } } })).get('i');
+  const totals = sightingTotals(
+    active({ responses: { LT: { sightings } } }),
+  ).get('i');
   assert.deepEqual(
     totals.map(total => total.kind),
     ['seen', 'false-positive', 'not-seen'],
@@ -71,12 +87,20 @@ test('a list has a label, and comments out what must not be blocked', () => {
     { type: 'ipv4-addr', value: '10.1.2.3', to_ids: false },
     { type: 'text', value: 'a\nb.example' },
   ];
-  assert.equal(toList(active(), items), '# TLP:GREEN\nbad.example\n# context: 10.1.2.3\n# text: a b.example\n');
+  assert.equal(
+    toList(active(), items),
+    '# TLP:GREEN\nbad.example\n# context: 10.1.2.3\n# text: a b.example\n',
+  );
 });
 
 test('a CSV cell is quoted and is never a formula', () => {
-  const [, row] = toCsv(active(), [{ type: 'filename', value: '=1+1', comment: 'a "b";-2' }]).split('\r\n');
-  assert.equal(row, `"filename","'=1+1","","a ""b"";'-2","","","","","true","TLP:GREEN"`);
+  const [, row] = toCsv(active(), [
+    { type: 'filename', value: '=1+1', comment: 'a "b";-2' },
+  ]).split('\r\n');
+  assert.equal(
+    row,
+    `"filename","'=1+1","","a ""b"";'-2","","","","","true","TLP:GREEN"`,
+  );
 });
 
 test('only confirmed rows are sent, and a warning makes a value context', () => {
@@ -98,6 +122,9 @@ test('only confirmed rows are sent, and a warning makes a value context', () => 
     { type: 'domain', value: 'warned', to_ids: false },
     { type: 'domain', value: 'plain', to_ids: true },
   ];
-  assert.deepEqual(changesOf(draft), { vulnerabilities: ['CVE-2024-21762'], indicators: { add } });
+  assert.deepEqual(changesOf(draft), {
+    vulnerabilities: ['CVE-2024-21762'],
+    indicators: { add },
+  });
   assert.deepEqual(publishRequest(draft).body.indicators, add);
 });

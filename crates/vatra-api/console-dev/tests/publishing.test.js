@@ -1,8 +1,19 @@
 import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
 import { addAlert, signIn } from './fixtures.js';
-import { changesOf, hasDraft, openDraft, publishRequest, rebase, saveDraft } from '../../console/js/alert/draft.js';
-import { allowedTlpLevels, recipientsOf, removedRecipients } from '../../console/js/alert/recipients.js';
+import {
+  changesOf,
+  hasDraft,
+  openDraft,
+  publishRequest,
+  rebase,
+  saveDraft,
+} from '../../console/js/alert/draft.js';
+import {
+  allowedTlpLevels,
+  recipientsOf,
+  removedRecipients,
+} from '../../console/js/alert/recipients.js';
 
 beforeEach(signIn);
 
@@ -27,7 +38,11 @@ test('a patch has only the edited fields, and clears an emptied one', () => {
 test('a rebase keeps local edits and adopts other changes', () => {
   const draft = openDraft('a', addAlert('a'), '"1"');
   draft.values.title = 'Ours';
-  const changes = rebase(draft, addAlert('a', { title: 'Theirs', severity: 'minor' }), '"2"');
+  const changes = rebase(
+    draft,
+    addAlert('a', { title: 'Theirs', severity: 'minor' }),
+    '"2"',
+  );
   assert.deepEqual(
     changes.map(change => [change.field, change.isEdited]),
     [
@@ -35,13 +50,23 @@ test('a rebase keeps local edits and adopts other changes', () => {
       ['severity', false],
     ],
   );
-  assert.deepEqual([draft.etag, draft.values.severity, changesOf(draft)], ['"2"', 'minor', { title: 'Ours' }]);
+  assert.deepEqual(
+    [draft.etag, draft.values.severity, changesOf(draft)],
+    ['"2"', 'minor', { title: 'Ours' }],
+  );
 });
 
 test('a restricted alert has no recipients until it has an audience', () => {
-  assert.deepEqual(recipientsOf({ tlp: 'green', audience: [] }), ['LT', 'PL', 'EE']);
+  assert.deepEqual(recipientsOf({ tlp: 'green', audience: [] }), [
+    'LT',
+    'PL',
+    'EE',
+  ]);
   assert.deepEqual(recipientsOf({ tlp: 'amber', audience: [] }), []);
-  assert.deepEqual(recipientsOf({ tlp: 'amber', audience: ['@baltic', 'LT', '@unknown'] }), ['LT', 'EE']);
+  assert.deepEqual(
+    recipientsOf({ tlp: 'amber', audience: ['@baltic', 'LT', '@unknown'] }),
+    ['LT', 'EE'],
+  );
 });
 
 test('a label can be raised up to the clearance but not lowered', () => {
@@ -49,6 +74,9 @@ test('a label can be raised up to the clearance but not lowered', () => {
 });
 
 test('sealing an open alert removes the other members', () => {
-  assert.deepEqual(removedRecipients({}, { audience: ['UA', 'LT'] }), ['PL', 'EE']);
+  assert.deepEqual(removedRecipients({}, { audience: ['UA', 'LT'] }), [
+    'PL',
+    'EE',
+  ]);
   assert.deepEqual(removedRecipients({ audience: ['UA'] }, {}), []);
 });

@@ -5,7 +5,14 @@ import { liveSearch, planSearch } from '../../console/js/board/search.js';
 
 test('only an unfinished word becomes a prefix', () => {
   assert.equal(planSearch('wiper підстанц').text, 'wiper підстанц*');
-  for (const text of ['wiper ', 'wip*', '"power grid"', '203.0.113[.]7', 'wiper bad.example', '9f'.repeat(32)]) {
+  for (const text of [
+    'wiper ',
+    'wip*',
+    '"power grid"',
+    '203.0.113[.]7',
+    'wiper bad.example',
+    '9f'.repeat(32),
+  ]) {
     assert.equal(planSearch(text).text, text.trim());
   }
 });
@@ -13,9 +20,12 @@ test('only an unfinished word becomes a prefix', () => {
 test('values are looked up, and a list is not a text search', () => {
   assert.deepEqual(planSearch('bad[dot]example').values, ['bad[dot]example']);
   assert.deepEqual(planSearch('wiper grid').values, []);
-  assert.deepEqual(planSearch('a.example,::1; http://b.example/x,y, a.example'), {
-    values: ['a.example', '::1', 'http://b.example/x,y'],
-  });
+  assert.deepEqual(
+    planSearch('a.example,::1; http://b.example/x,y, a.example'),
+    {
+      values: ['a.example', '::1', 'http://b.example/x,y'],
+    },
+  );
   assert.deepEqual(
     ['108m-sbxh', '08114caf', 'wiper'].map(text => planSearch(text).id),
     ['108m-sbxh', '08114caf', undefined],
@@ -25,10 +35,19 @@ test('values are looked up, and a list is not a text search', () => {
 test('a stale response is ignored, and a search is repeated while the index is behind', async context => {
   context.mock.timers.enable({ apis: ['setTimeout'] });
   const pending = [];
-  context.mock.method(globalThis, 'fetch', () => new Promise(resolve => pending.push(resolve)));
+  context.mock.method(
+    globalThis,
+    'fetch',
+    () => new Promise(resolve => pending.push(resolve)),
+  );
   const respond = (requests, id, index_behind) => {
-    const page = { items: [{ id, status: 'resolved' }], next: null, index_behind };
-    for (const resolve of requests) resolve({ ok: true, headers: new Headers(), json: () => page });
+    const page = {
+      items: [{ id, status: 'resolved' }],
+      next: null,
+      index_behind,
+    };
+    for (const resolve of requests)
+      resolve({ ok: true, headers: new Headers(), json: () => page });
     return new Promise(setImmediate);
   };
   const search = liveSearch(() => {});
@@ -39,7 +58,10 @@ test('a stale response is ignored, and a search is repeated while the index is b
   });
   await respond(newer, 'new', true);
   await respond(older, 'old', false);
-  assert.deepEqual([[...search.result.alerts.keys()], search.result.isBehind], [['new'], true]);
+  assert.deepEqual(
+    [[...search.result.alerts.keys()], search.result.isBehind],
+    [['new'], true],
+  );
   context.mock.timers.tick(2000);
   await respond(pending.splice(0), 'new', false);
   assert.equal(search.result.isBehind, false);

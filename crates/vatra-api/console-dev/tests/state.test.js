@@ -26,19 +26,41 @@ test('the board orders real alerts first, then by class, then by severity', () =
   addAlert('feed', { severity: 'extreme', class: 'bulk' });
   addAlert('severe');
   addAlert('extreme', { severity: 'extreme' });
-  assert.deepEqual(ids([...state.alerts.values()].sort(byUrgency)), ['extreme', 'severe', 'feed', 'exercise']);
+  assert.deepEqual(ids([...state.alerts.values()].sort(byUrgency)), [
+    'extreme',
+    'severe',
+    'feed',
+    'exercise',
+  ]);
 });
 
 test('an import needs no acknowledgement, and a changed instruction needs another', () => {
   assert.equal(isUnacknowledged(addAlert('feed', { class: 'bulk' })), false);
-  state.attention = { items: [{ alert: 'changed', kind: 'instruction_changed' }] };
-  assert.equal(isUnacknowledged(addAlert('changed', { responses: { UA: { acknowledged } } })), true);
+  state.attention = {
+    items: [{ alert: 'changed', kind: 'instruction_changed' }],
+  };
+  assert.equal(
+    isUnacknowledged(
+      addAlert('changed', { responses: { UA: { acknowledged } } }),
+    ),
+    true,
+  );
 });
 
 test('a raised severity needs a new acknowledgement', () => {
   assert.equal(isUnacknowledged(addAlert('own', { owner: 'UA' })), false);
-  assert.equal(isUnacknowledged(addAlert('done', { responses: { UA: { acknowledged } } })), false);
-  assert.equal(isUnacknowledged(addAlert('raised', { responses: { UA: { acknowledged, outdated: true } } })), true);
+  assert.equal(
+    isUnacknowledged(addAlert('done', { responses: { UA: { acknowledged } } })),
+    false,
+  );
+  assert.equal(
+    isUnacknowledged(
+      addAlert('raised', {
+        responses: { UA: { acknowledged, outdated: true } },
+      }),
+    ),
+    true,
+  );
 });
 
 test('an outdated acknowledgement does not hide an undelivered change', () => {
@@ -50,22 +72,38 @@ test('an outdated acknowledgement does not hide an undelivered change', () => {
     members().map(member => progressOf(alert, member).mark),
     ['received', 'published', 'missing', 'outside'],
   );
-  assert.equal(progressOf({ ...alert, members: { PL: { mark: 'received' } } }, 'PL').mark, 'seen');
+  assert.equal(
+    progressOf({ ...alert, members: { PL: { mark: 'received' } } }, 'PL').mark,
+    'seen',
+  );
 });
 
 test('a restricted token cannot address other members or the federation', () => {
   state.me.may_address = ['LT'];
-  assert.deepEqual([['UA', 'LT'], ['PL'], null].map(mayAddress), [true, false, false]);
+  assert.deepEqual([['UA', 'LT'], ['PL'], null].map(mayAddress), [
+    true,
+    false,
+    false,
+  ]);
   assert.equal(readOnlyReason(), null);
   assert.notEqual(readOnlyReason(addAlert('open')), null);
 });
 
 test('the duty contact is the one on shift, with the strictest label of its people', () => {
   const shift = { from: minutesAgo(60), to: minutesAgo(-60) };
-  const desk = { owner: 'LT', tlp: 'green', phones: [{ number: '+1' }, { number: '+2', usage: 'emergency' }] };
+  const desk = {
+    owner: 'LT',
+    tlp: 'green',
+    phones: [{ number: '+1' }, { number: '+2', usage: 'emergency' }],
+  };
   state.contacts = new Map(
     Object.entries({
-      expired: { ...desk, role: 'duty-officer', valid_until: minutesAgo(1), shifts: [{ ...shift, person: 'Former' }] },
+      expired: {
+        ...desk,
+        role: 'duty-officer',
+        valid_until: minutesAgo(1),
+        shifts: [{ ...shift, person: 'Former' }],
+      },
       idle: { ...desk, role: 'duty-officer' },
       staffed: {
         ...desk,
@@ -76,8 +114,16 @@ test('the duty contact is the one on shift, with the strictest label of its peop
           { ...shift, person: 'ona' },
         ],
       },
-      ona: { name: 'Ona', tlp: 'amber', phones: [{ number: '+4', usage: 'fax' }, { number: '+3' }] },
-      jonas: { name: 'Jonas', tlp: 'green', phones: [{ number: '+5' }, { number: '+1' }] },
+      ona: {
+        name: 'Ona',
+        tlp: 'amber',
+        phones: [{ number: '+4', usage: 'fax' }, { number: '+3' }],
+      },
+      jonas: {
+        name: 'Jonas',
+        tlp: 'green',
+        phones: [{ number: '+5' }, { number: '+1' }],
+      },
     }),
   );
   const { people, phones, number, tlp } = onDuty('LT');
@@ -102,8 +148,14 @@ test('a relayed peer is placed behind its relay', () => {
     peers: [lt, pl, ee],
     remoteLinks,
   } = peersOf({ links, nodes: [{ key: 'LT-key', lacks: 3 }] });
-  assert.deepEqual([lt.isUp, lt.rtt, lt.transports, lt.cost, lt.lacks], [true, 20, ['quic'], 'metered', 3]);
-  assert.deepEqual([pl.isUp, pl.distance, ids(pl.relays), pl.cost], [false, 50, ['LT'], null]);
+  assert.deepEqual(
+    [lt.isUp, lt.rtt, lt.transports, lt.cost, lt.lacks],
+    [true, 20, ['quic'], 'metered', 3],
+  );
+  assert.deepEqual(
+    [pl.isUp, pl.distance, ids(pl.relays), pl.cost],
+    [false, 50, ['LT'], null],
+  );
   assert.deepEqual([ee.isUnreachable, ee.relays], [true, []]);
   assert.deepEqual(
     remoteLinks.map(link => ids(link.ends)),
@@ -114,5 +166,8 @@ test('a relayed peer is placed behind its relay', () => {
 test('a drill without members cuts other members but not our own nodes', () => {
   state.status.cuts = [{ members: [] }];
   state.status.members.at(-1).nodes.push({ node: 'sibling-key', name: 'ua-2' });
-  assert.deepEqual(ids(peersOf({ links: [], nodes: [] }).peers.filter(peer => !peer.isCut)), ['ua-2']);
+  assert.deepEqual(
+    ids(peersOf({ links: [], nodes: [] }).peers.filter(peer => !peer.isCut)),
+    ['ua-2'],
+  );
 });

@@ -7,13 +7,26 @@ import { textOf } from '../../console/js/lib/language.js';
 import { parseBlocks } from '../../console/js/lib/markdown.js';
 import { dialString, firstGap } from '../../console/js/lib/phones.js';
 import { externalTitle } from '../../console/js/lib/marking.js';
-import { formatDuration, formatTime, localTime, now, setClock } from '../../console/js/lib/time.js';
+import {
+  formatDuration,
+  formatTime,
+  localTime,
+  now,
+  setClock,
+} from '../../console/js/lib/time.js';
 
 test('a restricted title does not leave the page', () => {
   const titleOf = alert => externalTitle(alert, textOf(alert));
   assert.equal(titleOf(addAlert('open')), 'Substation tripped');
-  for (const fields of [{ tlp: 'amber' }, { audience: ['LT', 'UA'] }, { sealed: true }]) {
-    assert.equal(titleOf(addAlert('restricted', fields)), t('alert.restrictedTitle', { code: 'AAAA-BBBB' }));
+  for (const fields of [
+    { tlp: 'amber' },
+    { audience: ['LT', 'UA'] },
+    { sealed: true },
+  ]) {
+    assert.equal(
+      titleOf(addAlert('restricted', fields)),
+      t('alert.restrictedTitle', { code: 'AAAA-BBBB' }),
+    );
   }
 });
 
@@ -23,13 +36,30 @@ test('an outdated translation does not replace the original', () => {
     lang: 'uk',
     translations: { en: { title: 'Safe', outdated: true } },
   });
-  assert.deepEqual([textOf(alert).title, textOf(alert).outdated.title], ['НЕ ПИТИ', 'Safe']);
-  assert.equal(externalTitle(alert, textOf(alert)), 'НЕ ПИТИ (translation out of date)');
+  assert.deepEqual(
+    [textOf(alert).title, textOf(alert).outdated.title],
+    ['НЕ ПИТИ', 'Safe'],
+  );
+  assert.equal(
+    externalTitle(alert, textOf(alert)),
+    'НЕ ПИТИ (translation out of date)',
+  );
 });
 
 test('the first preferred language is shown, with the original body as a fallback', () => {
-  const alert = { title: 'Outage', body: 'Text', lang: 'en', translations: { lt: { title: 'Gedimas' } } };
-  assert.deepEqual(textOf(alert), { title: 'Gedimas', body: 'Text', lang: 'lt', isTranslated: true, isForeign: false });
+  const alert = {
+    title: 'Outage',
+    body: 'Text',
+    lang: 'en',
+    translations: { lt: { title: 'Gedimas' } },
+  };
+  assert.deepEqual(textOf(alert), {
+    title: 'Gedimas',
+    body: 'Text',
+    lang: 'lt',
+    isTranslated: true,
+    isForeign: false,
+  });
   assert.equal(textOf({ title: 'Awaria', lang: 'pl' }).isForeign, true);
 });
 
@@ -46,8 +76,16 @@ test('a time has a weekday or a date unless it is today', () => {
 });
 
 test('a local time needs a valid time zone', () => {
-  assert.deepEqual(localTime('Pacific/Auckland'), { time: '01:00', offset: 'UTC+13', isNight: true });
-  assert.deepEqual([undefined, null, 'Nowhere'].map(localTime), [null, null, null]);
+  assert.deepEqual(localTime('Pacific/Auckland'), {
+    time: '01:00',
+    offset: 'UTC+13',
+    isNight: true,
+  });
+  assert.deepEqual([undefined, null, 'Nowhere'].map(localTime), [
+    null,
+    null,
+    null,
+  ]);
 });
 
 test('the clock follows the node, except within the resolution of the Date header', () => {
@@ -80,7 +118,8 @@ test('shortcuts work on Cyrillic, Lithuanian, French and Dvorak layouts', () => 
 });
 
 test('Markdown keeps lines, step numbers and years', () => {
-  const text = '# Steps\r\n3. Block it.\n7) Report it.\n2021. A year\nnext line\n\n- a\n```yara\n- b\n\n```\nend';
+  const text =
+    '# Steps\r\n3. Block it.\n7) Report it.\n2021. A year\nnext line\n\n- a\n```yara\n- b\n\n```\nend';
   assert.deepEqual(parseBlocks(text), [
     { kind: 'heading', lines: [{ text: 'Steps' }] },
     {
@@ -90,7 +129,10 @@ test('Markdown keeps lines, step numbers and years', () => {
         { text: 'Report it.', number: 7 },
       ],
     },
-    { kind: 'paragraph', lines: [{ text: '2021. A year' }, { text: 'next line' }] },
+    {
+      kind: 'paragraph',
+      lines: [{ text: '2021. A year' }, { text: 'next line' }],
+    },
     { kind: 'bullets', lines: [{ text: 'a' }] },
     { kind: 'code', lines: [{ text: '- b' }, { text: '' }] },
     { kind: 'paragraph', lines: [{ text: 'end' }] },
@@ -98,18 +140,22 @@ test('Markdown keeps lines, step numbers and years', () => {
 });
 
 test('a number is dialled without separators or a national prefix, but with its extension', () => {
-  assert.deepEqual(['+370 (5) 555-0100', '+44 (0)20 7946 0000', '+1 555 0100, 12#'].map(dialString), [
-    '+37055550100',
-    '+442079460000',
-    '+15550100,12#',
-  ]);
+  assert.deepEqual(
+    ['+370 (5) 555-0100', '+44 (0)20 7946 0000', '+1 555 0100, 12#'].map(
+      dialString,
+    ),
+    ['+37055550100', '+442079460000', '+15550100,12#'],
+  );
 });
 
 test('a coverage gap is the first period without a shift', () => {
   const at = hours => NOW + hours * 3600000;
   const gap = (...shifts) =>
     firstGap(
-      shifts.map(([from, to]) => ({ from: minutesAgo(-60 * from), to: minutesAgo(-60 * to) })),
+      shifts.map(([from, to]) => ({
+        from: minutesAgo(-60 * from),
+        to: minutesAgo(-60 * to),
+      })),
       NOW,
       at(24),
     );

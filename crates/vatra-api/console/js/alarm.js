@@ -29,7 +29,8 @@ const NOTIFICATIONS_MAX = 3;
 let audio = null;
 /** @param {string} name */
 const isOn = name => getPreference(name) === 'on';
-const canNotify = () => 'Notification' in window && Notification.permission === 'granted';
+const canNotify = () =>
+  'Notification' in window && Notification.permission === 'granted';
 
 /** Returns `off`, `on` or `suspended`. Browsers suspend audio until the user interacts with the page. */
 export function alarmState() {
@@ -76,11 +77,15 @@ function notify(title, hash, options) {
 }
 
 /** @param {number} count */
-const notifyCount = count => notify(t('attention.count', { count }), '#/board', { tag: 'attention' });
+const notifyCount = count =>
+  notify(t('attention.count', { count }), '#/board', { tag: 'attention' });
 
 /** Returns true if the browser's local time is within the quiet hours, which may span midnight. */
 function isQuiet() {
-  const [from, to] = [getPreference('quiet-from') ?? '22:00', getPreference('quiet-to') ?? '06:00'];
+  const [from, to] = [
+    getPreference('quiet-from') ?? '22:00',
+    getPreference('quiet-to') ?? '06:00',
+  ];
   const at = new Date();
   const time = `${pad(at.getHours())}:${pad(at.getMinutes())}`;
   return from <= to ? from <= time && time < to : time >= from || time < to;
@@ -117,9 +122,15 @@ function announceRoutine({ alerts, arrived }) {
     .filter(alert => alert.class === 'routine' && alert.kind !== 'request')
     .filter(alert => alert.owner !== ownMember() && !alert.exercise);
   for (const alert of routine.slice(0, NOTIFICATIONS_MAX)) {
-    const title = t('attention.new', { member: alert.owner, severity: label('severity', alert.severity) });
+    const title = t('attention.new', {
+      member: alert.owner,
+      severity: label('severity', alert.severity),
+    });
     const body = externalTitle(alert, textOf(alert));
-    notify(`${tlpText(alert.tlp)} ${title}`, `#/alert/${alert.id}`, { body, tag: alert.id });
+    notify(`${tlpText(alert.tlp)} ${title}`, `#/alert/${alert.id}`, {
+      body,
+      tag: alert.id,
+    });
   }
 }
 
@@ -134,8 +145,13 @@ export function raiseAlarms(changes) {
   }
   announceItems(changes.addedItems);
   if (changes.hasNewDrafts && !isQuiet())
-    notify(t('inbox.waiting', { count: draftCount(waitingDrafts()) }), '#/inbox', { tag: 'inbox' });
-  if (changes.arrived.size && isOn('rest') && !isQuiet()) announceRoutine(changes);
+    notify(
+      t('inbox.waiting', { count: draftCount(waitingDrafts()) }),
+      '#/inbox',
+      { tag: 'inbox' },
+    );
+  if (changes.arrived.size && isOn('rest') && !isQuiet())
+    announceRoutine(changes);
 }
 
 let remindedAt = 0;
@@ -146,16 +162,26 @@ let disconnectReportedAt = 0;
 
 /** Raises an alarm if the connection is down in two consecutive checks, since no alert can arrive in that state. */
 function reportDisconnect() {
-  const isDisconnected = Boolean(state.offlineSince || state.streamError || state.attentionError);
+  const isDisconnected = Boolean(
+    state.offlineSince || state.streamError || state.attentionError,
+  );
   if (!isDisconnected) disconnectReportedAt = 0;
-  if (isDisconnected && wasDisconnected && Date.now() - disconnectReportedAt >= ESCALATION_MS) {
+  if (
+    isDisconnected &&
+    wasDisconnected &&
+    Date.now() - disconnectReportedAt >= ESCALATION_MS
+  ) {
     disconnectReportedAt = Date.now();
     playTone();
-    notify(t('notification.offlineTitle', { node: state.status.name }), location.hash, {
-      body: t('notification.offlineBody'),
-      tag: 'loss',
-      requireInteraction: true,
-    });
+    notify(
+      t('notification.offlineTitle', { node: state.status.name }),
+      location.hash,
+      {
+        body: t('notification.offlineBody'),
+        tag: 'loss',
+        requireInteraction: true,
+      },
+    );
   }
   wasDisconnected = isDisconnected;
 }
@@ -163,7 +189,11 @@ function reportDisconnect() {
 /** Raises an alarm for a session that has ended, since the console shows no alerts until somebody signs in again. */
 export function reportSignedOut() {
   playTone();
-  notify(t('login.pageTitle'), location.hash, { body: t('login.expired'), tag: 'loss', requireInteraction: true });
+  notify(t('login.pageTitle'), location.hash, {
+    body: t('login.expired'),
+    tag: 'loss',
+    requireInteraction: true,
+  });
 }
 
 /** Repeats the alarms for escalated items and for a lost connection, once per `ESCALATION_MS`. */
@@ -188,7 +218,8 @@ export function resumeAudioOnInput(onChange) {
       onChange();
     }
   };
-  for (const type of ['keydown', 'pointerdown']) document.addEventListener(type, resume, true);
+  for (const type of ['keydown', 'pointerdown'])
+    document.addEventListener(type, resume, true);
 }
 
 /**
@@ -237,7 +268,11 @@ export function openAlarmSettings(onChange) {
   const requestPermission = async box => {
     setChildren(problem);
     if (!box.checked || canNotify()) return;
-    if ('Notification' in window && (await Notification.requestPermission()) === 'granted') return;
+    if (
+      'Notification' in window &&
+      (await Notification.requestPermission()) === 'granted'
+    )
+      return;
     box.checked = false;
     setPreference('notify', 'off');
     setChildren(problem, t('alarms.blocked'));

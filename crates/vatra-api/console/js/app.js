@@ -2,7 +2,14 @@
 
 import state, { currentUser, hasRole, subscribe } from './lib/state.js';
 import { h, kbd, required, setChildren, svg } from './lib/dom.js';
-import { alarmState, openAlarmSettings, raiseAlarms, remind, reportSignedOut, resumeAudioOnInput } from './alarm.js';
+import {
+  alarmState,
+  openAlarmSettings,
+  raiseAlarms,
+  remind,
+  reportSignedOut,
+  resumeAudioOnInput,
+} from './alarm.js';
 import { openAlert } from './alert/alert.js';
 import { COOKIE, NetworkError, messageOf, request } from './lib/api.js';
 import { attentionItems } from './lib/attention.js';
@@ -12,7 +19,15 @@ import { boardHash, clearFilters, searchBoard } from './board/filters.js';
 import { openForm } from './alert/form.js';
 import { openHandover } from './roster/handover.js';
 import { openHelp } from './help.js';
-import { IS_REVIEWED, LOCALE, OTHER_LANGUAGE, label, rich, switchLanguage, t } from './lib/i18n.js';
+import {
+  IS_REVIEWED,
+  LOCALE,
+  OTHER_LANGUAGE,
+  label,
+  rich,
+  switchLanguage,
+  t,
+} from './lib/i18n.js';
 import { tlpText } from './lib/icons.js';
 import { openInbox, openSubmission } from './alert/inbox.js';
 import { openIntegrations } from './mesh/integrations.js';
@@ -63,8 +78,17 @@ const THEMES = ['auto', 'dark', 'light'];
 const main = required(document.getElementById('main'));
 const bar = required(document.getElementById('bar'));
 const clockText = h('time', { class: 'clock', title: t('app.clockTooltip') });
-const themeButton = h('button', { id: 'theme', class: 'quiet', title: t('app.themeTooltip'), onclick: nextTheme });
-const alarmButton = h('button', { id: 'alarms', class: 'quiet', onclick: () => openAlarmSettings(renderAlarmButton) });
+const themeButton = h('button', {
+  id: 'theme',
+  class: 'quiet',
+  title: t('app.themeTooltip'),
+  onclick: nextTheme,
+});
+const alarmButton = h('button', {
+  id: 'alarms',
+  class: 'quiet',
+  onclick: () => openAlarmSettings(renderAlarmButton),
+});
 const search = h('input', {
   type: 'search',
   placeholder: t('app.search'),
@@ -98,7 +122,12 @@ function setTheme(theme) {
 }
 
 function nextTheme() {
-  setTheme(THEMES[(THEMES.indexOf(document.documentElement.dataset.theme ?? 'auto') + 1) % THEMES.length]);
+  setTheme(
+    THEMES[
+      (THEMES.indexOf(document.documentElement.dataset.theme ?? 'auto') + 1) %
+        THEMES.length
+    ],
+  );
 }
 
 function renderAlarmButton() {
@@ -109,7 +138,13 @@ function renderAlarmButton() {
 const languageButton = () =>
   h(
     'button',
-    { id: 'language', type: 'button', class: 'quiet', lang: OTHER_LANGUAGE, onclick: switchLanguage },
+    {
+      id: 'language',
+      type: 'button',
+      class: 'quiet',
+      lang: OTHER_LANGUAGE,
+      onclick: switchLanguage,
+    },
     t('app.otherLanguage'),
   );
 
@@ -117,12 +152,18 @@ function renderHeader() {
   const [me, { status }] = [currentUser(), state];
   setChildren(
     bar,
-    h('a', { class: 'brand', href: '#/board' }, h('img', { src: 'mark.svg', alt: t('app.name') }), h('b', status.name)),
+    h(
+      'a',
+      { class: 'brand', href: '#/board' },
+      h('img', { src: 'mark.svg', alt: t('app.name') }),
+      h('b', status.name),
+    ),
     h(
       'nav',
       { 'aria-label': t('app.navigation') },
-      TABS.filter(([href]) => href !== '#/inbox' || hasRole('contributor')).map(([href, name, digit]) =>
-        h('a', { href, title: t('app.shortcut', { key: digit }) }, name),
+      TABS.filter(([href]) => href !== '#/inbox' || hasRole('contributor')).map(
+        ([href, name, digit]) =>
+          h('a', { href, title: t('app.shortcut', { key: digit }) }, name),
       ),
     ),
     h('span', { class: 'search' }, search, kbd('/')),
@@ -130,20 +171,36 @@ function renderHeader() {
     clockText,
     h(
       'span',
-      { class: 'me', title: t('app.clearance', { tlp: tlpText(me.clearance) }) },
+      {
+        class: 'me',
+        title: t('app.clearance', { tlp: tlpText(me.clearance) }),
+      },
       me.name,
       me.name !== me.role && h('b', label('role', me.role)),
     ),
     alarmButton,
     themeButton,
     languageButton(),
-    h('button', { class: 'quiet', 'aria-label': t('help.title'), title: t('help.title'), onclick: showHelp }, '?'),
+    h(
+      'button',
+      {
+        class: 'quiet',
+        'aria-label': t('help.title'),
+        title: t('help.title'),
+        onclick: showHelp,
+      },
+      '?',
+    ),
     h(
       'button',
       {
         class: 'quiet',
         onclick: () => {
-          signOut().catch(error => error instanceof NetworkError && renderLogin(t('login.signOutFailed')));
+          signOut().catch(
+            error =>
+              error instanceof NetworkError &&
+              renderLogin(t('login.signOutFailed')),
+          );
           renderLogin();
         },
       },
@@ -156,7 +213,11 @@ function renderHeader() {
 
 function tick() {
   const at = new Date(now());
-  setChildren(clockText, formatTime(at), h('small', t('app.clockSeconds', { seconds: pad(at.getUTCSeconds()) })));
+  setChildren(
+    clockText,
+    formatTime(at),
+    h('small', t('app.clockSeconds', { seconds: pad(at.getUTCSeconds()) })),
+  );
 }
 
 function showHelp() {
@@ -179,18 +240,25 @@ function updateTitle() {
 function route() {
   if (!state.me) return;
   const [path, query] = location.hash.split('?');
-  const [pattern, openView] = required(ROUTES.find(([candidate]) => candidate.test(path)));
+  const [pattern, openView] = required(
+    ROUTES.find(([candidate]) => candidate.test(path)),
+  );
   view?.close?.();
   main.className = '';
   main.scrollTop = 0;
   // Move the focus, so that screen readers continue from the new view instead of a removed link.
   const isTyping = document.activeElement === search;
   if (!isTyping) main.focus({ preventScroll: true });
-  view = openView(main, { id: required(path.match(pattern))[1], parameters: new URLSearchParams(query), search });
+  view = openView(main, {
+    id: required(path.match(pattern))[1],
+    parameters: new URLSearchParams(query),
+    search,
+  });
   search.value = view.searchText ?? '';
   updateTitle();
   for (const link of bar.querySelectorAll('nav a')) {
-    if (view.tab === link.getAttribute('href')) link.setAttribute('aria-current', 'page');
+    if (view.tab === link.getAttribute('href'))
+      link.setAttribute('aria-current', 'page');
     else link.removeAttribute('aria-current');
   }
   if (!isTyping) view.focus?.();
@@ -221,7 +289,8 @@ function renderLogin(problem) {
   };
   const heading = h('h1', t('app.name'));
   request('GET', '/login/options').then(
-    ({ data }) => data.sso_console_url && heading.after(ssoButton(data.sso_console_url)),
+    ({ data }) =>
+      data.sso_console_url && heading.after(ssoButton(data.sso_console_url)),
     () => {},
   );
   main.className = 'login';
@@ -236,7 +305,11 @@ function renderLogin(problem) {
       field,
       problem && h('p', { class: 'problem', role: 'alert' }, problem),
       h('button', { class: 'primary' }, t('login.submit')),
-      h('p', { id: 'token-help' }, rich('login.help', { command: h('code', 'vatra console') })),
+      h(
+        'p',
+        { id: 'token-help' },
+        rich('login.help', { command: h('code', 'vatra console') }),
+      ),
       h('p', languageButton(), !IS_REVIEWED && h('small', t('app.unreviewed'))),
     ),
   );
@@ -245,8 +318,13 @@ function renderLogin(problem) {
 
 /** @param {string} consoleUrl */
 function ssoButton(consoleUrl) {
-  const onclick = () => beginSso(consoleUrl).catch(error => renderLogin(messageOf(error)));
-  return h('button', { id: 'sso', type: 'button', class: 'primary', onclick }, t('login.sso'));
+  const onclick = () =>
+    beginSso(consoleUrl).catch(error => renderLogin(messageOf(error)));
+  return h(
+    'button',
+    { id: 'sso', type: 'button', class: 'primary', onclick },
+    t('login.sso'),
+  );
 }
 
 /** Uses the single sign-on session of another tab, if there is one. */
@@ -270,7 +348,8 @@ async function open(signingIn) {
     await signingIn;
   } catch (error) {
     renderLogin(messageOf(error));
-    if (error instanceof NetworkError && savedToken()) setTimeout(retrySignIn, RETRY_MS);
+    if (error instanceof NetworkError && savedToken())
+      setTimeout(retrySignIn, RETRY_MS);
     return;
   }
   renderHeader();
@@ -281,7 +360,8 @@ async function open(signingIn) {
 /** Retries the saved token after a reload during an outage, unless the user has started to enter another. */
 function retrySignIn() {
   const token = savedToken();
-  if (token && !state.me && !main.querySelector('input')?.value) open(signIn(token, onExpired));
+  if (token && !state.me && !main.querySelector('input')?.value)
+    open(signIn(token, onExpired));
 }
 
 /** @type {Record<string, () => void>} */
@@ -316,9 +396,19 @@ const SHORTCUTS = {
 };
 
 document.addEventListener('keydown', event => {
-  if (!state.me || event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]')) return;
+  if (
+    !state.me ||
+    event.ctrlKey ||
+    event.metaKey ||
+    event.altKey ||
+    document.querySelector('dialog[open]')
+  )
+    return;
   const { target } = event;
-  if (target instanceof HTMLElement && target.matches('input:not([type=checkbox], [type=radio]), textarea, select')) {
+  if (
+    target instanceof HTMLElement &&
+    target.matches('input:not([type=checkbox], [type=radio]), textarea, select')
+  ) {
     if (event.key === 'Escape') {
       target.blur();
       if (target === search) view?.focus?.();
@@ -352,7 +442,9 @@ window.addEventListener('beforeunload', event => {
   if (hasUnsentFiles()) event.preventDefault();
 });
 // Report unexpected errors. Otherwise a broken page would appear to be working.
-window.addEventListener('unhandledrejection', event => toast(event.reason?.message ?? t('app.unexpectedError')));
+window.addEventListener('unhandledrejection', event =>
+  toast(event.reason?.message ?? t('app.unexpectedError')),
+);
 setInterval(() => {
   if (state.me) tick();
 }, 1000);
@@ -367,7 +459,11 @@ setInterval(() => {
 document.documentElement.lang = LOCALE;
 setChildren(required(document.querySelector('.skip')), t('app.skipLink'));
 setTheme(getPreference('theme') ?? 'auto');
-const [code, response, token] = [takeLoginCode(), takeSsoResponse(), savedToken()];
+const [code, response, token] = [
+  takeLoginCode(),
+  takeSsoResponse(),
+  savedToken(),
+];
 if (response) open(signInWithSso(response, onExpired));
 else if (code) open(signInWithCode(code, onExpired));
 else if (token) open(signIn(token, onExpired));

@@ -4,7 +4,12 @@ import { h, kbd } from './lib/dom.js';
 import { openDialog } from './lib/dialog.js';
 import { SEVERITIES } from './lib/enums.js';
 import { label, t } from './lib/i18n.js';
-import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './lib/icons.js';
+import {
+  MEMBER_STATUSES,
+  severityIcon,
+  statusIcon,
+  statusLabel,
+} from './lib/icons.js';
 
 /** @type {[keys: string[], description: string][]} */
 const SHORTCUTS = [
@@ -42,13 +47,19 @@ export function openHelp(hasShortcuts, onToggle) {
         'table',
         h(
           'tbody',
-          SHORTCUTS.map(([keys, text]) => h('tr', h('td', keys.map(kbd)), h('td', text))),
+          SHORTCUTS.map(([keys, text]) =>
+            h('tr', h('td', keys.map(kbd)), h('td', text)),
+          ),
         ),
       ),
       h(
         'label',
         { class: 'check' },
-        h('input', { type: 'checkbox', checked: hasShortcuts, onchange: event => onToggle(event.target.checked) }),
+        h('input', {
+          type: 'checkbox',
+          checked: hasShortcuts,
+          onchange: event => onToggle(event.target.checked),
+        }),
         t('help.enableShortcuts'),
       ),
     ),
@@ -59,9 +70,13 @@ export function openHelp(hasShortcuts, onToggle) {
       h(
         'ul',
         { class: 'marks' },
-        MEMBER_STATUSES.map(status => h('li', statusIcon(status), statusLabel(status))),
+        MEMBER_STATUSES.map(status =>
+          h('li', statusIcon(status), statusLabel(status)),
+        ),
         h('li', h('span', { class: 'hatch swatch' }), t('help.unreachable')),
-        SEVERITIES.map(severity => h('li', severityIcon(severity), label('severity', severity))),
+        SEVERITIES.map(severity =>
+          h('li', severityIcon(severity), label('severity', severity)),
+        ),
       ),
     ),
     h('form', { method: 'dialog' }, h('button', t('common.close'))),

@@ -4,7 +4,12 @@
 import { ApiError, COOKIE, authorize, request } from './lib/api.js';
 import { t } from './lib/i18n.js';
 import { start, stop } from './lib/live-updates.js';
-import { clearItems, loadItem, removeItem, saveItem } from './lib/session-storage.js';
+import {
+  clearItems,
+  loadItem,
+  removeItem,
+  saveItem,
+} from './lib/session-storage.js';
 
 const TOKEN_KEY = 'token';
 const VIEW_KEY = 'view';
@@ -17,7 +22,8 @@ export function takeLoginCode() {
 }
 
 /** Returns the session that this tab used before it was reloaded, or null. */
-export const savedToken = () => /** @type {string | null} */ (loadItem(TOKEN_KEY));
+export const savedToken = () =>
+  /** @type {string | null} */ (loadItem(TOKEN_KEY));
 
 /**
  * Resumes a session, or throws an error with a message for the user. `onExpired` runs if it is rejected later.
@@ -45,7 +51,11 @@ export async function signIn(token, onExpired) {
 export async function signInWithToken(token, onExpired) {
   let code;
   try {
-    code = (await request('POST', '/login-codes', { headers: { Authorization: `Bearer ${token}` } })).data.code;
+    code = (
+      await request('POST', '/login-codes', {
+        headers: { Authorization: `Bearer ${token}` },
+      })
+    ).data.code;
   } catch (error) {
     if (!(error instanceof ApiError && error.status === 401)) throw error;
     throw new Error(t('login.invalidToken'), { cause: error });
@@ -58,7 +68,8 @@ export async function signInWithToken(token, onExpired) {
  * @param {string} consoleUrl The address to which the provider returns. The cookies must be set for its origin.
  */
 export async function beginSso(consoleUrl) {
-  if (new URL(consoleUrl).origin !== location.origin) return location.assign(consoleUrl);
+  if (new URL(consoleUrl).origin !== location.origin)
+    return location.assign(consoleUrl);
   saveItem(VIEW_KEY, location.hash);
   location.assign((await request('POST', '/login/oidc')).data.url);
 }
@@ -67,7 +78,11 @@ export async function beginSso(consoleUrl) {
 export function takeSsoResponse() {
   const response = new URLSearchParams(location.search);
   if (!response.has('code') && !response.has('error')) return null;
-  history.replaceState(null, '', `${location.pathname}${loadItem(VIEW_KEY) || '#/board'}`);
+  history.replaceState(
+    null,
+    '',
+    `${location.pathname}${loadItem(VIEW_KEY) || '#/board'}`,
+  );
   return response;
 }
 
@@ -78,7 +93,12 @@ export function takeSsoResponse() {
 export async function signInWithSso(response, onExpired) {
   const [code, state] = [response.get('code'), response.get('state') ?? ''];
   // Anybody can link to this page, so show only an error code, not the free text that accompanies it.
-  if (!code) throw new Error(t('login.ssoRefused', { error: response.get('error')?.match(/^\w{0,40}/)?.[0] ?? '' }));
+  if (!code)
+    throw new Error(
+      t('login.ssoRefused', {
+        error: response.get('error')?.match(/^\w{0,40}/)?.[0] ?? '',
+      }),
+    );
   await request('POST', '/login/oidc/callback', { body: { code, state } });
   await signIn(COOKIE, onExpired);
 }

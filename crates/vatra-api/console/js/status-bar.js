@@ -12,7 +12,12 @@ import state, {
   ownMember,
 } from './lib/state.js';
 import { h, patch, required, separated } from './lib/dom.js';
-import { attentionItems, callsTo, escalatedItems, headline } from './lib/attention.js';
+import {
+  attentionItems,
+  callsTo,
+  escalatedItems,
+  headline,
+} from './lib/attention.js';
 import { IS_REVIEWED, formatList, rich, t } from './lib/i18n.js';
 import { formatAgo, formatSeconds, formatTime } from './lib/time.js';
 
@@ -27,7 +32,8 @@ bar.setAttribute('aria-label', t('statusBar.label'));
  * @param {string} href
  * @param {...Child} messages
  */
-const item = (kind, href, ...messages) => h('a', { class: kind, href }, separated(' · ', ...messages));
+const item = (kind, href, ...messages) =>
+  h('a', { class: kind, href }, separated(' · ', ...messages));
 
 function attention() {
   const [items, [escalated]] = [attentionItems(), escalatedItems()];
@@ -37,8 +43,12 @@ function attention() {
     item(
       first.severity,
       `#/alert/${first.alert}`,
-      rich('statusBar.attention', { headline: headline(first), ago: formatAgo(first.at) }),
-      items.length > 1 && t('statusBar.moreAlerts', { count: items.length - 1 }),
+      rich('statusBar.attention', {
+        headline: headline(first),
+        ago: formatAgo(first.at),
+      }),
+      items.length > 1 &&
+        t('statusBar.moreAlerts', { count: items.length - 1 }),
       escalated && escalation(),
     )
   );
@@ -46,12 +56,19 @@ function attention() {
 
 function unverifiedContacts() {
   const count = ownContacts().filter(needsVerification).length;
-  return count > 0 && item('late', '#/roster', t('contacts.unverified', { count }));
+  return (
+    count > 0 && item('late', '#/roster', t('contacts.unverified', { count }))
+  );
 }
 
 function failingIntegrations() {
-  const count = integrationIssues().filter(issue => issue.severity !== 'note').length;
-  return count > 0 && item('late', '#/integrations', t('statusBar.integrations', { count }));
+  const count = integrationIssues().filter(
+    issue => issue.severity !== 'note',
+  ).length;
+  return (
+    count > 0 &&
+    item('late', '#/integrations', t('statusBar.integrations', { count }))
+  );
 }
 
 /** Names the second person on our own shift, with a phone number. */
@@ -62,7 +79,9 @@ function escalation() {
   } = onDuty(ownMember());
   if (!next) return rich('statusBar.escalateToBackup');
   return rich('statusBar.escalate', {
-    contact: [next.name, next.phones.at(0)?.number ?? number].filter(Boolean).join(', '),
+    contact: [next.name, next.phones.at(0)?.number ?? number]
+      .filter(Boolean)
+      .join(', '),
   });
 }
 
@@ -72,7 +91,11 @@ const drills = () =>
       'drill',
       '#/mesh',
       members.length
-        ? rich('statusBar.drill', { members: formatList(members), time: formatTime(until), reason })
+        ? rich('statusBar.drill', {
+            members: formatList(members),
+            time: formatTime(until),
+            reason,
+          })
         : rich('statusBar.drillAll', { time: formatTime(until), reason }),
     ),
   );
@@ -80,7 +103,10 @@ const drills = () =>
 /** @param {Api<'Status'>} status */
 function streamFailure({ name }) {
   const reason = state.streamError ?? state.attentionError;
-  return reason && item('bad', '#/board', rich('statusBar.noUpdates', { node: name, reason }));
+  return (
+    reason &&
+    item('bad', '#/board', rich('statusBar.noUpdates', { node: name, reason }))
+  );
 }
 
 /** @param {Api<'Status'>} status */
@@ -89,7 +115,9 @@ const readOnly = ({ store }) =>
   item(
     'bad',
     '#/mesh',
-    store.reason ? rich('statusBar.readOnlyWithReason', { reason: store.reason }) : rich('statusBar.readOnly'),
+    store.reason
+      ? rich('statusBar.readOnlyWithReason', { reason: store.reason })
+      : rich('statusBar.readOnly'),
   );
 
 /**
@@ -102,13 +130,20 @@ function outages(others, unreachable) {
     const summary = since
       ? rich('statusBar.isolatedSince', { node, time: formatTime(since) })
       : rich('statusBar.isolated', { node });
-    return item('off', '#/roster', [summary, ' ', t('statusBar.isolatedAdvice')]);
+    return item('off', '#/roster', [
+      summary,
+      ' ',
+      t('statusBar.isolatedAdvice'),
+    ]);
   }
   if (unreachable.length > SEPARATE_ITEMS_MAX) {
     return item(
       'off',
       '#/roster',
-      rich('statusBar.manyUnreachable', { count: unreachable.length, members: formatList(unreachable) }),
+      rich('statusBar.manyUnreachable', {
+        count: unreachable.length,
+        members: formatList(unreachable),
+      }),
     );
   }
   return unreachable.map(member => {
@@ -118,9 +153,16 @@ function outages(others, unreachable) {
       'off',
       '#/roster',
       since
-        ? rich('statusBar.unreachableSince', { member, time: formatTime(since) })
+        ? rich('statusBar.unreachableSince', {
+            member,
+            time: formatTime(since),
+          })
         : rich('statusBar.neverSeen', { member }),
-      count > 0 && rich('statusBar.reportByPhone', { count, number: onDuty(member).number ?? t('member.noPhone') }),
+      count > 0 &&
+        rich('statusBar.reportByPhone', {
+          count,
+          number: onDuty(member).number ?? t('member.noPhone'),
+        }),
     );
   });
 }
@@ -136,7 +178,11 @@ const backlogs = others =>
         'late',
         '#/mesh',
         eta
-          ? rich('statusBar.syncingWithEta', { member, count, duration: formatSeconds(eta) })
+          ? rich('statusBar.syncingWithEta', {
+              member,
+              count,
+              duration: formatSeconds(eta),
+            })
           : rich('statusBar.syncing', { member, count }),
       )
     );
@@ -148,16 +194,27 @@ export function renderStatusBar() {
   if (offlineSince) {
     return patch(
       bar,
-      h('span', { role: 'alert' }, rich('statusBar.offline', { node: status.name, time: formatTime(offlineSince) })),
+      h(
+        'span',
+        { role: 'alert' },
+        rich('statusBar.offline', {
+          node: status.name,
+          time: formatTime(offlineSince),
+        }),
+      ),
     );
   }
   const others = otherMembers();
   // A node that is starting has not connected to any peer yet. That is not an outage.
-  const unreachable = status.state === 'starting' ? [] : others.filter(isUnreachable);
+  const unreachable =
+    status.state === 'starting' ? [] : others.filter(isUnreachable);
   const summary =
     status.state === 'starting'
       ? t('statusBar.starting')
-      : t('statusBar.reachable', { reachable: others.length - unreachable.length, count: others.length });
+      : t('statusBar.reachable', {
+          reachable: others.length - unreachable.length,
+          count: others.length,
+        });
   patch(
     bar,
     attention(),
@@ -169,6 +226,10 @@ export function renderStatusBar() {
     failingIntegrations(),
     unverifiedContacts(),
     !IS_REVIEWED && h('span', { class: 'unreviewed' }, t('app.unreviewed')),
-    h('span', { class: 'reachable', title: others.map(fullNameOf).join('; ') }, summary),
+    h(
+      'span',
+      { class: 'reachable', title: others.map(fullNameOf).join('; ') },
+      summary,
+    ),
   );
 }

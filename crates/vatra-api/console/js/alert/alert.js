@@ -13,8 +13,20 @@ import { h, kbd, patch, required, setChildren } from '../lib/dom.js';
 import { markdown } from '../lib/markdown.js';
 import { openEndDialog, openResponseDialog } from './dialogs.js';
 import { alertHeader } from './header.js';
-import { deliverySection, detailsSection, historySection, relatedSection } from './sidebar.js';
-import { ApiError, NetworkError, fetchAll, isStaleWrite, messageOf, request } from '../lib/api.js';
+import {
+  deliverySection,
+  detailsSection,
+  historySection,
+  relatedSection,
+} from './sidebar.js';
+import {
+  ApiError,
+  NetworkError,
+  fetchAll,
+  isStaleWrite,
+  messageOf,
+  request,
+} from '../lib/api.js';
 import { areasSection } from './areas.js';
 import { attachmentsSection } from './attachments.js';
 import { alertAttention } from './attention-list.js';
@@ -85,30 +97,56 @@ export function openAlert(main, { id = '', parameters }) {
     h(
       'div',
       { class: 'columns' },
-      h('div', content, areas.element, attachments.element, thread.element, indicators.element),
+      h(
+        'div',
+        content,
+        areas.element,
+        attachments.element,
+        thread.element,
+        indicators.element,
+      ),
       h(
         'aside',
-        h('section', { class: 'own-response', id: 'own-response', tabindex: -1 }, ownStatus, detailsForm),
+        h(
+          'section',
+          { class: 'own-response', id: 'own-response', tabindex: -1 },
+          ownStatus,
+          detailsForm,
+        ),
         sidebar,
       ),
     ),
   );
   setChildren(main, article);
 
-  const canWrite = () => etag !== null && required(alert).writers.includes(ownMember()) && !readOnlyReason(alert);
+  const canWrite = () =>
+    etag !== null &&
+    required(alert).writers.includes(ownMember()) &&
+    !readOnlyReason(alert);
   const claimToken = () => state.claims.get(id)?.token;
   /** @type {AlertActions} */
   const actions = {
-    respond: () => openResponseDialog(alert, () => document.getElementById('own-response')?.focus()),
+    respond: () =>
+      openResponseDialog(alert, () =>
+        document.getElementById('own-response')?.focus(),
+      ),
     end: action => openEndDialog(required(alert), etag, action),
     readdress: () => openReaddressDialog(required(alert), etag),
     translate: () => openTranslationDialog(required(alert), etag),
     keepActive: () => resolveConflict('status', 'active'),
     assign: () =>
-      changeAssignment(request('POST', '/alerts/{id}/claim', { id, body: { takes_over: claimToken() ?? null } })),
+      changeAssignment(
+        request('POST', '/alerts/{id}/claim', {
+          id,
+          body: { takes_over: claimToken() ?? null },
+        }),
+      ),
     unassign: () => {
       const token = claimToken();
-      if (token !== undefined) changeAssignment(request('DELETE', '/alerts/{id}/claim', { id, query: { token } }));
+      if (token !== undefined)
+        changeAssignment(
+          request('DELETE', '/alerts/{id}/claim', { id, query: { token } }),
+        );
     },
     toggleOriginal: () => {
       showsOriginal = !showsOriginal;
@@ -131,11 +169,18 @@ export function openAlert(main, { id = '', parameters }) {
       ]);
       alert = withDefaults(view.data);
       if (view.etag !== etag) refreshRelated();
-      [etag, reach, history, hasFailed] = [view.etag, delivery.data, changes, false];
+      [etag, reach, history, hasFailed] = [
+        view.etag,
+        delivery.data,
+        changes,
+        false,
+      ];
       thread.setComments(comments.data.items);
       if (alert.audience && alert.supersedes?.length) {
         // This request fails for a new recipient, which does not have the previous version.
-        formerRecipients = await request('GET', '/alerts/{id}', { id: alert.supersedes[0] }).then(
+        formerRecipients = await request('GET', '/alerts/{id}', {
+          id: alert.supersedes[0],
+        }).then(
           ({ data }) => removedRecipients(data, view.data),
           () => [],
         );
@@ -146,10 +191,16 @@ export function openAlert(main, { id = '', parameters }) {
       if (replyTo) thread.compose(replyTo);
       replyTo = null;
     } catch (error) {
-      if (!(error instanceof ApiError || error instanceof NetworkError)) throw error;
+      if (!(error instanceof ApiError || error instanceof NetworkError))
+        throw error;
       hasFailed = true;
       // The page must not keep showing an alert that has been erased or relabelled.
-      if (!isClosed && error instanceof ApiError && [400, 403, 404, 410, 422].includes(error.status)) renderNotFound();
+      if (
+        !isClosed &&
+        error instanceof ApiError &&
+        [400, 403, 404, 410, 422].includes(error.status)
+      )
+        renderNotFound();
     } finally {
       isLoading = false;
     }
@@ -163,7 +214,9 @@ export function openAlert(main, { id = '', parameters }) {
   const refreshRelated = throttled(
     async () => {
       if (isClosed || !alert) return;
-      const response = await request('GET', '/alerts/{id}/related', { id }).catch(() => null);
+      const response = await request('GET', '/alerts/{id}/related', {
+        id,
+      }).catch(() => null);
       if (isClosed) return;
       related = response?.data ?? related;
       if (!response || related?.index_behind) refreshRelated();
@@ -187,15 +240,25 @@ export function openAlert(main, { id = '', parameters }) {
 
   function render() {
     article.classList.toggle('loading', !alert);
-    if (!alert) return patch(top, h('p', { class: 'hint' }, t('alert.loading')));
+    if (!alert)
+      return patch(top, h('p', { class: 'hint' }, t('alert.loading')));
     memberOrder ??= membersByImpact(alert);
     const text = textOf(showsOriginal ? { ...alert, translations: {} } : alert);
     article.className = `alert ${alert.exercise ? 'exercise' : alert.severity}`;
     article.dataset.label = alert.tlp;
-    const newerId = related?.items.find(item => item.relation === 'superseded_by')?.id;
+    const newerId = related?.items.find(
+      item => item.relation === 'superseded_by',
+    )?.id;
     patch(
       top,
-      alertHeader(alert, { text, showsOriginal, canWrite: canWrite(), actions, formerRecipients, newerId }),
+      alertHeader(alert, {
+        text,
+        showsOriginal,
+        canWrite: canWrite(),
+        actions,
+        formerRecipients,
+        newerId,
+      }),
       h('div', outdatedNotice(text)),
       etag && conflictsSection(alert, canWrite() && resolveConflict),
     );
@@ -206,9 +269,18 @@ export function openAlert(main, { id = '', parameters }) {
           'section',
           { class: 'todo' },
           h('h2', t('field.instruction')),
-          h('div', { class: 'markdown', lang: alert.lang }, markdown(alert.instruction)),
+          h(
+            'div',
+            { class: 'markdown', lang: alert.lang },
+            markdown(alert.instruction),
+          ),
         ),
-      text.body && h('section', { class: 'prose markdown', lang: text.lang }, markdown(text.body)),
+      text.body &&
+        h(
+          'section',
+          { class: 'prose markdown', lang: text.lang },
+          markdown(text.body),
+        ),
       responseTable(alert, reach, memberOrder),
     );
     attention.render();
@@ -234,14 +306,26 @@ export function openAlert(main, { id = '', parameters }) {
       return h(
         'p',
         h('b', t('alert.unacknowledged')),
-        !readOnlyReason(alert) && [' ', rich('alert.acknowledgeHint', { keys: [kbd('a'), ' ', kbd('Enter')] })],
+        !readOnlyReason(alert) && [
+          ' ',
+          rich('alert.acknowledgeHint', {
+            keys: [kbd('a'), ' ', kbd('Enter')],
+          }),
+        ],
       );
     }
     return h(
       'p',
       statusBadge(displayStatus(progressOf(alert, ownMember()))),
       acknowledged &&
-        h('small', ' ', t('alert.acknowledgedAt', { time: formatTime(acknowledged.at), name: acknowledged.by })),
+        h(
+          'small',
+          ' ',
+          t('alert.acknowledgedAt', {
+            time: formatTime(acknowledged.at),
+            name: acknowledged.by,
+          }),
+        ),
     );
   }
 
@@ -262,7 +346,11 @@ export function openAlert(main, { id = '', parameters }) {
    */
   async function resolveConflict(field, value) {
     try {
-      await request('PATCH', '/alerts/{id}', { id, body: { [field]: value }, headers: { 'If-Match': etag } });
+      await request('PATCH', '/alerts/{id}', {
+        id,
+        body: { [field]: value },
+        headers: { 'If-Match': etag },
+      });
       toast(t('conflicts.resolved', { field: label('field', field) }));
     } catch (error) {
       toast(isStaleWrite(error) ? t('conflicts.stale') : messageOf(error));
@@ -287,9 +375,17 @@ export function openAlert(main, { id = '', parameters }) {
       other?.supersedes?.includes(id) ||
       related?.items.some(item => item.id === otherId);
     if ([...changes.alerts].some(isLinked)) refreshRelated();
-    const isDelivering = reach?.members.some(({ member, holds }) => !holds && !isUnreachable(member));
+    const isDelivering = reach?.members.some(
+      ({ member, holds }) => !holds && !isUnreachable(member),
+    );
     const needsRetry = changes.isStatus && (hasFailed || isDelivering);
-    if (changes.alerts.has(id) || changes.isReloaded || needsRetry || (changes.isReach && isDelivering)) load();
+    if (
+      changes.alerts.has(id) ||
+      changes.isReloaded ||
+      needsRetry ||
+      (changes.isReach && isDelivering)
+    )
+      load();
     if (changes.isStatus || changes.isClaims || changes.attention) render();
   }
 
@@ -302,7 +398,13 @@ export function openAlert(main, { id = '', parameters }) {
 
   function openEditor() {
     if (canWrite()) location.hash = `#/alert/${id}/update`;
-    else toast(readOnlyReason(alert) ?? t('alert.editForbidden', { members: formatList(alert?.writers ?? []) }));
+    else
+      toast(
+        readOnlyReason(alert) ??
+          t('alert.editForbidden', {
+            members: formatList(alert?.writers ?? []),
+          }),
+      );
   }
 
   render();
@@ -311,7 +413,9 @@ export function openAlert(main, { id = '', parameters }) {
     get title() {
       // The board's copy shows a raised label before the page has reloaded the alert.
       const latest = state.alerts.get(id) ?? alert;
-      return latest ? `${tlpText(latest.tlp)} ${externalTitle(latest, textOf(latest))}` : t('alert.title');
+      return latest
+        ? `${tlpText(latest.tlp)} ${externalTitle(latest, textOf(latest))}`
+        : t('alert.title');
     },
     tab: '#/board',
     keys: {

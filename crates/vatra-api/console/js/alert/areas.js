@@ -37,7 +37,10 @@ export function project({ polygons = [], circles = [] }) {
   const points = [...rings.flat(), ...discs];
   if (!points.length) return null;
   /** @param {number[]} values */
-  const range = values => [values.reduce((a, b) => Math.min(a, b)), values.reduce((a, b) => Math.max(a, b))];
+  const range = values => [
+    values.reduce((a, b) => Math.min(a, b)),
+    values.reduce((a, b) => Math.max(a, b)),
+  ];
   const [south, north] = range(points.map(([latitude]) => latitude));
   const shrink = Math.cos(((south + north) / 360) * Math.PI);
   // Longitudes are relative to the first point, so that a shape can cross the antimeridian.
@@ -54,8 +57,13 @@ export function project({ polygons = [], circles = [] }) {
   /** @param {number[]} point */
   const place = point => {
     const [x, y, r] = toPlane(point);
-    const centred = [(x - (left + right) / 2) * scale + SIZE / 2, (y - (top + bottom) / 2) * scale + SIZE / 2];
-    return [...centred, r * scale].map(value => Math.round(value * 10) / 10 + 0);
+    const centred = [
+      (x - (left + right) / 2) * scale + SIZE / 2,
+      (y - (top + bottom) / 2) * scale + SIZE / 2,
+    ];
+    return [...centred, r * scale].map(
+      value => Math.round(value * 10) / 10 + 0,
+    );
   };
   return { rings: rings.map(ring => ring.map(place)), discs: discs.map(place) };
 }
@@ -75,8 +83,14 @@ function areaItem(area) {
           role: 'img',
           'aria-label': t('areas.outline', { name: description }),
         },
-        shapes.rings.map(ring => svg('polygon', { points: ring.map(([x, y]) => `${x},${y}`).join(' ') })),
-        shapes.discs.map(([cx, cy, r]) => svg('circle', { cx, cy, r: Math.max(r, RADIUS_MIN) })),
+        shapes.rings.map(ring =>
+          svg('polygon', {
+            points: ring.map(([x, y]) => `${x},${y}`).join(' '),
+          }),
+        ),
+        shapes.discs.map(([cx, cy, r]) =>
+          svg('circle', { cx, cy, r: Math.max(r, RADIUS_MIN) }),
+        ),
       ),
     h(
       'div',
@@ -106,7 +120,11 @@ export function areasSection() {
     if (shown === JSON.stringify(areas)) return;
     shown = JSON.stringify(areas);
     element.hidden = !areas.length;
-    setChildren(element, h('h2', t('field.areas')), h('ul', areas.map(areaItem)));
+    setChildren(
+      element,
+      h('h2', t('field.areas')),
+      h('ul', areas.map(areaItem)),
+    );
   }
   return { element, update };
 }

@@ -36,12 +36,18 @@ function filePicker(count, onPick) {
     const picked = [...(input.files ?? [])];
     const valid = picked.filter(file => !fileProblem(file));
     const room = Math.max(0, FILES_MAX - count());
-    const tooMany = valid.length > room && t('files.tooMany', { limit: FILES_MAX });
+    const tooMany =
+      valid.length > room && t('files.tooMany', { limit: FILES_MAX });
     setChildren(problem, separated(' ', ...picked.map(fileProblem), tooMany));
     input.value = '';
     onPick(valid.slice(0, room));
   };
-  const input = h('input', { type: 'file', multiple: true, hidden: true, onchange });
+  const input = h('input', {
+    type: 'file',
+    multiple: true,
+    hidden: true,
+    onchange,
+  });
   return h(
     'div',
     { class: 'picker' },
@@ -49,7 +55,11 @@ function filePicker(count, onPick) {
       'p',
       { class: 'buttons' },
       input,
-      h('button', { type: 'button', onclick: () => input.click() }, t('files.attach')),
+      h(
+        'button',
+        { type: 'button', onclick: () => input.click() },
+        t('files.attach'),
+      ),
       h('small', t('files.limit', { limit: formatBytes(FILE_BYTES_MAX) })),
     ),
     problem,
@@ -62,10 +72,20 @@ function filePicker(count, onPick) {
  * @param {() => void} onclick
  */
 const fileButton = (text, name, onclick) =>
-  h('button', { type: 'button', 'aria-label': `${text}: ${visibleName(name)}`, onclick }, text);
+  h(
+    'button',
+    { type: 'button', 'aria-label': `${text}: ${visibleName(name)}`, onclick },
+    text,
+  );
 
 /** @param {Pick<File, 'name' | 'size'>} file */
-const fileName = ({ name, size }) => h('span', h('b', h('bdi', visibleName(name))), ' ', h('small', formatBytes(size)));
+const fileName = ({ name, size }) =>
+  h(
+    'span',
+    h('b', h('bdi', visibleName(name))),
+    ' ',
+    h('small', formatBytes(size)),
+  );
 
 /**
  * @param {string} caption
@@ -73,7 +93,12 @@ const fileName = ({ name, size }) => h('span', h('b', h('bdi', visibleName(name)
  * @param {number} size
  */
 const progress = (caption, bytes, size) =>
-  h('label', { class: 'transfer' }, caption, h('progress', { max: size, value: bytes }));
+  h(
+    'label',
+    { class: 'transfer' },
+    caption,
+    h('progress', { max: size, value: bytes }),
+  );
 
 /**
  * @param {number} bytes
@@ -90,7 +115,15 @@ export function draftFilesField() {
       draftFiles.splice(draftFiles.indexOf(file), 1);
       render();
     };
-    return h('li', h('p', { class: 'buttons' }, fileName(file), fileButton(t('common.remove'), file.name, remove)));
+    return h(
+      'li',
+      h(
+        'p',
+        { class: 'buttons' },
+        fileName(file),
+        fileButton(t('common.remove'), file.name, remove),
+      ),
+    );
   };
   const render = () => setChildren(list, draftFiles.map(row));
   const picker = filePicker(
@@ -101,7 +134,12 @@ export function draftFilesField() {
     },
   );
   render();
-  return h('div', { class: 'line' }, h('span', t('field.attachments')), h('div', list, picker));
+  return h(
+    'div',
+    { class: 'line' },
+    h('span', t('field.attachments')),
+    h('div', list, picker),
+  );
 }
 
 /**
@@ -112,7 +150,10 @@ export function attachmentsSection(id) {
   /** @type {Api<'AttachmentStatus'>[]} */
   let items = [];
   /** The version of the alert that is displayed, and the one for which `items` was requested. */
-  const version = { current: /** @type {string | null} */ (null), loaded: /** @type {string | null} */ (null) };
+  const version = {
+    current: /** @type {string | null} */ (null),
+    loaded: /** @type {string | null} */ (null),
+  };
   let canWrite = false;
   let isClosed = false;
   const list = h('ul', { class: 'files' });
@@ -123,13 +164,24 @@ export function attachmentsSection(id) {
     files => upload(id, files),
   );
   const title = h('h2', t('field.attachments'));
-  const element = h('section', { class: 'attachments', hidden: true }, title, list, problem, warning, picker);
+  const element = h(
+    'section',
+    { class: 'attachments', hidden: true },
+    title,
+    list,
+    problem,
+    warning,
+    picker,
+  );
 
   const isTransferring = () =>
     items.some(
       ({ uploaded_by: uploader, size, received, delivered }) =>
         uploader &&
-        (received < size || Object.entries(delivered).some(([code, bytes]) => bytes < size && !isUnreachable(code))),
+        (received < size ||
+          Object.entries(delivered).some(
+            ([code, bytes]) => bytes < size && !isUnreachable(code),
+          )),
     );
 
   /** @type {() => void} */
@@ -138,7 +190,9 @@ export function attachmentsSection(id) {
       if (isClosed || document.hidden) return;
       const requested = version.current;
       try {
-        ({ items } = (await request('GET', '/alerts/{id}/attachments', { id })).data);
+        ({ items } = (
+          await request('GET', '/alerts/{id}/attachments', { id })
+        ).data);
       } catch (error) {
         return patch(problem, messageOf(error));
       }
@@ -154,9 +208,20 @@ export function attachmentsSection(id) {
   async function remove({ name, sha256 }) {
     const headers = { 'If-Match': version.current };
     const question = t('files.removeTitle', { name: visibleName(name) });
-    if (!(await confirmAction(question, t('common.remove'), h('p', t('files.removeHint'))))) return;
+    if (
+      !(await confirmAction(
+        question,
+        t('common.remove'),
+        h('p', t('files.removeHint')),
+      ))
+    )
+      return;
     try {
-      await request('PATCH', '/alerts/{id}', { id, body: { attachments: { remove: [sha256] } }, headers });
+      await request('PATCH', '/alerts/{id}', {
+        id,
+        body: { attachments: { remove: [sha256] } },
+        headers,
+      });
     } catch (error) {
       toast(isStaleWrite(error) ? t('selection.stale') : messageOf(error));
     }
@@ -166,8 +231,11 @@ export function attachmentsSection(id) {
   function storedRow(item) {
     const { name, sha256, size, received, uploaded_by: uploader } = item;
     const delivered = Object.entries(uploader ? item.delivered : {});
-    const complete = delivered.filter(([, bytes]) => bytes >= size).map(([member]) => member);
-    const save = () => download(`/api/v1/alerts/${id}/attachments/${sha256}`, visibleName(name));
+    const complete = delivered
+      .filter(([, bytes]) => bytes >= size)
+      .map(([member]) => member);
+    const save = () =>
+      download(`/api/v1/alerts/${id}/attachments/${sha256}`, visibleName(name));
     return h(
       'li',
       { 'data-hash': sha256 },
@@ -175,7 +243,9 @@ export function attachmentsSection(id) {
         'p',
         { class: 'buttons' },
         fileName(item),
-        uploader && received >= size && fileButton(t('files.download'), name, save),
+        uploader &&
+          received >= size &&
+          fileButton(t('files.download'), name, save),
         canWrite && fileButton(t('common.remove'), name, () => remove(item)),
       ),
       h(
@@ -184,12 +254,24 @@ export function attachmentsSection(id) {
         !uploader && t('files.noContent'),
         uploader &&
           received < size &&
-          progress(t('files.receiving', { percent: percentOf(received, size) }), received, size),
-        complete.length > 0 && h('span', t('files.delivered', { members: formatList(complete) })),
+          progress(
+            t('files.receiving', { percent: percentOf(received, size) }),
+            received,
+            size,
+          ),
+        complete.length > 0 &&
+          h('span', t('files.delivered', { members: formatList(complete) })),
         delivered
           .filter(([, bytes]) => bytes < size)
           .map(([member, bytes]) =>
-            progress(t('files.memberProgress', { member, percent: percentOf(bytes, size) }), bytes, size),
+            progress(
+              t('files.memberProgress', {
+                member,
+                percent: percentOf(bytes, size),
+              }),
+              bytes,
+              size,
+            ),
           ),
       ),
       h('small', h('code', t('files.hash', { hash: sha256 }))),
@@ -216,14 +298,19 @@ export function attachmentsSection(id) {
       ),
       error
         ? h('p', { class: 'problem' }, error)
-        : progress(t('files.uploading', { percent: percentOf(sentBytes, file.size) }), sentBytes, file.size),
+        : progress(
+            t('files.uploading', { percent: percentOf(sentBytes, file.size) }),
+            sentBytes,
+            file.size,
+          ),
     );
   }
 
   function render() {
     patch(list, items.map(storedRow), uploadsOf(id).map(uploadRow));
     [warning.hidden, picker.hidden] = [!items.length, !canWrite];
-    element.hidden = !canWrite && !list.hasChildNodes() && !problem.hasChildNodes();
+    element.hidden =
+      !canWrite && !list.hasChildNodes() && !problem.hasChildNodes();
   }
 
   uploadListeners.add(render);

@@ -1,10 +1,24 @@
 // The attention list with its actions, on the board and on the page of an alert.
 
-import state, { ACKNOWLEDGEABLE_KINDS, byUrgency, isObserver, ownMember, readOnlyReason } from '../lib/state.js';
+import state, {
+  ACKNOWLEDGEABLE_KINDS,
+  byUrgency,
+  isObserver,
+  ownMember,
+  readOnlyReason,
+} from '../lib/state.js';
 import { h, patch } from '../lib/dom.js';
 import { acknowledgement, respondIfUnchanged } from './dialogs.js';
 import { messageOf, request } from '../lib/api.js';
-import { attentionItems, headline, identityOf, itemDetail, itemText, itemsOf, waitingDrafts } from '../lib/attention.js';
+import {
+  attentionItems,
+  headline,
+  identityOf,
+  itemDetail,
+  itemText,
+  itemsOf,
+  waitingDrafts,
+} from '../lib/attention.js';
 import { formatNumber, t } from '../lib/i18n.js';
 import { outdatedTag, restriction, severityIcon } from '../lib/icons.js';
 import { refreshAttention } from '../lib/live-updates.js';
@@ -19,7 +33,10 @@ const ALERTS_STEP = 20;
  * @param {AttentionItem[]} items
  */
 export const clearItems = items =>
-  request('POST', '/alerts/{id}/attention/clear', { id: items[0].alert, body: { keys: items.map(item => item.key) } });
+  request('POST', '/alerts/{id}/attention/clear', {
+    id: items[0].alert,
+    body: { keys: items.map(item => item.key) },
+  });
 
 /**
  * Renders the items of one alert.
@@ -56,16 +73,26 @@ function itemList(items, container, onReply) {
     refreshAttention();
   };
   /** @param {AttentionItem[]} targets */
-  const clear = targets => act(clearItems(targets), t('attention.cleared', { count: targets.length }));
+  const clear = targets =>
+    act(clearItems(targets), t('attention.cleared', { count: targets.length }));
   /** @param {AttentionItem} item */
   const acknowledge = item => {
     const shown = new Set(itemsOf(item.alert).map(identityOf));
     const isAsShown = async () => {
       const { data } = await request('GET', '/attention');
-      return data.items.every(other => other.alert !== item.alert || shown.has(identityOf(other)));
+      return data.items.every(
+        other => other.alert !== item.alert || shown.has(identityOf(other)),
+      );
     };
-    const writing = respondIfUnchanged(item.alert, acknowledgement(), isAsShown);
-    return act(writing, t('response.acknowledged', { title: itemText(item).title }));
+    const writing = respondIfUnchanged(
+      item.alert,
+      acknowledgement(),
+      isAsShown,
+    );
+    return act(
+      writing,
+      t('response.acknowledged', { title: itemText(item).title }),
+    );
   };
   /** @param {AttentionItem} item */
   const row = item => {
@@ -74,13 +101,20 @@ function itemList(items, container, onReply) {
     return h(
       'li',
       { 'data-kind': kind },
-      h('p', { class: 'reason-line' }, h('b', headline(item)), ' ', h('small', formatTime(item.at))),
+      h(
+        'p',
+        { class: 'reason-line' },
+        h('b', headline(item)),
+        ' ',
+        h('small', formatTime(item.at)),
+      ),
       detail && h('p', { class: 'detail' }, detail),
       canRespond &&
         h(
           'p',
           { class: 'buttons' },
-          ACKNOWLEDGEABLE_KINDS.includes(kind) && button(t('alert.acknowledge'), [item], () => acknowledge(item)),
+          ACKNOWLEDGEABLE_KINDS.includes(kind) &&
+            button(t('alert.acknowledge'), [item], () => acknowledge(item)),
           member &&
             ['question', 'assistance'].includes(kind) &&
             button(t('comments.reply'), [item], () => onReply(member)),
@@ -95,7 +129,9 @@ function itemList(items, container, onReply) {
       h(
         'p',
         { class: 'buttons all' },
-        button(t('attention.clearAll', { count: items.length }), items, () => clear(items)),
+        button(t('attention.clearAll', { count: items.length }), items, () =>
+          clear(items),
+        ),
       ),
   ];
 }
@@ -106,12 +142,24 @@ function itemList(items, container, onReply) {
  * @param {(member: string) => void} onReply
  */
 export function alertAttention(id, onReply) {
-  const element = h('section', { class: 'attention own', tabindex: -1, hidden: true });
+  const element = h('section', {
+    class: 'attention own',
+    tabindex: -1,
+    hidden: true,
+  });
   function render() {
     // The header already asks for the first acknowledgement, so a lone item of that kind would only repeat it.
     const items = itemsOf(id);
-    element.hidden = items.every(item => item.kind === 'new' && item.status === 'active');
-    patch(element, !element.hidden && [h('h2', t('attention.title')), itemList(items, element, onReply)]);
+    element.hidden = items.every(
+      item => item.kind === 'new' && item.status === 'active',
+    );
+    patch(
+      element,
+      !element.hidden && [
+        h('h2', t('attention.title')),
+        itemList(items, element, onReply),
+      ],
+    );
   }
   return { element, render };
 }
@@ -130,7 +178,11 @@ const submitter = ({ by, drafts, since }) =>
 
 /** Creates the list for the board, grouped by alert. */
 export function attentionPanel() {
-  const element = h('section', { class: 'attention panel', tabindex: 0, 'aria-labelledby': 'attention-title' });
+  const element = h('section', {
+    class: 'attention panel',
+    tabindex: 0,
+    'aria-labelledby': 'attention-title',
+  });
   let limit = ALERTS_STEP;
   /** @type {string[]} */
   let order = [];
@@ -150,9 +202,16 @@ export function attentionPanel() {
       h(
         'h3',
         severityIcon(severity),
-        h('a', { href: `#/alert/${id}` }, h('small', owner), ' ', h('bdi', { lang: text.lang }, text.title)),
+        h(
+          'a',
+          { href: `#/alert/${id}` },
+          h('small', owner),
+          ' ',
+          h('bdi', { lang: text.lang }, text.title),
+        ),
       ),
-      (text.outdated || sealed) && h('p', restriction({ tlp, sealed }), outdatedTag(text)),
+      (text.outdated || sealed) &&
+        h('p', restriction({ tlp, sealed }), outdatedTag(text)),
       itemList(items, element, reply),
     );
   }
@@ -160,10 +219,15 @@ export function attentionPanel() {
   function render() {
     const items = attentionItems();
     // Among equally urgent alerts, new ones come last. The board lists them too, but not a question or a diff.
-    const sorted = items.toSorted((a, b) => byUrgency(a, b) || Number(a.kind === 'new') - Number(b.kind === 'new'));
+    const sorted = items.toSorted(
+      (a, b) =>
+        byUrgency(a, b) || Number(a.kind === 'new') - Number(b.kind === 'new'),
+    );
     const ids = [...new Set(sorted.map(item => item.alert))];
     // New alerts go last while the user points at the list, so that they cannot move a button under the pointer.
-    order = isPointerInside ? [...new Set([...order.filter(id => ids.includes(id)), ...ids])] : ids;
+    order = isPointerInside
+      ? [...new Set([...order.filter(id => ids.includes(id)), ...ids])]
+      : ids;
     const showMore = () => {
       limit += ALERTS_STEP;
       render();
@@ -171,20 +235,45 @@ export function attentionPanel() {
     element.setAttribute('aria-busy', String(!state.attention));
     patch(
       element,
-      h('h2', { id: 'attention-title' }, t('attention.title'), items.length > 0 && h('i', formatNumber(items.length))),
+      h(
+        'h2',
+        { id: 'attention-title' },
+        t('attention.title'),
+        items.length > 0 && h('i', formatNumber(items.length)),
+      ),
       h(
         'div',
-        state.attentionError && h('p', { class: 'problem' }, t('attention.failed', { reason: state.attentionError })),
-        state.attention?.truncated && h('p', { class: 'stale' }, t('attention.truncated')),
+        state.attentionError &&
+          h(
+            'p',
+            { class: 'problem' },
+            t('attention.failed', { reason: state.attentionError }),
+          ),
+        state.attention?.truncated &&
+          h('p', { class: 'stale' }, t('attention.truncated')),
         !items.length &&
           !waitingDrafts().length &&
           !state.attentionError &&
-          h('p', { class: 'hint' }, state.attention ? t('attention.empty') : t('common.loading')),
+          h(
+            'p',
+            { class: 'hint' },
+            state.attention ? t('attention.empty') : t('common.loading'),
+          ),
       ),
       h('div', order.slice(0, limit).map(itemsOf).map(group)),
-      order.length > limit && h('button', { onclick: showMore }, t('attention.more', { count: order.length - limit })),
+      order.length > limit &&
+        h(
+          'button',
+          { onclick: showMore },
+          t('attention.more', { count: order.length - limit }),
+        ),
       waitingDrafts().length > 0 &&
-        h('article', { class: 'waiting' }, h('h3', t('inbox.title')), h('ul', waitingDrafts().map(submitter))),
+        h(
+          'article',
+          { class: 'waiting' },
+          h('h3', t('inbox.title')),
+          h('ul', waitingDrafts().map(submitter)),
+        ),
     );
   }
 

@@ -1,6 +1,12 @@
 // The comment thread of an alert. The form is built once, so that live updates cannot disturb typing.
 
-import { isObserver, nameOf, otherMembers, ownMember, readOnlyReason } from '../lib/state.js';
+import {
+  isObserver,
+  nameOf,
+  otherMembers,
+  ownMember,
+  readOnlyReason,
+} from '../lib/state.js';
 import { h, kbd, patch, setChildren } from '../lib/dom.js';
 import { messageOf, request } from '../lib/api.js';
 import { errorLine } from '../lib/dialog.js';
@@ -18,17 +24,28 @@ const COMMENTS_STEP = 50;
 export function commentThread(id) {
   const storageKey = `comment.${id}`;
   /** The idempotency key changes only when the comment changes, so that a retry cannot post it twice. */
-  let draft = /** @type {{ text: string, to: string, key: string } | null} */ (loadItem(storageKey));
+  let draft = /** @type {{ text: string, to: string, key: string } | null} */ (
+    loadItem(storageKey)
+  );
   /** @type {Api<'ThreadComment'>[]} */
   let comments = [];
   let limit = COMMENTS_STEP;
   let isSending = false;
 
   const list = h('div');
-  const text = h('textarea', { name: 'comment', rows: 3, 'aria-label': t('comments.write') }, draft?.text);
+  const text = h(
+    'textarea',
+    { name: 'comment', rows: 3, 'aria-label': t('comments.write') },
+    draft?.text,
+  );
   const to = h('select', { name: 'to', 'aria-label': t('comments.addressee') });
   const problem = errorLine();
-  const button = h('button', { class: 'primary' }, t('comments.send'), kbd('Ctrl Enter'));
+  const button = h(
+    'button',
+    { class: 'primary' },
+    t('comments.send'),
+    kbd('Ctrl Enter'),
+  );
   const form = h(
     'form',
     {
@@ -36,14 +53,21 @@ export function commentThread(id) {
       oninput: saveDraft,
       onsubmit: send,
       onkeydown: event => {
-        if (event.key === 'Enter' && (event.ctrlKey || event.metaKey)) send(event);
+        if (event.key === 'Enter' && (event.ctrlKey || event.metaKey))
+          send(event);
       },
     },
     text,
     h('p', { class: 'buttons' }, to, button, h('small', t('comments.hint'))),
     problem,
   );
-  const element = h('section', { class: 'thread' }, h('h2', t('field.comments')), list, form);
+  const element = h(
+    'section',
+    { class: 'thread' },
+    h('h2', t('field.comments')),
+    list,
+    form,
+  );
 
   function saveDraft() {
     if (draft?.text === text.value && draft.to === to.value) return;
@@ -63,7 +87,11 @@ export function commentThread(id) {
     setChildren(problem);
     try {
       const body = { text: sent.text, to: sent.to || undefined };
-      await request('POST', '/alerts/{id}/comments', { id, body, headers: { 'Idempotency-Key': sent.key } });
+      await request('POST', '/alerts/{id}/comments', {
+        id,
+        body,
+        headers: { 'Idempotency-Key': sent.key },
+      });
       toast(t('comments.sent'));
       // Keep what the user has typed while the request was in progress.
       if (draft === sent) [text.value, to.value] = ['', ''];
@@ -79,7 +107,8 @@ export function commentThread(id) {
    * @param {string} [member]
    */
   function compose(member) {
-    if (member && [...to.options].some(option => option.value === member)) to.value = member;
+    if (member && [...to.options].some(option => option.value === member))
+      to.value = member;
     saveDraft();
     text.focus();
   }
@@ -93,7 +122,12 @@ export function commentThread(id) {
         'p',
         { class: 'byline' },
         // Only the member is authenticated. It states the name of the author itself.
-        h('b', nameOf(member).startsWith(member) ? nameOf(member) : `${member} ${nameOf(member)}`),
+        h(
+          'b',
+          nameOf(member).startsWith(member)
+            ? nameOf(member)
+            : `${member} ${nameOf(member)}`,
+        ),
         addressee && h('span', t('comments.to', { member: addressee })),
         h('small', h('bdi', by)),
         h('small', h('time', { datetime: at }, formatTime(at))),
@@ -101,7 +135,11 @@ export function commentThread(id) {
           !form.hidden &&
           h(
             'button',
-            { class: 'quiet', 'aria-label': `${t('comments.reply')}: ${member}`, onclick: () => compose(member) },
+            {
+              class: 'quiet',
+              'aria-label': `${t('comments.reply')}: ${member}`,
+              onclick: () => compose(member),
+            },
             t('comments.reply'),
           ),
       ),
@@ -116,7 +154,15 @@ export function commentThread(id) {
     const count = comments.length - limit;
     patch(
       list,
-      h('p', count > 0 && h('button', { onclick: showEarlier }, t('comments.earlier', { count }))),
+      h(
+        'p',
+        count > 0 &&
+          h(
+            'button',
+            { onclick: showEarlier },
+            t('comments.earlier', { count }),
+          ),
+      ),
       h('ol', comments.slice(-limit).map(row)),
     );
   }
@@ -131,12 +177,18 @@ export function commentThread(id) {
     /** @param {Alert} alert */
     render(alert) {
       if (!to.options.length) {
-        const readers = otherMembers().filter(code => !isObserver(code) && (alert.audience?.includes(code) ?? true));
+        const readers = otherMembers().filter(
+          code => !isObserver(code) && (alert.audience?.includes(code) ?? true),
+        );
         setChildren(
           to,
           h('option', { value: '' }, t('comments.toNobody')),
           readers.map(member =>
-            h('option', { value: member, selected: member === draft?.to }, t('comments.ask', { member })),
+            h(
+              'option',
+              { value: member, selected: member === draft?.to },
+              t('comments.ask', { member }),
+            ),
           ),
         );
       }

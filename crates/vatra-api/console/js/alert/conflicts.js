@@ -12,7 +12,11 @@ import { formatTime } from '../lib/time.js';
  */
 function highlightDifferences(text, others) {
   const otherWords = new Set(others.flatMap(other => other.split(/\s+/)));
-  return text.split(/(\s+)/).map(word => (!word.trim() || otherWords.has(word) ? word : h('mark', word)));
+  return text
+    .split(/(\s+)/)
+    .map(word =>
+      !word.trim() || otherWords.has(word) ? word : h('mark', word),
+    );
 }
 
 /**
@@ -32,13 +36,36 @@ export function conflictsSection(alert, resolve) {
   const option = (field, { value, member, at }, others, isShown) => {
     const text = fieldValueLabel(field, value);
     const otherTexts = others.map(other => fieldValueLabel(field, other.value));
-    const buttonLabel = t('conflicts.useLabel', { field: label('field', field), value: text });
+    const buttonLabel = t('conflicts.useLabel', {
+      field: label('field', field),
+      value: text,
+    });
     return h(
       'div',
       { class: 'value' },
-      h('p', h('bdi', value === null ? h('i', text) : highlightDifferences(text, otherTexts))),
-      resolve && h('button', { 'aria-label': buttonLabel, onclick: () => resolve(field, value) }, t('conflicts.use')),
-      h('small', separated(' · ', separated(', ', member, at && formatTime(at)), isShown && t('conflicts.current'))),
+      h(
+        'p',
+        h(
+          'bdi',
+          value === null
+            ? h('i', text)
+            : highlightDifferences(text, otherTexts),
+        ),
+      ),
+      resolve &&
+        h(
+          'button',
+          { 'aria-label': buttonLabel, onclick: () => resolve(field, value) },
+          t('conflicts.use'),
+        ),
+      h(
+        'small',
+        separated(
+          ' · ',
+          separated(', ', member, at && formatTime(at)),
+          isShown && t('conflicts.current'),
+        ),
+      ),
     );
   };
   const hint = resolve
@@ -47,7 +74,11 @@ export function conflictsSection(alert, resolve) {
   return h(
     'section',
     { class: 'conflicts', 'aria-label': t('conflicts.label') },
-    h('h2', t('conflicts.title', { count: fields.length }), h('small', ' ', hint)),
+    h(
+      'h2',
+      t('conflicts.title', { count: fields.length }),
+      h('small', ' ', hint),
+    ),
     fields.map(([field, values]) =>
       h(
         'div',

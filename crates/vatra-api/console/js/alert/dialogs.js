@@ -1,6 +1,12 @@
 // Dialogs for responding to an alert (`a`, then one more key), reporting a sighting, and resolving or withdrawing it.
 
-import { currentUser, nameOf, needsAcknowledgement, ownMember, readOnlyReason } from '../lib/state.js';
+import {
+  currentUser,
+  nameOf,
+  needsAcknowledgement,
+  ownMember,
+  readOnlyReason,
+} from '../lib/state.js';
 import { h, kbd, separated } from '../lib/dom.js';
 import { ApiError, request } from '../lib/api.js';
 import { errorLine, openDialog, submit } from '../lib/dialog.js';
@@ -26,7 +32,11 @@ export async function respondIfUnchanged(id, fields, isAsShown) {
     const { data, etag } = await request('GET', '/alerts/{id}', { id });
     if (!(await isAsShown(data))) break;
     try {
-      return await request('PUT', '/alerts/{id}/response', { id, body: fields, headers: { 'If-Match': etag } });
+      return await request('PUT', '/alerts/{id}/response', {
+        id,
+        body: fields,
+        headers: { 'If-Match': etag },
+      });
     } catch (error) {
       if (!(error instanceof ApiError && error.status === 412)) throw error;
     }
@@ -41,17 +51,23 @@ export async function respondIfUnchanged(id, fields, isAsShown) {
  */
 export function sendResponse(shown, fields) {
   const { id, severity, status, instruction } = shown;
-  if (!fields.acknowledged) return request('PUT', '/alerts/{id}/response', { id, body: fields });
+  if (!fields.acknowledged)
+    return request('PUT', '/alerts/{id}/response', { id, body: fields });
   // An acknowledgement clears the attention items about changes, so it must not cover one that the user has not seen.
   return respondIfUnchanged(
     id,
     fields,
-    current => current.severity === severity && current.status === status && current.instruction === instruction,
+    current =>
+      current.severity === severity &&
+      current.status === status &&
+      current.instruction === instruction,
   );
 }
 
 /** Returns the response fields for an acknowledgement by the current user. */
-export const acknowledgement = () => ({ acknowledged: { by: currentUser().name } });
+export const acknowledgement = () => ({
+  acknowledged: { by: currentUser().name },
+});
 
 /**
  * @param {Alert | undefined} alert
@@ -63,12 +79,18 @@ export function openResponseDialog(alert, onClose) {
   if (reason) return toast(reason);
   const { title } = textOf(alert);
   const previous = alert.responses[ownMember()];
-  const needsAck = alert.owner === ownMember() ? !previous?.acknowledged : needsAcknowledgement(alert);
+  const needsAck =
+    alert.owner === ownMember()
+      ? !previous?.acknowledged
+      : needsAcknowledgement(alert);
   const problem = errorLine();
   /** @param {Api<'Assessment'> | null} assessment */
   const respond = assessment =>
     submit(dialog, problem, async () => {
-      await sendResponse(alert, { ...(needsAck && acknowledgement()), ...(assessment && { assessment }) });
+      await sendResponse(alert, {
+        ...(needsAck && acknowledgement()),
+        ...(assessment && { assessment }),
+      });
       toast(
         assessment
           ? t('response.statusSet', { status: statusLabel(assessment), title })
@@ -83,14 +105,21 @@ export function openResponseDialog(alert, onClose) {
     const isPressed = String(previous?.assessment === assessment);
     return h(
       'button',
-      { type: 'button', 'aria-pressed': isPressed, onclick: () => respond(assessment) },
+      {
+        type: 'button',
+        'aria-pressed': isPressed,
+        onclick: () => respond(assessment),
+      },
       kbd(index + 1),
       statusIcon(assessment),
       statusLabel(assessment),
     );
   };
   const confirm = () => (needsAck ? respond(null) : dialog.close());
-  const props = { class: alert.exercise ? 'prompt exercise' : 'prompt', 'aria-labelledby': 'response-title' };
+  const props = {
+    class: alert.exercise ? 'prompt exercise' : 'prompt',
+    'aria-labelledby': 'response-title',
+  };
   const dialog = openDialog(
     props,
     [
@@ -106,7 +135,12 @@ export function openResponseDialog(alert, onClose) {
         { class: 'choices' },
         h(
           'button',
-          { type: 'button', class: 'primary', autofocus: true, onclick: confirm },
+          {
+            type: 'button',
+            class: 'primary',
+            autofocus: true,
+            onclick: confirm,
+          },
           kbd('Enter'),
           needsAck ? t('alert.acknowledge') : t('response.keep'),
         ),
@@ -150,8 +184,17 @@ export function openSightingDialog(alert, indicator) {
   const [key, openedAt] = [newKey(), new Date(now()).toISOString()];
   const problem = errorLine();
   let [kind] = SIGHTING_KINDS;
-  const count = h('input', { id: 'count', type: 'number', min: 1, max: 999999999, value: 1, required: true });
-  const earlier = currentSightings(alert.responses[ownMember()]).filter(item => item.of === indicator.iid);
+  const count = h('input', {
+    id: 'count',
+    type: 'number',
+    min: 1,
+    max: 999999999,
+    value: 1,
+    required: true,
+  });
+  const earlier = currentSightings(alert.responses[ownMember()]).filter(
+    item => item.of === indicator.iid,
+  );
   const replaces = h(
     'select',
     { 'aria-label': t('sighting.earlier'), hidden: !earlier.length },
@@ -160,7 +203,10 @@ export function openSightingDialog(alert, indicator) {
       h(
         'option',
         { value: item.id },
-        t('sighting.replace', { kind: label('sightingKind', sightingKind(item)), time: formatTime(item.last_seen) }),
+        t('sighting.replace', {
+          kind: label('sightingKind', sightingKind(item)),
+          time: formatTime(item.last_seen),
+        }),
       ),
     ),
   );
@@ -172,7 +218,13 @@ export function openSightingDialog(alert, indicator) {
     };
     return h(
       'label',
-      h('input', { type: 'radio', name: 'kind', value, checked: value === kind, onchange }),
+      h('input', {
+        type: 'radio',
+        name: 'kind',
+        value,
+        checked: value === kind,
+        onchange,
+      }),
       label('sightingKind', value),
     );
   };
@@ -196,12 +248,29 @@ export function openSightingDialog(alert, indicator) {
     });
   };
   const dialog = openDialog(
-    { class: alert.exercise ? 'prompt sighting exercise' : 'prompt sighting', 'aria-labelledby': 'sighting-title' },
+    {
+      class: alert.exercise ? 'prompt sighting exercise' : 'prompt sighting',
+      'aria-labelledby': 'sighting-title',
+    },
     h(
       'form',
       { onsubmit: onSubmit },
-      h('p', { id: 'sighting-title' }, h('b', t('sighting.report')), ' ', h('code', defangedValue(indicator))),
-      h('div', { class: 'choice', role: 'radiogroup', 'aria-label': t('sighting.result') }, SIGHTING_KINDS.map(choice)),
+      h(
+        'p',
+        { id: 'sighting-title' },
+        h('b', t('sighting.report')),
+        ' ',
+        h('code', defangedValue(indicator)),
+      ),
+      h(
+        'div',
+        {
+          class: 'choice',
+          role: 'radiogroup',
+          'aria-label': t('sighting.result'),
+        },
+        SIGHTING_KINDS.map(choice),
+      ),
       h(
         'p',
         { class: 'reason' },
@@ -209,7 +278,11 @@ export function openSightingDialog(alert, indicator) {
         count,
         replaces,
         h('button', { class: 'primary' }, t('response.send')),
-        h('button', { type: 'button', onclick: () => dialog.close() }, t('common.back')),
+        h(
+          'button',
+          { type: 'button', onclick: () => dialog.close() },
+          t('common.back'),
+        ),
       ),
       problem,
       h('p', { class: 'hint' }, rich('response.hint', { key: kbd('Esc') })),
@@ -227,16 +300,33 @@ export function openEndDialog(alert, etag, action) {
   const { title } = alert;
   const text =
     action === 'resolve'
-      ? { heading: t('end.resolveTitle'), button: t('end.resolveSubmit'), done: t('end.resolved', { title }) }
-      : { heading: t('end.withdrawTitle'), button: t('end.withdrawSubmit'), done: t('end.withdrawn', { title }) };
-  const reason = h('input', { id: 'reason', maxlength: 256, autocomplete: 'off' });
+      ? {
+          heading: t('end.resolveTitle'),
+          button: t('end.resolveSubmit'),
+          done: t('end.resolved', { title }),
+        }
+      : {
+          heading: t('end.withdrawTitle'),
+          button: t('end.withdrawSubmit'),
+          done: t('end.withdrawn', { title }),
+        };
+  const reason = h('input', {
+    id: 'reason',
+    maxlength: 256,
+    autocomplete: 'off',
+  });
   const problem = errorLine();
-  const body = () => (reason.value.trim() ? { reason: reason.value.trim() } : {});
+  const body = () =>
+    reason.value.trim() ? { reason: reason.value.trim() } : {};
   /** @param {Event} event */
   const onSubmit = event => {
     event.preventDefault();
     submit(dialog, problem, async () => {
-      await request('POST', `/alerts/{id}/${action}`, { id: alert.id, body: body(), headers: { 'If-Match': etag } });
+      await request('POST', `/alerts/{id}/${action}`, {
+        id: alert.id,
+        body: body(),
+        headers: { 'If-Match': etag },
+      });
       toast(text.done);
     });
   };
@@ -252,7 +342,11 @@ export function openEndDialog(alert, etag, action) {
         h('label', { for: 'reason' }, t('common.reason')),
         reason,
         h('button', { class: 'primary' }, text.button),
-        h('button', { type: 'button', onclick: () => dialog.close() }, t('common.back')),
+        h(
+          'button',
+          { type: 'button', onclick: () => dialog.close() },
+          t('common.back'),
+        ),
       ),
       problem,
       h('p', { class: 'hint' }, t('end.hint')),

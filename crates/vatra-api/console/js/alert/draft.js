@@ -43,7 +43,11 @@ const isSame = (a, b) => JSON.stringify(a) === JSON.stringify(b);
 const valuesOf = alert =>
   /** @type {FormValues} */ (
     Object.fromEntries(
-      FIELD_NAMES.map(field => [field, (field === 'exercise' ? alert.exercise?.name : alert[field]) ?? FIELDS[field]]),
+      FIELD_NAMES.map(field => [
+        field,
+        (field === 'exercise' ? alert.exercise?.name : alert[field]) ??
+          FIELDS[field],
+      ]),
     )
   );
 
@@ -59,9 +63,22 @@ export function openDraft(id, alert, etag) {
   const additions = { pasted: '', indicators: [] };
   // A draft that an earlier version of the console saved lacks the newer fields.
   if (saved)
-    return { ...additions, ...saved, base: { ...FIELDS, ...saved.base }, values: { ...FIELDS, ...saved.values } };
+    return {
+      ...additions,
+      ...saved,
+      base: { ...FIELDS, ...saved.base },
+      values: { ...FIELDS, ...saved.values },
+    };
   const base = alert ? valuesOf(alert) : structuredClone(FIELDS);
-  return { id, etag, base, values: structuredClone(base), key: '', sent: null, ...additions };
+  return {
+    id,
+    etag,
+    base,
+    values: structuredClone(base),
+    key: '',
+    sent: null,
+    ...additions,
+  };
 }
 
 /**
@@ -69,7 +86,12 @@ export function openDraft(id, alert, etag) {
  * @param {Draft} draft
  */
 export function saveDraft(draft) {
-  if (isSame(draft.values, draft.base) && !draft.pasted && !draft.indicators.length) removeItem(storageKey(draft.id));
+  if (
+    isSame(draft.values, draft.base) &&
+    !draft.pasted &&
+    !draft.indicators.length
+  )
+    removeItem(storageKey(draft.id));
   else saveItem(storageKey(draft.id), draft);
 }
 
@@ -85,10 +107,9 @@ export const discardDraft = id => removeItem(storageKey(id));
  */
 export const changesOf = ({ base, values, indicators }) => ({
   ...Object.fromEntries(
-    FIELD_NAMES.filter(field => !isSame(values[field], base[field])).map(field => [
-      field,
-      values[field] === '' ? null : values[field],
-    ]),
+    FIELD_NAMES.filter(field => !isSame(values[field], base[field])).map(
+      field => [field, values[field] === '' ? null : values[field]],
+    ),
   ),
   ...(indicators.length > 0 && { indicators: { add: indicators } }),
 });
@@ -104,7 +125,12 @@ export function reviewRows(extracted, existing) {
   const known = new Set(existing.map(item => item.value));
   return extracted.map(item => {
     const isKnown = known.has(item.value);
-    return { ...item, isKnown, isSelected: !isKnown, isContext: Boolean(item.warning) };
+    return {
+      ...item,
+      isKnown,
+      isSelected: !isKnown,
+      isContext: Boolean(item.warning),
+    };
   });
 }
 
@@ -119,23 +145,33 @@ export function confirmPaste(draft, rows, vulnerabilities) {
     .filter(row => row.isSelected)
     .map(({ type, value, isContext }) => ({ type, value, to_ids: !isContext }));
   draft.indicators = [...draft.indicators, ...added];
-  draft.values.vulnerabilities = [...new Set([...draft.values.vulnerabilities, ...vulnerabilities])];
+  draft.values.vulnerabilities = [
+    ...new Set([...draft.values.vulnerabilities, ...vulnerabilities]),
+  ];
 }
 
 /** Generates a unique key. `crypto.randomUUID` is not available outside a secure context. */
-export const newKey = () => Array.from(crypto.getRandomValues(new Uint32Array(4)), part => part.toString(16)).join('-');
+export const newKey = () =>
+  Array.from(crypto.getRandomValues(new Uint32Array(4)), part =>
+    part.toString(16),
+  ).join('-');
 
 /**
  * Returns the request body and its idempotency key. The key changes only when the body changes.
  * @param {Draft} draft
  */
 export function publishRequest(draft) {
-  const filled = Object.entries(draft.values).filter(([, value]) => value !== null && value.length > 0);
+  const filled = Object.entries(draft.values).filter(
+    ([, value]) => value !== null && value.length > 0,
+  );
   // The form has checked that the required fields are filled in.
-  const body = /** @type {Api<'AlertDraft'>} */ (/** @type {Partial<FormValues>} */ (Object.fromEntries(filled)));
+  const body = /** @type {Api<'AlertDraft'>} */ (
+    /** @type {Partial<FormValues>} */ (Object.fromEntries(filled))
+  );
   if (draft.indicators.length) body.indicators = draft.indicators;
   if (body.exercise) delete body.audience;
-  if (!isSame(body, draft.sent)) Object.assign(draft, { sent: body, key: newKey() });
+  if (!isSame(body, draft.sent))
+    Object.assign(draft, { sent: body, key: newKey() });
   saveDraft(draft);
   return { body, key: draft.key };
 }
@@ -149,13 +185,16 @@ export function publishRequest(draft) {
  */
 export function rebase(draft, alert, etag) {
   const latest = valuesOf(alert);
-  const changed = FIELD_NAMES.filter(field => !isSame(latest[field], draft.base[field]));
+  const changed = FIELD_NAMES.filter(
+    field => !isSame(latest[field], draft.base[field]),
+  );
   const changes = changed.map(field => ({
     field,
     value: latest[field],
     isEdited: !isSame(draft.values[field], draft.base[field]),
   }));
-  for (const { field, value, isEdited } of changes) if (!isEdited) Object.assign(draft.values, { [field]: value });
+  for (const { field, value, isEdited } of changes)
+    if (!isEdited) Object.assign(draft.values, { [field]: value });
   Object.assign(draft, { base: latest, etag });
   saveDraft(draft);
   return changes;

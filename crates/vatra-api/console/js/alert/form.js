@@ -1,13 +1,39 @@
 // The form for publishing or editing an alert, with a preview of its recipients.
 
-import state, { exercises, mayAddress, ownMember, readOnlyReason } from '../lib/state.js';
+import state, {
+  exercises,
+  mayAddress,
+  ownMember,
+  readOnlyReason,
+} from '../lib/state.js';
 import { h, kbd, patch, required, setChildren } from '../lib/dom.js';
 import { ApiError, NetworkError, messageOf, request } from '../lib/api.js';
 import { draftFilesField } from './attachments.js';
 import { errorLine } from '../lib/dialog.js';
-import { changesOf, discardDraft, hasDraft, openDraft, publishRequest, rebase, saveDraft } from './draft.js';
-import { ACTIONS, CERTAINTIES, KINDS, SECTORS, SEVERITIES, URGENCIES, strictestTlp } from '../lib/enums.js';
-import { VALUE_LABELS, controls, fieldValueLabel, showFieldError } from '../lib/fields.js';
+import {
+  changesOf,
+  discardDraft,
+  hasDraft,
+  openDraft,
+  publishRequest,
+  rebase,
+  saveDraft,
+} from './draft.js';
+import {
+  ACTIONS,
+  CERTAINTIES,
+  KINDS,
+  SECTORS,
+  SEVERITIES,
+  URGENCIES,
+  strictestTlp,
+} from '../lib/enums.js';
+import {
+  VALUE_LABELS,
+  controls,
+  fieldValueLabel,
+  showFieldError,
+} from '../lib/fields.js';
 import { label, rich, t } from '../lib/i18n.js';
 import { severityIcon, tlpBadge } from '../lib/icons.js';
 import { indicatorField } from './indicator-paste.js';
@@ -28,7 +54,15 @@ import { draftFiles, upload } from './uploads.js';
  * The fields in the collapsed section of the form.
  * @type {(keyof FormValues)[]}
  */
-const OPTIONAL_FIELDS = ['urgency', 'certainty', 'countries', 'vulnerabilities', 'related', 'lang', 'expires'];
+const OPTIONAL_FIELDS = [
+  'urgency',
+  'certainty',
+  'countries',
+  'vulnerabilities',
+  'related',
+  'lang',
+  'expires',
+];
 
 /** @param {string | undefined} id */
 const formTitle = id => (id ? t('form.editTitle') : t('form.publishTitle'));
@@ -50,7 +84,11 @@ export function openForm(main, { id, parameters }) {
         'div',
         { class: 'empty' },
         h('p', message),
-        h('a', { class: 'button', href: id ? `#/alert/${id}` : '#/board' }, t('common.back')),
+        h(
+          'a',
+          { class: 'button', href: id ? `#/alert/${id}` : '#/board' },
+          t('common.back'),
+        ),
       ),
     );
 
@@ -72,7 +110,10 @@ export function openForm(main, { id, parameters }) {
     const onConflict = (alert, etag) => {
       const changes = rebase(draft, alert, etag);
       show(draft);
-      form?.showNotice(h('p', h('b', t('form.stale')), ' ', t('form.reviewChanges')), h('ul', changes.map(changeItem)));
+      form?.showNotice(
+        h('p', h('b', t('form.stale')), ' ', t('form.reviewChanges')),
+        h('ul', changes.map(changeItem)),
+      );
     };
     form = renderForm(main, draft, onDiscard, onConflict);
   }
@@ -81,7 +122,8 @@ export function openForm(main, { id, parameters }) {
     // A draft can be edited while the node is offline. Only sending is disabled.
     const reason = readOnlyReason();
     if (reason && !state.offlineSince) return showError(reason);
-    if (!id && !state.exercises && !state.offlineSince) await loadExercises().catch(() => null);
+    if (!id && !state.exercises && !state.offlineSince)
+      await loadExercises().catch(() => null);
     let view = null;
     try {
       if (id) view = await request('GET', '/alerts/{id}', { id });
@@ -89,11 +131,14 @@ export function openForm(main, { id, parameters }) {
       if (!hasDraft(id)) return showError(messageOf(error));
     }
     if (isClosed) return;
-    if (view && !view.data.writers.includes(ownMember())) return showError(t('form.editForbidden'));
+    if (view && !view.data.writers.includes(ownMember()))
+      return showError(t('form.editForbidden'));
     const alertReason = view && readOnlyReason(view.data);
     if (alertReason) return showError(alertReason);
     const draft = openDraft(id, view?.data, view?.etag ?? null);
-    draft.values.related = [...new Set([...draft.values.related, ...parameters.getAll('related')])];
+    draft.values.related = [
+      ...new Set([...draft.values.related, ...parameters.getAll('related')]),
+    ];
     show(draft);
     form?.focus();
   }
@@ -117,7 +162,10 @@ function changeItem({ field, value, isEdited }) {
     .join(', ');
   return h(
     'li',
-    rich('form.fieldChanged', { field: label('field', field), value: h('bdi', text) }),
+    rich('form.fieldChanged', {
+      field: label('field', field),
+      value: h('bdi', text),
+    }),
     isEdited && [' ', t('form.ownValueKept')],
   );
 }
@@ -132,11 +180,18 @@ function renderForm(main, draft, onDiscard, onConflict) {
   const { id, values } = draft;
   let isSending = false;
 
-  const { text, textArea, list, time, radios, checkboxes } = controls(values, () => {
-    saveDraft(draft);
-    preview();
-  });
-  const vulnerabilities = list('vulnerabilities', t('field.vulnerabilities'), t('form.vulnerabilitiesExample'));
+  const { text, textArea, list, time, radios, checkboxes } = controls(
+    values,
+    () => {
+      saveDraft(draft);
+      preview();
+    },
+  );
+  const vulnerabilities = list(
+    'vulnerabilities',
+    t('field.vulnerabilities'),
+    t('form.vulnerabilitiesExample'),
+  );
   const indicators = indicatorField(draft, () => {
     // A confirmed preview can add CVE IDs.
     const input = required(vulnerabilities.querySelector('input'));
@@ -146,22 +201,37 @@ function renderForm(main, draft, onDiscard, onConflict) {
     preview();
   });
   const banner = h('div');
-  const audienceRow = !id && checkboxes('audience', t('field.audience'), audienceOptions(), String);
+  const audienceRow =
+    !id &&
+    checkboxes('audience', t('field.audience'), audienceOptions(), String);
   /** Returns the values with the effective audience. An exercise alert goes to all members of the exercise. */
   const effectiveValues = () => ({
     ...values,
-    audience: exercises().find(item => item.name === values.exercise)?.members ?? values.audience,
+    audience:
+      exercises().find(item => item.name === values.exercise)?.members ??
+      values.audience,
   });
   // Keep an ended exercise selected, so that its draft cannot silently become a real alert.
-  const realms = [...new Set(['', values.exercise ?? '', ...exercises().map(item => item.name)])];
+  const realms = [
+    ...new Set([
+      '',
+      values.exercise ?? '',
+      ...exercises().map(item => item.name),
+    ]),
+  ];
   /** @param {string} name */
-  const realmLabel = name => (name ? t('form.exercise', { name }) : t('form.real'));
+  const realmLabel = name =>
+    name ? t('form.exercise', { name }) : t('form.real');
   const notice = h('div', { class: 'notice', role: 'alert' });
   const recipients = h('aside', { 'aria-label': t('recipients.title') });
   const problem = errorLine();
   const hint = h('p', { class: 'hint' });
   // Only this button and Ctrl+Enter send. Enter in the title field must not publish.
-  const button = h('button', { type: 'button', class: 'primary send', onclick: send });
+  const button = h('button', {
+    type: 'button',
+    class: 'primary send',
+    onclick: send,
+  });
   const form = h(
     'form',
     { class: 'publish', onsubmit: event => event.preventDefault() },
@@ -173,13 +243,22 @@ function renderForm(main, draft, onDiscard, onConflict) {
         { class: 'top' },
         h('h1', formTitle(id)),
         h('span', { class: 'grow' }),
-        h('button', { type: 'button', class: 'quiet', onclick: onDiscard }, t('form.discard')),
+        h(
+          'button',
+          { type: 'button', class: 'quiet', onclick: onDiscard },
+          t('form.discard'),
+        ),
       ),
       banner,
       notice,
-      !id && realms.length > 1 && radios('exercise', t('field.exercise'), realms, realmLabel),
+      !id &&
+        realms.length > 1 &&
+        radios('exercise', t('field.exercise'), realms, realmLabel),
       text('title', t('field.title'), { maxlength: 256 }),
-      radios('severity', t('field.severity'), SEVERITIES, value => [severityIcon(value), label('severity', value)]),
+      radios('severity', t('field.severity'), SEVERITIES, value => [
+        severityIcon(value),
+        label('severity', value),
+      ]),
       radios('tlp', t('field.tlp'), allowedTlpLevels(draft.base.tlp), tlpBadge),
       audienceRow,
       radios('kind', t('field.kind'), KINDS, VALUE_LABELS.kind, Boolean(id)),
@@ -194,11 +273,23 @@ function renderForm(main, draft, onDiscard, onConflict) {
         { open: OPTIONAL_FIELDS.some(field => values[field]?.length) },
         h('summary', t('form.moreOptions')),
         radios('urgency', t('field.urgency'), URGENCIES, VALUE_LABELS.urgency),
-        radios('certainty', t('field.certainty'), CERTAINTIES, VALUE_LABELS.certainty),
-        list('countries', t('field.countries'), t('form.countriesExample'), code => code.toUpperCase()),
+        radios(
+          'certainty',
+          t('field.certainty'),
+          CERTAINTIES,
+          VALUE_LABELS.certainty,
+        ),
+        list(
+          'countries',
+          t('field.countries'),
+          t('form.countriesExample'),
+          code => code.toUpperCase(),
+        ),
         vulnerabilities,
         list('related', t('field.related'), t('form.relatedExample')),
-        text('lang', t('field.lang'), { placeholder: t('form.languageExample') }),
+        text('lang', t('field.lang'), {
+          placeholder: t('form.languageExample'),
+        }),
         time('expires', t('form.expiresUtc')),
       ),
     ),
@@ -209,15 +300,27 @@ function renderForm(main, draft, onDiscard, onConflict) {
   /** Returns the first reason why the draft cannot be sent, or null. */
   function validate() {
     if (!values.title.trim()) return t('form.titleRequired');
-    if (!id && realms.length > 1 && values.exercise === null) return t('form.realmRequired');
+    if (!id && realms.length > 1 && values.exercise === null)
+      return t('form.realmRequired');
     if (!values.severity) return t('form.severityRequired');
-    if (!values.tlp || !allowedTlpLevels(draft.base.tlp).includes(values.tlp)) return t('form.tlpRequired');
-    if (needsAudience(values.tlp) && !values.audience.length && !values.exercise) {
-      return id ? t('form.changeRecipientsFirst') : t('form.recipientsRequired');
+    if (!values.tlp || !allowedTlpLevels(draft.base.tlp).includes(values.tlp))
+      return t('form.tlpRequired');
+    if (
+      needsAudience(values.tlp) &&
+      !values.audience.length &&
+      !values.exercise
+    ) {
+      return id
+        ? t('form.changeRecipientsFirst')
+        : t('form.recipientsRequired');
     }
     const effective = effectiveValues();
-    if (!mayAddress(effective.audience.length ? recipientsOf(effective) : null)) {
-      return values.exercise ? t('error.audienceForbidden') : t('form.recipientsRequired');
+    if (
+      !mayAddress(effective.audience.length ? recipientsOf(effective) : null)
+    ) {
+      return values.exercise
+        ? t('error.audienceForbidden')
+        : t('form.recipientsRequired');
     }
     if (!values.sectors.length) return t('form.sectorRequired');
     if (draft.pasted.trim()) return t('paste.unconfirmed');
@@ -229,19 +332,29 @@ function renderForm(main, draft, onDiscard, onConflict) {
     if (isSending) return t('form.sending');
     const count = recipientsOf(effectiveValues()).length;
     if (id) return t('form.submitUpdate', { count });
-    return values.exercise ? t('form.submitExercise', { count }) : t('form.submit', { count });
+    return values.exercise
+      ? t('form.submitExercise', { count })
+      : t('form.submit', { count });
   }
 
   function preview() {
     const reason = readOnlyReason() ?? validate();
     patch(recipients, recipientsPreview(effectiveValues()));
     // Like an imported item, a draft without a label is treated as TLP:AMBER+STRICT.
-    form.dataset.label = strictestTlp([values.tlp ?? 'amber+strict', draft.base.tlp]);
+    form.dataset.label = strictestTlp([
+      values.tlp ?? 'amber+strict',
+      draft.base.tlp,
+    ]);
     form.classList.toggle('exercise', Boolean(values.exercise));
     if (audienceRow) audienceRow.hidden = Boolean(values.exercise);
     patch(
       banner,
-      values.exercise && h('p', { class: 'exercise-band' }, rich('form.exerciseBanner', { name: values.exercise })),
+      values.exercise &&
+        h(
+          'p',
+          { class: 'exercise-band' },
+          rich('form.exerciseBanner', { name: values.exercise }),
+        ),
     );
     button.disabled = reason !== null || isSending;
     patch(button, buttonLabel(), kbd('Ctrl Enter'));
@@ -250,7 +363,8 @@ function renderForm(main, draft, onDiscard, onConflict) {
 
   async function send() {
     if (readOnlyReason() || validate() || isSending) return;
-    if (!id && values.tlp === 'red' && !(await confirmRed(effectiveValues()))) return;
+    if (!id && values.tlp === 'red' && !(await confirmRed(effectiveValues())))
+      return;
     isSending = true;
     showFieldError(form, null);
     setChildren(problem);
@@ -260,28 +374,44 @@ function renderForm(main, draft, onDiscard, onConflict) {
       discardDraft(id);
       // The alert does not wait for its files. Its page shows their progress.
       if (!id) upload(data.id, draftFiles.splice(0));
-      toast(missingKeyWarning(data) ?? (id ? t('form.updated') : t('form.published')));
+      toast(
+        missingKeyWarning(data) ??
+          (id ? t('form.updated') : t('form.published')),
+      );
       location.hash = `#/alert/${data.id}`;
     } catch (error) {
       isSending = false;
       preview();
-      if (error instanceof ApiError && error.current && 'severity' in error.current)
+      if (
+        error instanceof ApiError &&
+        error.current &&
+        'severity' in error.current
+      )
         onConflict(error.current, error.etag);
-      else if (error instanceof NetworkError) setChildren(problem, t('form.noResponse'));
-      else if (!(error instanceof ApiError && showFieldError(form, error))) setChildren(problem, messageOf(error));
+      else if (error instanceof NetworkError)
+        setChildren(problem, t('form.noResponse'));
+      else if (!(error instanceof ApiError && showFieldError(form, error)))
+        setChildren(problem, messageOf(error));
     }
   }
 
   async function publish() {
     const { body, key } = publishRequest(draft);
-    const { data } = await request('POST', '/alerts', { body, headers: { 'Idempotency-Key': key } });
+    const { data } = await request('POST', '/alerts', {
+      body,
+      headers: { 'Idempotency-Key': key },
+    });
     // The response is a preview only if the query asks for one.
     return { data: /** @type {Exclude<typeof data, Api<'Preview'>>} */ (data) };
   }
 
   /** @param {string} id */
   async function update(id) {
-    return request('PATCH', '/alerts/{id}', { id, body: changesOf(draft), headers: { 'If-Match': draft.etag } });
+    return request('PATCH', '/alerts/{id}', {
+      id,
+      body: changesOf(draft),
+      headers: { 'If-Match': draft.etag },
+    });
   }
 
   /**
@@ -296,7 +426,11 @@ function renderForm(main, draft, onDiscard, onConflict) {
         'p',
         h('b', t('form.stale')),
         ' ',
-        h('button', { type: 'button', onclick: () => onConflict(data, etag) }, t('form.showChanges')),
+        h(
+          'button',
+          { type: 'button', onclick: () => onConflict(data, etag) },
+          t('form.showChanges'),
+        ),
       ),
     );
   }
@@ -312,7 +446,8 @@ function renderForm(main, draft, onDiscard, onConflict) {
   preview();
   return {
     showNotice,
-    focus: () => /** @type {HTMLElement} */ (form.querySelector('[name=title]')).focus(),
+    focus: () =>
+      /** @type {HTMLElement} */ (form.querySelector('[name=title]')).focus(),
     /** @param {Changes} changes */
     update(changes) {
       if (changes.isStatus) preview();

@@ -1,6 +1,12 @@
 // Header of the alert page: severity, publisher, times, actions and warnings.
 
-import state, { currentUser, isUnacknowledged, nameOf, ownMember, readOnlyReason } from '../lib/state.js';
+import state, {
+  currentUser,
+  isUnacknowledged,
+  nameOf,
+  ownMember,
+  readOnlyReason,
+} from '../lib/state.js';
 import { h, kbd } from '../lib/dom.js';
 import { formatList, label, rich, t } from '../lib/i18n.js';
 import { sealedBadge, severityIcon, tlpBadge } from '../lib/icons.js';
@@ -22,15 +28,35 @@ function warnings(alert, newerId) {
   const { outdated, answered } = alert.responses[ownMember()] ?? {};
   const isInactive = alert.status !== 'active' || alert.expired;
   return [
-    isInactive && tag(t('alert.inactive', { status: label('alertStatus', alert.expired ? 'expired' : alert.status) })),
+    isInactive &&
+      tag(
+        t('alert.inactive', {
+          status: label(
+            'alertStatus',
+            alert.expired ? 'expired' : alert.status,
+          ),
+        }),
+      ),
     alert.status === 'superseded' &&
       (newerId
-        ? h('a', { class: 'button', href: `#/alert/${newerId}` }, t('alert.viewNewer'))
+        ? h(
+            'a',
+            { class: 'button', href: `#/alert/${newerId}` },
+            t('alert.viewNewer'),
+          )
         : tag(t('alert.newerUnavailable'))),
-    outdated && tag(t('alert.severityRaised', { severity: label('severity', answered?.severity) }), 'warn'),
+    outdated &&
+      tag(
+        t('alert.severityRaised', {
+          severity: label('severity', answered?.severity),
+        }),
+        'warn',
+      ),
     alert.end_reason && tag(t('alert.endedByRemoval', { member: alert.owner })),
-    alert.owner_status === 'removed' && tag(t('alert.ownerRemoved', { member: alert.owner }), 'warn'),
-    alert.owner_status === 'observer' && tag(t('alert.ownerObserver', { member: alert.owner }), 'warn'),
+    alert.owner_status === 'removed' &&
+      tag(t('alert.ownerRemoved', { member: alert.owner }), 'warn'),
+    alert.owner_status === 'observer' &&
+      tag(t('alert.ownerObserver', { member: alert.owner }), 'warn'),
     alert.forked && tag(t('alert.forked'), 'warn'),
     alert.newer_than_node && tag(t('alert.newerFormat')),
     alert.cancel_disputed && tag(t('alert.statusConflict'), 'warn'),
@@ -43,7 +69,12 @@ function warnings(alert, newerId) {
  */
 function summaryLine(alert, language) {
   const severity = label('severity', alert.severity);
-  const assessment = [label('urgency', alert.urgency), label('certainty', alert.certainty)].filter(Boolean).join(' · ');
+  const assessment = [
+    label('urgency', alert.urgency),
+    label('certainty', alert.certainty),
+  ]
+    .filter(Boolean)
+    .join(' · ');
   return h(
     'p',
     { class: 'lead' },
@@ -53,16 +84,38 @@ function summaryLine(alert, language) {
       severityIcon(alert.severity),
       alert.exercise ? t('alert.exerciseSeverity', { severity }) : severity,
     ),
-    h('span', t('alert.origin', { kind: label('kind', alert.kind), member: nameOf(alert.owner) })),
-    h('span', t('alert.issued', { time: formatTime(alert.issued_at), ago: formatAgo(alert.issued_at) })),
-    alert.onset && h('span', t('alert.onset', { time: formatTime(alert.onset) })),
+    h(
+      'span',
+      t('alert.origin', {
+        kind: label('kind', alert.kind),
+        member: nameOf(alert.owner),
+      }),
+    ),
+    h(
+      'span',
+      t('alert.issued', {
+        time: formatTime(alert.issued_at),
+        ago: formatAgo(alert.issued_at),
+      }),
+    ),
+    alert.onset &&
+      h('span', t('alert.onset', { time: formatTime(alert.onset) })),
     assessment &&
-      h('span', alert.confidence ? t('alert.withConfidence', { assessment, percent: alert.confidence }) : assessment),
+      h(
+        'span',
+        alert.confidence
+          ? t('alert.withConfidence', { assessment, percent: alert.confidence })
+          : assessment,
+      ),
     tlpBadge(alert.tlp),
     alert.audience && sealedBadge(alert.audience),
     language,
     h('span', { class: 'grow' }),
-    h('span', { class: 'reference' }, rich('alert.reference', { code: alert.code })),
+    h(
+      'span',
+      { class: 'reference' },
+      rich('alert.reference', { code: alert.code }),
+    ),
   );
 }
 
@@ -74,15 +127,24 @@ function summaryLine(alert, language) {
  * @param {() => void} onToggle
  */
 function languageNote(alert, text, showsOriginal, onToggle) {
-  if (showsOriginal) return h('button', { class: 'quiet', onclick: onToggle }, t('alert.showTranslation'));
+  if (showsOriginal)
+    return h(
+      'button',
+      { class: 'quiet', onclick: onToggle },
+      t('alert.showTranslation'),
+    );
   if (!alert.lang) return null;
-  if (text.isForeign) return h('span', t('tag.language', { language: languageName(alert.lang) }));
+  if (text.isForeign)
+    return h('span', t('tag.language', { language: languageName(alert.lang) }));
   return (
     text.isTranslated &&
     h(
       'button',
       { class: 'quiet', onclick: onToggle },
-      t('alert.showOriginal', { member: alert.owner, language: languageName(alert.lang) }),
+      t('alert.showOriginal', {
+        member: alert.owner,
+        language: languageName(alert.lang),
+      }),
     )
   );
 }
@@ -102,17 +164,24 @@ function assignment(alert, canAssign, actions) {
       h(
         'b',
         { class: 'tag' },
-        isMine ? t('alert.assignedToYou', { time }) : t('alert.assignedTo', { name: claim.by, time }),
+        isMine
+          ? t('alert.assignedToYou', { time })
+          : t('alert.assignedTo', { name: claim.by, time }),
       ),
     canAssign &&
       !isMine &&
       h(
         'button',
-        { title: t('alert.assignTooltip', { name: currentUser().name }), onclick: actions.assign },
+        {
+          title: t('alert.assignTooltip', { name: currentUser().name }),
+          onclick: actions.assign,
+        },
         claim ? t('alert.reassign') : t('alert.assign'),
         kbd('m'),
       ),
-    canAssign && isMine && h('button', { onclick: actions.unassign }, t('alert.unassign')),
+    canAssign &&
+      isMine &&
+      h('button', { onclick: actions.unassign }, t('alert.unassign')),
   ];
 }
 
@@ -121,14 +190,25 @@ function assignment(alert, canAssign, actions) {
  * @param {Alert} alert
  * @param {{ text: AlertText, showsOriginal: boolean, canWrite: boolean, actions: AlertActions, formerRecipients: string[], newerId?: string }} page
  */
-export function alertHeader(alert, { text, showsOriginal, canWrite, actions, formerRecipients, newerId }) {
+export function alertHeader(
+  alert,
+  { text, showsOriginal, canWrite, actions, formerRecipients, newerId },
+) {
   const needsAck = isUnacknowledged(alert);
   const isActive = alert.status === 'active' && !alert.expired;
   const canEnd = canWrite && isActive;
   return h(
     'header',
-    alert.exercise && h('p', { class: 'exercise-band' }, rich('alert.exerciseBanner', { name: alert.exercise.name })),
-    summaryLine(alert, languageNote(alert, text, showsOriginal, actions.toggleOriginal)),
+    alert.exercise &&
+      h(
+        'p',
+        { class: 'exercise-band' },
+        rich('alert.exerciseBanner', { name: alert.exercise.name }),
+      ),
+    summaryLine(
+      alert,
+      languageNote(alert, text, showsOriginal, actions.toggleOriginal),
+    ),
     h('h1', { lang: text.lang }, h('bdi', text.title)),
     h(
       'p',
@@ -141,18 +221,46 @@ export function alertHeader(alert, { text, showsOriginal, canWrite, actions, for
           kbd('a'),
         ),
       assignment(alert, !readOnlyReason() && isActive, actions),
-      canWrite && h('a', { class: 'button', href: `#/alert/${alert.id}/update` }, t('alert.edit'), kbd('u')),
-      canWrite && h('button', { onclick: actions.translate }, t('translation.edit')),
+      canWrite &&
+        h(
+          'a',
+          { class: 'button', href: `#/alert/${alert.id}/update` },
+          t('alert.edit'),
+          kbd('u'),
+        ),
+      canWrite &&
+        h('button', { onclick: actions.translate }, t('translation.edit')),
       canEnd &&
         !alert.exercise &&
         alert.owner === ownMember() &&
-        h('button', { onclick: actions.readdress }, t('alert.changeRecipients')),
-      canEnd && h('button', { onclick: () => actions.end('resolve') }, t('alert.resolve')),
-      canEnd && h('button', { onclick: () => actions.end('cancel') }, t('alert.withdraw')),
-      canWrite && alert.cancel_disputed && h('button', { onclick: actions.keepActive }, t('alert.keepActive')),
+        h(
+          'button',
+          { onclick: actions.readdress },
+          t('alert.changeRecipients'),
+        ),
+      canEnd &&
+        h(
+          'button',
+          { onclick: () => actions.end('resolve') },
+          t('alert.resolve'),
+        ),
+      canEnd &&
+        h(
+          'button',
+          { onclick: () => actions.end('cancel') },
+          t('alert.withdraw'),
+        ),
+      canWrite &&
+        alert.cancel_disputed &&
+        h('button', { onclick: actions.keepActive }, t('alert.keepActive')),
       h('button', { onclick: () => window.print() }, t('alert.print')),
       formerRecipients.length > 0 &&
-        tag(t('alert.formerRecipients', { members: formatList(formerRecipients) }), 'warn'),
+        tag(
+          t('alert.formerRecipients', {
+            members: formatList(formerRecipients),
+          }),
+          'warn',
+        ),
       warnings(alert, newerId),
     ),
   );

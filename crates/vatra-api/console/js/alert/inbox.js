@@ -13,12 +13,21 @@ import { defangedValue } from './indicators.js';
 import { refreshAttention } from '../lib/live-updates.js';
 import { markdown } from '../lib/markdown.js';
 import { pagedTable } from '../lib/paged-table.js';
-import { allowedTlpLevels, audienceOptions, confirmRed, needsAudience, recipientsOf } from './recipients.js';
+import {
+  allowedTlpLevels,
+  audienceOptions,
+  confirmRed,
+  needsAudience,
+  recipientsOf,
+} from './recipients.js';
 import { throttled } from '../lib/throttle.js';
 import { formatTime } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
-const loadPending = async () => (await request('GET', '/inbox')).data.items.filter(item => item.state === 'pending');
+const loadPending = async () =>
+  (await request('GET', '/inbox')).data.items.filter(
+    item => item.state === 'pending',
+  );
 
 /**
  * Returns true if a request failed because a newer version has replaced the draft.
@@ -36,15 +45,36 @@ export function openInbox(main, { parameters }) {
   let isClosed = false;
   let hasFailed = false;
   let waiting = JSON.stringify(state.attention?.inbox);
-  const [summary, problem] = [h('p', { class: 'hint' }, t('common.loading')), errorLine()];
+  const [summary, problem] = [
+    h('p', { class: 'hint' }, t('common.loading')),
+    errorLine(),
+  ];
   /** @param {Api<'Submission'>} item */
   const cells = item => [
-    h('a', { class: 'link', href: `#/inbox/${item.id}`, 'data-label': item.tlp }, h('bdi', item.title || item.id)),
+    h(
+      'a',
+      { class: 'link', href: `#/inbox/${item.id}`, 'data-label': item.tlp },
+      h('bdi', item.title || item.id),
+    ),
     tlpBadge(item.tlp),
     [h('bdi', item.by), h('small', formatTime(item.at))],
   ];
-  const table = pagedTable(t('inbox.title'), [t('field.title'), t('field.tlp'), t('inbox.submitter')], cells);
-  setChildren(main, h('div', { class: 'page inbox' }, h('h1', t('inbox.title')), summary, problem, table.element));
+  const table = pagedTable(
+    t('inbox.title'),
+    [t('field.title'), t('field.tlp'), t('inbox.submitter')],
+    cells,
+  );
+  setChildren(
+    main,
+    h(
+      'div',
+      { class: 'page inbox' },
+      h('h1', t('inbox.title')),
+      summary,
+      problem,
+      table.element,
+    ),
+  );
 
   async function load() {
     if (isClosed) return;
@@ -56,8 +86,13 @@ export function openInbox(main, { parameters }) {
     patch(problem);
     patch(
       summary,
-      items.length ? t('inbox.waiting', { count: items.length }) : t('inbox.empty'),
-      items.length < result.length && [' · ', h('a', { class: 'link', href: '#/inbox' }, t('inbox.showAll'))],
+      items.length
+        ? t('inbox.waiting', { count: items.length })
+        : t('inbox.empty'),
+      items.length < result.length && [
+        ' · ',
+        h('a', { class: 'link', href: '#/inbox' }, t('inbox.showAll')),
+      ],
     );
     table.setItems(items);
   }
@@ -86,9 +121,16 @@ function draftContent(draft) {
   /** @param {(typeof indicators)[number]} item */
   const cells = item => [
     item.type,
-    [h('code', defangedValue({ type: '', ...item })), item.comment && h('small', h('bdi', item.comment))],
+    [
+      h('code', defangedValue({ type: '', ...item })),
+      item.comment && h('small', h('bdi', item.comment)),
+    ],
   ];
-  const table = pagedTable(t('field.indicators'), [t('indicators.type'), t('indicators.value')], cells);
+  const table = pagedTable(
+    t('field.indicators'),
+    [t('indicators.type'), t('indicators.value')],
+    cells,
+  );
   const areas = areasSection();
   table.setItems(indicators);
   areas.update(draft.areas);
@@ -104,11 +146,20 @@ function draftContent(draft) {
       ),
     ),
     draft.instruction &&
-      h('section', h('h2', t('field.instruction')), h('div', { class: 'markdown' }, markdown(draft.instruction))),
-    draft.body && h('section', { class: 'prose markdown' }, markdown(draft.body)),
+      h(
+        'section',
+        h('h2', t('field.instruction')),
+        h('div', { class: 'markdown' }, markdown(draft.instruction)),
+      ),
+    draft.body &&
+      h('section', { class: 'prose markdown' }, markdown(draft.body)),
     areas.element,
     indicators.length > 0 &&
-      h('section', h('h2', t('field.indicators'), h('i', formatNumber(indicators.length))), table.element),
+      h(
+        'section',
+        h('h2', t('field.indicators'), h('i', formatNumber(indicators.length))),
+        table.element,
+      ),
     references.length > 0 &&
       h(
         'section',
@@ -120,16 +171,24 @@ function draftContent(draft) {
 
 /** @param {Api<'Drafts'>} content */
 function effects({ changes, withdrawn, left_out: leftOut }) {
-  const omitted = Object.entries(leftOut).map(([type, count]) => `${type} (${count})`);
+  const omitted = Object.entries(leftOut).map(
+    ([type, count]) => `${type} (${count})`,
+  );
   /** @param {Api<'SubmissionTarget'>} target */
   const change = ({ action, id, title, tlp, status, audience, refusal }) => {
-    const alert = [tlpBadge(tlp), ' ', h('a', { class: 'link', href: `#/alert/${id}` }, h('bdi', title))];
+    const alert = [
+      tlpBadge(tlp),
+      ' ',
+      h('a', { class: 'link', href: `#/alert/${id}` }, h('bdi', title)),
+    ];
     return h(
       'p',
       { 'data-label': tlp },
       separated(
         ' · ',
-        action === 'cancel' ? rich('inbox.cancels', { alert }) : rich('inbox.updates', { alert }),
+        action === 'cancel'
+          ? rich('inbox.cancels', { alert })
+          : rich('inbox.updates', { alert }),
         status !== 'active' && label('alertStatus', status),
         audience && sealedBadge(audience),
         refusal && h('b', { class: 'problem' }, refusal),
@@ -140,8 +199,10 @@ function effects({ changes, withdrawn, left_out: leftOut }) {
     'div',
     { class: 'notice' },
     changes.map(change),
-    withdrawn.length > 0 && h('p', t('inbox.withdraws', { ids: formatList(withdrawn) })),
-    omitted.length > 0 && h('p', t('inbox.leftOut', { types: omitted.join(', ') })),
+    withdrawn.length > 0 &&
+      h('p', t('inbox.withdraws', { ids: formatList(withdrawn) })),
+    omitted.length > 0 &&
+      h('p', t('inbox.leftOut', { types: omitted.join(', ') })),
   );
 }
 
@@ -152,9 +213,17 @@ function effects({ changes, withdrawn, left_out: leftOut }) {
  */
 export function openSubmission(main, { id = '' }) {
   let isClosed = false;
-  const page = h('div', { class: 'page inbox' }, h('p', { class: 'hint' }, t('common.loading')));
+  const page = h(
+    'div',
+    { class: 'page inbox' },
+    h('p', { class: 'hint' }, t('common.loading')),
+  );
   const problem = errorLine();
-  const rejectButton = h('button', { type: 'button', onclick: openRejectDialog }, t('inbox.reject'));
+  const rejectButton = h(
+    'button',
+    { type: 'button', onclick: openRejectDialog },
+    t('inbox.reject'),
+  );
   setChildren(main, page);
 
   /** @param {string} message */
@@ -164,11 +233,19 @@ export function openSubmission(main, { id = '' }) {
   }
 
   function openRejectDialog() {
-    const reason = h('input', { name: 'reason', required: true, maxlength: 200, 'aria-label': t('common.reason') });
+    const reason = h('input', {
+      name: 'reason',
+      required: true,
+      maxlength: 200,
+      'aria-label': t('common.reason'),
+    });
     const failure = errorLine();
     const write = async () => {
       try {
-        await request('POST', '/inbox/{submission}/reject', { id, body: { reason: reason.value.trim() } });
+        await request('POST', '/inbox/{submission}/reject', {
+          id,
+          body: { reason: reason.value.trim() },
+        });
         backToList(t('inbox.rejected'));
       } catch (error) {
         if (!isReplaced(error)) throw error;
@@ -180,17 +257,24 @@ export function openSubmission(main, { id = '' }) {
       event.preventDefault();
       submit(dialog, failure, write);
     };
-    const dialog = openDialog({ class: 'prompt', 'aria-label': t('inbox.reject') }, [
-      h('h2', t('inbox.rejectTitle')),
-      h(
-        'form',
-        { class: 'reason', onsubmit },
-        reason,
-        h('button', { class: 'primary' }, t('inbox.reject')),
-        h('button', { type: 'button', onclick: () => dialog.close() }, t('common.back')),
-      ),
-      failure,
-    ]);
+    const dialog = openDialog(
+      { class: 'prompt', 'aria-label': t('inbox.reject') },
+      [
+        h('h2', t('inbox.rejectTitle')),
+        h(
+          'form',
+          { class: 'reason', onsubmit },
+          reason,
+          h('button', { class: 'primary' }, t('inbox.reject')),
+          h(
+            'button',
+            { type: 'button', onclick: () => dialog.close() },
+            t('common.back'),
+          ),
+        ),
+        failure,
+      ],
+    );
   }
 
   /**
@@ -200,24 +284,39 @@ export function openSubmission(main, { id = '' }) {
    */
   function releaseForm({ tlp, from_source: isFromSource }, drafts, changes) {
     // An update must repeat the audience of its alert.
-    const sealedFor = changes.find(target => target.action === 'update')?.audience ?? [];
-    const audience = sealedFor.length > 1 ? sealedFor.filter(code => code !== ownMember()) : [...sealedFor];
+    const sealedFor =
+      changes.find(target => target.action === 'update')?.audience ?? [];
+    const audience =
+      sealedFor.length > 1
+        ? sealedFor.filter(code => code !== ownMember())
+        : [...sealedFor];
     /** @type {{ audience: string[], unlabelled_tlp: Tlp | null }} */
     const values = { audience, unlabelled_tlp: null };
     const { radios, checkboxes } = controls(values, render);
     const summary = h('p', { role: 'status' });
     const button = h('button', { class: 'primary' }, t('inbox.release'));
     /** The node uses the audience of the draft unless the reviewer chooses one. */
-    const readers = () => (values.audience.length ? values.audience : (drafts.at(0)?.audience ?? []));
+    const readers = () =>
+      values.audience.length ? values.audience : (drafts.at(0)?.audience ?? []);
     const form = h(
       'form',
       { class: 'fields', onsubmit: release },
       drafts.length > 0 && [
         !isFromSource && [
-          radios('unlabelled_tlp', t('inbox.unlabelled'), allowedTlpLevels(null), tlpBadge),
+          radios(
+            'unlabelled_tlp',
+            t('inbox.unlabelled'),
+            allowedTlpLevels(null),
+            tlpBadge,
+          ),
           h('p', { class: 'hint' }, t('inbox.unlabelledHint')),
         ],
-        checkboxes('audience', t('field.audience'), [...new Set([...audienceOptions(), ...audience])], String),
+        checkboxes(
+          'audience',
+          t('field.audience'),
+          [...new Set([...audienceOptions(), ...audience])],
+          String,
+        ),
         summary,
       ],
       h('p', { class: 'buttons' }, button, rejectButton),
@@ -225,31 +324,64 @@ export function openSubmission(main, { id = '' }) {
     );
 
     function render() {
-      const members = sealedBadge([ownMember(), ...recipientsOf({ audience: readers() })].sort());
-      const unsealed = needsAudience(tlp) ? t('inbox.needsAudience') : t('readdress.federation');
-      patch(summary, readers().length ? rich('recipients.readableBy', { members }) : unsealed);
+      const members = sealedBadge(
+        [ownMember(), ...recipientsOf({ audience: readers() })].sort(),
+      );
+      const unsealed = needsAudience(tlp)
+        ? t('inbox.needsAudience')
+        : t('readdress.federation');
+      patch(
+        summary,
+        readers().length
+          ? rich('recipients.readableBy', { members })
+          : unsealed,
+      );
     }
 
     /** @param {Event} event */
     async function release(event) {
       event.preventDefault();
       const isRed = strictestTlp([tlp, values.unlabelled_tlp]) === 'red';
-      if (isRed && readers().length && !(await confirmRed({ tlp: 'red', audience: readers() }))) return;
-      const body = { ...values, audience: values.audience.length ? values.audience : null };
+      if (
+        isRed &&
+        readers().length &&
+        !(await confirmRed({ tlp: 'red', audience: readers() }))
+      )
+        return;
+      const body = {
+        ...values,
+        audience: values.audience.length ? values.audience : null,
+      };
       showFieldError(form, null);
       setChildren(problem);
       button.disabled = true;
       try {
-        const { data } = await request('POST', '/inbox/{submission}/release', { id, body });
-        const kept = [...new Set(Object.values(data.kept ?? {}).flat())].map(field => label('field', field));
-        backToList(kept.length ? t('inbox.releasedInPart', { fields: formatList(kept) }) : t('inbox.released'));
+        const { data } = await request('POST', '/inbox/{submission}/release', {
+          id,
+          body,
+        });
+        const kept = [...new Set(Object.values(data.kept ?? {}).flat())].map(
+          field => label('field', field),
+        );
+        backToList(
+          kept.length
+            ? t('inbox.releasedInPart', { fields: formatList(kept) })
+            : t('inbox.released'),
+        );
       } catch (error) {
         if (isReplaced(error)) return backToList(t('inbox.replaced'));
         const invalid = error instanceof ApiError ? error : null;
         // The node's remedy names command-line options.
-        if (invalid?.status === 422 && invalid.field === 'audience' && !body.audience)
-          invalid.message = needsAudience(tlp) ? t('inbox.needsAudience') : t('inbox.needsAudienceOrLabel');
-        if (!showFieldError(form, invalid)) setChildren(problem, messageOf(error));
+        if (
+          invalid?.status === 422 &&
+          invalid.field === 'audience' &&
+          !body.audience
+        )
+          invalid.message = needsAudience(tlp)
+            ? t('inbox.needsAudience')
+            : t('inbox.needsAudienceOrLabel');
+        if (!showFieldError(form, invalid))
+          setChildren(problem, messageOf(error));
       } finally {
         button.disabled = false;
       }
@@ -264,31 +396,43 @@ export function openSubmission(main, { id = '' }) {
     if (!submission) return backToList(t('inbox.replaced'));
     const { tlp, title, by, at } = submission;
     const heading = [
-      h('p', { class: 'lead' }, tlpBadge(tlp), t('inbox.submitted', { name: by, time: formatTime(at) })),
+      h(
+        'p',
+        { class: 'lead' },
+        tlpBadge(tlp),
+        t('inbox.submitted', { name: by, time: formatTime(at) }),
+      ),
       h('h1', h('bdi', title || id)),
     ];
     page.dataset.label = tlp;
     // A draft that cannot be read can still be rejected.
     setChildren(page, heading, problem);
-    const { data } = await request('GET', '/inbox/{submission}', { id }).catch(error => {
-      page.append(h('p', rejectButton));
-      throw error;
-    });
-    const drafts = /** @type {Api<'AlertDraft'>[]} */ (/** @type {unknown} */ (data.drafts));
+    const { data } = await request('GET', '/inbox/{submission}', { id }).catch(
+      error => {
+        page.append(h('p', rejectButton));
+        throw error;
+      },
+    );
+    const drafts = /** @type {Api<'AlertDraft'>[]} */ (
+      /** @type {unknown} */ (data.drafts)
+    );
     const reason = readOnlyReason();
     setChildren(
       page,
       heading,
       effects(data),
       drafts.map(draftContent),
-      reason ? h('p', { class: 'hint' }, reason) : releaseForm(submission, drafts, data.changes),
+      reason
+        ? h('p', { class: 'hint' }, reason)
+        : releaseForm(submission, drafts, data.changes),
     );
   }
 
   load().catch(error => {
     if (isReplaced(error)) return backToList(t('inbox.replaced'));
     setChildren(problem, messageOf(error));
-    if (!page.contains(problem)) setChildren(page, h('h1', t('inbox.title')), problem);
+    if (!page.contains(problem))
+      setChildren(page, h('h1', t('inbox.title')), problem);
   });
   return {
     title: t('inbox.title'),

@@ -18,7 +18,11 @@ export function indicatorField(draft, onChange) {
   const problem = errorLine();
   const review = h('div', { class: 'review' });
   const summary = h('p', { role: 'status' });
-  const previewButton = h('button', { type: 'button', onclick: extract }, t('paste.preview'));
+  const previewButton = h(
+    'button',
+    { type: 'button', onclick: extract },
+    t('paste.preview'),
+  );
   const input = h(
     'textarea',
     {
@@ -30,18 +34,29 @@ export function indicatorField(draft, onChange) {
       oninput: event => {
         draft.pasted = input.value;
         changed();
-        if (event instanceof InputEvent && event.inputType === 'insertFromPaste') extract();
+        if (
+          event instanceof InputEvent &&
+          event.inputType === 'insertFromPaste'
+        )
+          extract();
       },
     },
     draft.pasted,
   );
   const added = pagedTable(
     t('paste.confirmed'),
-    [t('indicators.type'), t('indicators.value'), t('indicators.usage'), srOnly(t('indicators.actions'))],
+    [
+      t('indicators.type'),
+      t('indicators.value'),
+      t('indicators.usage'),
+      srOnly(t('indicators.actions')),
+    ],
     /** @param {ConfirmedIndicator} item */
     item => {
       const onclick = () => {
-        draft.indicators = draft.indicators.filter(other => other.value !== item.value);
+        draft.indicators = draft.indicators.filter(
+          other => other.value !== item.value,
+        );
         renderAdded();
         onChange();
       };
@@ -50,14 +65,27 @@ export function indicatorField(draft, onChange) {
         item.type,
         h('code', value),
         label('usage', item.to_ids ? 'detection' : 'context'),
-        h('button', { type: 'button', class: 'quiet', 'aria-label': `${action}: ${value}`, onclick }, action),
+        h(
+          'button',
+          {
+            type: 'button',
+            class: 'quiet',
+            'aria-label': `${action}: ${value}`,
+            onclick,
+          },
+          action,
+        ),
       ];
     },
   );
 
   function renderAdded() {
     added.setItems(draft.indicators);
-    patch(summary, draft.indicators.length > 0 && h('b', t('paste.added', { count: draft.indicators.length })));
+    patch(
+      summary,
+      draft.indicators.length > 0 &&
+        h('b', t('paste.added', { count: draft.indicators.length })),
+    );
   }
 
   /** Discards the preview, which no longer matches the text. */
@@ -81,10 +109,21 @@ export function indicatorField(draft, onChange) {
     setChildren(problem);
     try {
       const [{ data }, existing] = await Promise.all([
-        request('POST', '/indicators/extract', { body: { text: draft.pasted } }),
-        draft.id ? fetchAll('/alerts/{id}/indicators', { id: draft.id, query: { limit: 1000 } }) : [],
+        request('POST', '/indicators/extract', {
+          body: { text: draft.pasted },
+        }),
+        draft.id
+          ? fetchAll('/alerts/{id}/indicators', {
+              id: draft.id,
+              query: { limit: 1000 },
+            })
+          : [],
       ]);
-      if (ticket === latestRequest) showPreview(data, reviewRows(data.indicators, [...existing, ...draft.indicators]));
+      if (ticket === latestRequest)
+        showPreview(
+          data,
+          reviewRows(data.indicators, [...existing, ...draft.indicators]),
+        );
     } catch (error) {
       if (ticket === latestRequest) setChildren(problem, messageOf(error));
     }
@@ -104,7 +143,11 @@ export function indicatorField(draft, onChange) {
       );
       clearText();
     };
-    const confirm = h('button', { type: 'button', class: 'primary', onclick: onConfirm });
+    const confirm = h('button', {
+      type: 'button',
+      class: 'primary',
+      onclick: onConfirm,
+    });
     const renderConfirm = () => {
       const count = [...rows, ...cves].filter(row => row.isSelected).length;
       confirm.textContent = t('paste.confirm', { count });
@@ -128,20 +171,33 @@ export function indicatorField(draft, onChange) {
       });
     const found = pagedTable(
       t('paste.found'),
-      [t('paste.add'), t('indicators.type'), t('indicators.value'), t('paste.source'), label('usage', 'context')],
+      [
+        t('paste.add'),
+        t('indicators.type'),
+        t('indicators.value'),
+        t('paste.source'),
+        label('usage', 'context'),
+      ],
       /** @param {ReviewRow} row */
       row => {
         const value = defangedValue(row);
         return [
-          !row.isKnown && checkbox(row, 'isSelected', t('paste.addValue', { value })),
+          !row.isKnown &&
+            checkbox(row, 'isSelected', t('paste.addValue', { value })),
           row.type,
           [
             h('code', value),
-            row.warning && h('small', { class: 'warning' }, t('paste.warning', { warning: row.warning })),
+            row.warning &&
+              h(
+                'small',
+                { class: 'warning' },
+                t('paste.warning', { warning: row.warning }),
+              ),
             row.isKnown && h('small', t('paste.known')),
           ],
           h('small', t('paste.line', { line: row.line, text: row.text })),
-          !row.isKnown && checkbox(row, 'isContext', t('paste.contextValue', { value })),
+          !row.isKnown &&
+            checkbox(row, 'isContext', t('paste.contextValue', { value })),
         ];
       },
     );
@@ -149,7 +205,10 @@ export function indicatorField(draft, onChange) {
       t('paste.rejected'),
       [t('paste.rejected'), t('common.reason')],
       /** @param {Api<'RejectedIndicator'>} item */
-      ({ line, text, reason }) => [t('paste.line', { line, text }), h('span', { class: 'warning' }, reason)],
+      ({ line, text, reason }) => [
+        t('paste.line', { line, text }),
+        h('span', { class: 'warning' }, reason),
+      ],
     );
     found.setItems(rows);
     invalid.setItems(rejected);
@@ -158,16 +217,27 @@ export function indicatorField(draft, onChange) {
     previewButton.hidden = true;
     setChildren(
       review,
-      h('p', { role: 'status' }, rows.length ? t('paste.hint') : t('paste.nothing')),
+      h(
+        'p',
+        { role: 'status' },
+        rows.length ? t('paste.hint') : t('paste.nothing'),
+      ),
       found.element,
       invalid.element,
       cves.length > 0 &&
         h(
           'div',
           { class: 'checkboxes' },
-          cves.map(cve => h('label', checkbox(cve, 'isSelected', cve.id), cve.id)),
+          cves.map(cve =>
+            h('label', checkbox(cve, 'isSelected', cve.id), cve.id),
+          ),
         ),
-      h('p', { class: 'actions' }, confirm, h('button', { type: 'button', onclick: clearText }, t('paste.discard'))),
+      h(
+        'p',
+        { class: 'actions' },
+        confirm,
+        h('button', { type: 'button', onclick: clearText }, t('paste.discard')),
+      ),
     );
     if (hadFocus) review.querySelector('input')?.focus();
   }
@@ -178,6 +248,15 @@ export function indicatorField(draft, onChange) {
     'div',
     { class: 'line', 'data-field': 'indicators' },
     h('span', t('field.indicators')),
-    h('div', { class: 'paste' }, input, previewButton, problem, review, summary, added.element),
+    h(
+      'div',
+      { class: 'paste' },
+      input,
+      previewButton,
+      problem,
+      review,
+      summary,
+      added.element,
+    ),
   );
 }

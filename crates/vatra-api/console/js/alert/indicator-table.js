@@ -53,8 +53,16 @@ export function indicatorTable(currentAlert) {
   const defanged = h('input', { type: 'checkbox', checked: true });
   const bulkButtons = [
     h('button', { onclick: () => copy(shown) }, t('indicators.copyAll')),
-    h('button', { onclick: () => download('txt', toList) }, t('indicators.exportList')),
-    h('button', { onclick: () => download('csv', toCsv) }, t('indicators.exportCsv')),
+    h(
+      'button',
+      { onclick: () => download('txt', toList) },
+      t('indicators.exportList'),
+    ),
+    h(
+      'button',
+      { onclick: () => download('csv', toCsv) },
+      t('indicators.exportCsv'),
+    ),
   ];
   const headings = [
     t('indicators.type'),
@@ -92,21 +100,49 @@ export function indicatorTable(currentAlert) {
      * @param {() => void} onclick
      */
     const button = (action, onclick) =>
-      h('button', { class: 'quiet', 'aria-label': `${action}: ${value}`, 'data-iid': item.iid, onclick }, action);
+      h(
+        'button',
+        {
+          class: 'quiet',
+          'aria-label': `${action}: ${value}`,
+          'data-iid': item.iid,
+          onclick,
+        },
+        action,
+      );
     return [
       item.type,
       [h('code', value), item.comment && h('small', h('bdi', item.comment))],
       [
         h(usage === 'detection' ? 'b' : 'span', label('usage', usage)),
-        item.valid_from && h('small', t('indicators.validFrom', { time: dateOf(item.valid_from) })),
-        item.valid_until && h('small', t('indicators.validUntil', { time: dateOf(item.valid_until) })),
+        item.valid_from &&
+          h(
+            'small',
+            t('indicators.validFrom', { time: dateOf(item.valid_from) }),
+          ),
+        item.valid_until &&
+          h(
+            'small',
+            t('indicators.validUntil', { time: dateOf(item.valid_until) }),
+          ),
       ],
       [
-        item.first_seen && h('small', t('indicators.firstSeen', { time: dateOf(item.first_seen) })),
-        item.last_seen && h('small', t('indicators.lastSeen', { time: dateOf(item.last_seen) })),
+        item.first_seen &&
+          h(
+            'small',
+            t('indicators.firstSeen', { time: dateOf(item.first_seen) }),
+          ),
+        item.last_seen &&
+          h(
+            'small',
+            t('indicators.lastSeen', { time: dateOf(item.last_seen) }),
+          ),
       ],
       sightings.get(item.iid)?.map(total => {
-        const [{ member, count }, kind] = [total, label('sightingKind', total.kind)];
+        const [{ member, count }, kind] = [
+          total,
+          label('sightingKind', total.kind),
+        ];
         return isPositive(total.kind)
           ? h('p', h('b', t('sighting.positive', { member, kind, count })))
           : h('small', t('sighting.negative', { member, kind }));
@@ -116,8 +152,12 @@ export function indicatorTable(currentAlert) {
         { class: 'actions' },
         button(t('indicators.copy'), () => copy([item])),
         // The search text is not part of the URL, because the browser's history would keep a sealed value.
-        item.value && button(t('app.search'), () => searchBoard(plainValue(item))),
-        !readOnlyReason(currentAlert()) && button(t('sighting.report'), () => openSightingDialog(currentAlert(), item)),
+        item.value &&
+          button(t('app.search'), () => searchBoard(plainValue(item))),
+        !readOnlyReason(currentAlert()) &&
+          button(t('sighting.report'), () =>
+            openSightingDialog(currentAlert(), item),
+          ),
       ),
     ];
   }
@@ -125,13 +165,18 @@ export function indicatorTable(currentAlert) {
   /** @param {Api<'Indicator'>[]} items */
   async function copy(items) {
     try {
-      await navigator.clipboard.writeText(items.map(defanged.checked ? defangedValue : plainValue).join('\n'));
+      await navigator.clipboard.writeText(
+        items.map(defanged.checked ? defangedValue : plainValue).join('\n'),
+      );
     } catch {
       return toast(t('indicators.copyFailed'));
     }
-    const others = items.filter(item => usageOf(currentAlert(), item) !== 'detection').length;
+    const others = items.filter(
+      item => usageOf(currentAlert(), item) !== 'detection',
+    ).length;
     const sentences = [t('indicators.copied', { count: items.length })];
-    if (others) sentences.push(t('indicators.copiedContext', { count: others }));
+    if (others)
+      sentences.push(t('indicators.copiedContext', { count: others }));
     toast(sentences.join(' '));
   }
 
@@ -141,7 +186,10 @@ export function indicatorTable(currentAlert) {
    */
   function download(extension, format) {
     const alert = currentAlert();
-    saveFile(`${alert.code}-TLP-${alert.tlp.toUpperCase()}.${extension}`, format(alert, shown));
+    saveFile(
+      `${alert.code}-TLP-${alert.tlp.toUpperCase()}.${extension}`,
+      format(alert, shown),
+    );
   }
 
   function render(isNewList = false) {
@@ -154,9 +202,14 @@ export function indicatorTable(currentAlert) {
     count.textContent = filter.value
       ? t('indicators.filtered', { shown: shown.length, total: all.length })
       : formatNumber(alert.indicators_total);
-    for (const button of bulkButtons) button.disabled = isLoading || problem !== '' || !shown.length;
+    for (const button of bulkButtons)
+      button.disabled = isLoading || problem !== '' || !shown.length;
     if (isLoading) patch(status, t('indicators.loading'));
-    else patch(status, problem || (missing > 0 && t('indicators.missing', { count: missing })));
+    else
+      patch(
+        status,
+        problem || (missing > 0 && t('indicators.missing', { count: missing })),
+      );
   }
 
   /**
@@ -166,14 +219,19 @@ export function indicatorTable(currentAlert) {
   async function update(etag) {
     const { id, indicators = [], indicators_total: total } = currentAlert();
     const wanted = `${etag} ${total}`;
-    if (wanted === version && (isLoading || (!problem && all.length >= total))) return render();
+    if (wanted === version && (isLoading || (!problem && all.length >= total)))
+      return render();
     [version, problem, isLoading] = [wanted, '', indicators.length < total];
     if (!isLoading || !all.length) all = indicators;
     render();
     if (!isLoading || !etag) return;
-    const result = await fetchAll('/alerts/{id}/indicators', { id, query: { limit: 1000 } }).catch(messageOf);
+    const result = await fetchAll('/alerts/{id}/indicators', {
+      id,
+      query: { limit: 1000 },
+    }).catch(messageOf);
     if (version !== wanted) return;
-    if (typeof result === 'string') problem = t('indicators.loadFailed', { reason: result });
+    if (typeof result === 'string')
+      problem = t('indicators.loadFailed', { reason: result });
     else all = result;
     isLoading = false;
     render();

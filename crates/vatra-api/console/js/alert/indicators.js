@@ -8,7 +8,16 @@ const NETWORK_TYPE = /^(ip|domain|host|ur[il]|link|email)/;
 const EMBEDDED_ADDRESS = /\b[a-z]+:\/\/[^\s'"]+|\b\d{1,3}(\.\d{1,3}){3}\b/gi;
 const NO_AUTOMATION = ['no-automated-action', 'pap:amber', 'pap:red'];
 /** @type {(keyof Api<'Indicator'>)[]} */
-const CSV_FIELDS = ['type', 'value', 'pattern', 'comment', 'first_seen', 'last_seen', 'valid_from', 'valid_until'];
+const CSV_FIELDS = [
+  'type',
+  'value',
+  'pattern',
+  'comment',
+  'first_seen',
+  'last_seen',
+  'valid_from',
+  'valid_until',
+];
 
 /** @param {Pick<Api<'Indicator'>, 'value' | 'pattern'>} item */
 export const plainValue = item => item.value ?? item.pattern ?? '';
@@ -21,7 +30,9 @@ export const defang = text =>
   text
     .replace(/^http(?=s?:)/i, 'hxxp')
     .replace(/^ftp(?=s?:)/i, 'fxp')
-    .replace(/^[\da-f]*:[\da-f]*:[\da-f:]*/i, address => address.replaceAll(':', '[:]'))
+    .replace(/^[\da-f]*:[\da-f]*:[\da-f:]*/i, address =>
+      address.replaceAll(':', '[:]'),
+    )
     .replace(/(?<!\[)[.@]/g, '[$&]');
 
 /**
@@ -31,8 +42,14 @@ export const defang = text =>
  */
 export function defangedValue(item) {
   const text = plainValue(item);
-  const safe = item.value && NETWORK_TYPE.test(item.type) ? defang(text) : text.replace(EMBEDDED_ADDRESS, defang);
-  return safe.replace(/\p{Cf}/gu, character => `\\u{${character.codePointAt(0)?.toString(16)}}`);
+  const safe =
+    item.value && NETWORK_TYPE.test(item.type)
+      ? defang(text)
+      : text.replace(EMBEDDED_ADDRESS, defang);
+  return safe.replace(
+    /\p{Cf}/gu,
+    character => `\\u{${character.codePointAt(0)?.toString(16)}}`,
+  );
 }
 
 /**
@@ -42,10 +59,16 @@ export function defangedValue(item) {
  * @param {Api<'Indicator'>} item
  */
 export function usageOf(alert, item) {
-  if (item.to_ids === false || alert.handling?.some(rule => NO_AUTOMATION.includes(rule))) return 'context';
+  if (
+    item.to_ids === false ||
+    alert.handling?.some(rule => NO_AUTOMATION.includes(rule))
+  )
+    return 'context';
   if (alert.exercise) return 'exercise';
   // A missing bound parses as NaN, and every comparison with NaN is false.
-  const hasExpired = [alert.expires, item.valid_until].some(time => Date.parse(time ?? '') <= now());
+  const hasExpired = [alert.expires, item.valid_until].some(
+    time => Date.parse(time ?? '') <= now(),
+  );
   if (alert.status !== 'active' || hasExpired) return 'ended';
   return Date.parse(item.valid_from ?? '') > now() ? 'pending' : 'detection';
 }
@@ -58,11 +81,19 @@ export function usageOf(alert, item) {
  */
 export function filterIndicators(alert, items, text) {
   /** @param {string} value */
-  const fold = value => value.toLowerCase().replace(/[[\]]/g, '').replaceAll('hxxp', 'http');
+  const fold = value =>
+    value.toLowerCase().replace(/[[\]]/g, '').replaceAll('hxxp', 'http');
   const words = fold(text).split(/\s+/).filter(Boolean);
   if (!words.length) return items;
   return items.filter(item => {
-    const row = fold([plainValue(item), item.type, item.comment, label('usage', usageOf(alert, item))].join(' '));
+    const row = fold(
+      [
+        plainValue(item),
+        item.type,
+        item.comment,
+        label('usage', usageOf(alert, item)),
+      ].join(' '),
+    );
     return words.every(word => row.includes(word));
   });
 }
@@ -81,7 +112,8 @@ export const sightingKind = ({ kind = 'seen', count }) =>
   count === 0 && kind !== 'false-positive' ? 'not-seen' : kind;
 
 /** @param {string} kind */
-export const isPositive = kind => kind !== 'not-seen' && kind !== 'false-positive';
+export const isPositive = kind =>
+  kind !== 'not-seen' && kind !== 'false-positive';
 
 /**
  * Returns the number of times that a member observed malicious activity.
@@ -101,8 +133,14 @@ export function sightingTotals(alert) {
   const byIndicator = new Map();
   for (const [member, response] of Object.entries(alert.responses)) {
     for (const sighting of currentSightings(response)) {
-      const [kind, count, totals] = [sightingKind(sighting), sighting.count ?? 1, byIndicator.get(sighting.of) ?? []];
-      const total = totals.find(item => item.member === member && item.kind === kind);
+      const [kind, count, totals] = [
+        sightingKind(sighting),
+        sighting.count ?? 1,
+        byIndicator.get(sighting.of) ?? [],
+      ];
+      const total = totals.find(
+        item => item.member === member && item.kind === kind,
+      );
       if (total) total.count += count;
       else byIndicator.set(sighting.of, [...totals, { member, kind, count }]);
     }
@@ -118,7 +156,10 @@ export function sightingTotals(alert) {
  */
 export function toList(alert, items) {
   const lines = items.map(item => {
-    const [usage, text] = [usageOf(alert, item), plainValue(item).replace(/[\n\r\u2028\u2029]+/g, ' ')];
+    const [usage, text] = [
+      usageOf(alert, item),
+      plainValue(item).replace(/[\n\r\u2028\u2029]+/g, ' '),
+    ];
     if (usage === 'detection' && text === item.value) return text;
     return `# ${usage === 'detection' ? item.type : usage}: ${text}`;
   });
@@ -139,7 +180,13 @@ export function toCsv(alert, items) {
       .replace(/(^|[;\t\r\n])(?=[ "]*[=+\-@＝＋－＠])/g, "$1'")
       .replaceAll('"', '""')}"`;
   const rows = items.map(item =>
-    [...CSV_FIELDS.map(field => item[field]), usageOf(alert, item) === 'detection', tlpText(alert.tlp)].map(cell),
+    [
+      ...CSV_FIELDS.map(field => item[field]),
+      usageOf(alert, item) === 'detection',
+      tlpText(alert.tlp),
+    ].map(cell),
   );
-  return [[...CSV_FIELDS, 'to_ids', 'tlp'], ...rows].map(row => `${row.join(',')}\r\n`).join('');
+  return [[...CSV_FIELDS, 'to_ids', 'tlp'], ...rows]
+    .map(row => `${row.join(',')}\r\n`)
+    .join('');
 }

@@ -27,15 +27,20 @@ import { toast } from '../lib/toast.js';
  * @param {Tlp | null} lowest
  */
 export const allowedTlpLevels = lowest =>
-  TLP_LEVELS.slice(TLP_LEVELS.indexOf(lowest ?? 'clear'), TLP_LEVELS.indexOf(currentUser().clearance) + 1);
+  TLP_LEVELS.slice(
+    TLP_LEVELS.indexOf(lowest ?? 'clear'),
+    TLP_LEVELS.indexOf(currentUser().clearance) + 1,
+  );
 /** @param {Tlp | null} tlp */
 export const needsAudience = tlp => ![null, 'clear', 'green'].includes(tlp);
 
 /** Returns the members and groups that the token may address. */
 export const audienceOptions = () =>
-  [...otherMembers(), ...Object.keys(state.charter.groups).map(name => `@${name}`), '@all'].filter(name =>
-    mayAddress(recipientsOf({ audience: [name] })),
-  );
+  [
+    ...otherMembers(),
+    ...Object.keys(state.charter.groups).map(name => `@${name}`),
+    '@all',
+  ].filter(name => mayAddress(recipientsOf({ audience: [name] })));
 
 /**
  * Returns the other members that could read the alert. A restricted alert without an audience has no recipients.
@@ -44,7 +49,11 @@ export const audienceOptions = () =>
 export function recipientsOf({ tlp = null, audience }) {
   if (!audience.length) return needsAudience(tlp) ? [] : otherMembers();
   const expanded = audience.flatMap(name =>
-    name === '@all' ? members() : name.startsWith('@') ? (state.charter.groups[name.slice(1)] ?? []) : name,
+    name === '@all'
+      ? members()
+      : name.startsWith('@')
+        ? (state.charter.groups[name.slice(1)] ?? [])
+        : name,
   );
   return otherMembers().filter(member => expanded.includes(member));
 }
@@ -62,7 +71,9 @@ export function recipientsPreview(values) {
   /** @param {string} member */
   const delivery = member => {
     if (isUnreachable(member)) return unreachableLabel(member);
-    return isFlash || !connectionOf(member).behind.entries ? t('recipients.immediate') : t('recipients.delayed');
+    return isFlash || !connectionOf(member).behind.entries
+      ? t('recipients.immediate')
+      : t('recipients.delayed');
   };
   const total =
     audience.length || needsAudience(tlp)
@@ -70,10 +81,22 @@ export function recipientsPreview(values) {
       : rich('recipients.all', { count });
   return [
     h('h2', t('recipients.title')),
-    tlp ? [h('p', { class: 'count' }, total), h('p', label('tlpDescription', tlp))] : h('p', t('recipients.selectTlp')),
+    tlp
+      ? [
+          h('p', { class: 'count' }, total),
+          h('p', label('tlpDescription', tlp)),
+        ]
+      : h('p', t('recipients.selectTlp')),
     audience.length > 0 &&
-      h('p', rich('recipients.readableBy', { members: sealedBadge([ownMember(), ...recipients].sort()) })),
-    audience.length > 0 && recipients.length < count && h('p', t('recipients.othersRelay')),
+      h(
+        'p',
+        rich('recipients.readableBy', {
+          members: sealedBadge([ownMember(), ...recipients].sort()),
+        }),
+      ),
+    audience.length > 0 &&
+      recipients.length < count &&
+      h('p', t('recipients.othersRelay')),
     h(
       'ul',
       { class: 'recipients' },
@@ -94,7 +117,11 @@ export function recipientsPreview(values) {
           'p',
           { class: 'call hatch-edge', 'data-label': onDuty(member).tlp },
           h('b', t('recipients.call', { member: nameOf(member) })),
-          h('span', { class: 'number' }, onDuty(member).number ?? t('member.noPhone')),
+          h(
+            'span',
+            { class: 'number' },
+            onDuty(member).number ?? t('member.noPhone'),
+          ),
         ),
       ),
   ];
@@ -112,13 +139,20 @@ export const confirmRed = values =>
       [
         h(
           'p',
-          rich('recipients.confirm', { tlp: tlpBadge('red'), members: formatList(recipientsOf(values).map(nameOf)) }),
+          rich('recipients.confirm', {
+            tlp: tlpBadge('red'),
+            members: formatList(recipientsOf(values).map(nameOf)),
+          }),
         ),
         h(
           'p',
           { class: 'reason' },
           h('button', { onclick: () => dialog.close() }, t('common.back')),
-          h('button', { class: 'primary', onclick: () => dialog.close('yes') }, t('recipients.confirmSubmit')),
+          h(
+            'button',
+            { class: 'primary', onclick: () => dialog.close('yes') },
+            t('recipients.confirmSubmit'),
+          ),
         ),
       ],
       () => resolve(dialog.returnValue === 'yes'),
@@ -138,7 +172,9 @@ export const missingKeyWarning = ({ without_key: codes }) =>
  * @param {Pick<Alert, 'audience'>} after
  */
 export const removedRecipients = (before, after) =>
-  (before.audience ?? members()).filter(member => after.audience && !after.audience.includes(member));
+  (before.audience ?? members()).filter(
+    member => after.audience && !after.audience.includes(member),
+  );
 
 /**
  * @param {Alert} alert
@@ -149,20 +185,35 @@ export function openReaddressDialog(alert, etag) {
   const mayWiden = hasRole('operator');
   const mayAddReaders = mayWiden || !alert.audience;
   const options = audienceOptions().filter(
-    name => mayAddReaders || recipientsOf({ audience: [name] }).every(code => alert.audience?.includes(code)),
+    name =>
+      mayAddReaders ||
+      recipientsOf({ audience: [name] }).every(code =>
+        alert.audience?.includes(code),
+      ),
   );
-  const selected = (alert.audience ?? ['@all']).filter(code => options.includes(code));
+  const selected = (alert.audience ?? ['@all']).filter(code =>
+    options.includes(code),
+  );
   /** @type {{ tlp: Tlp, audience: string[], reason: string, open: string[] }} */
   const values = { tlp: alert.tlp, audience: selected, reason: '', open: [] };
   const [summary, problem] = [h('div', { role: 'status' }), errorLine()];
-  const button = h('button', { class: 'primary', type: 'button', onclick: send }, t('readdress.submit'));
+  const button = h(
+    'button',
+    { class: 'primary', type: 'button', onclick: send },
+    t('readdress.submit'),
+  );
   const { radios, checkboxes, text } = controls(values, render);
   const isUnsealed = () => values.open.length > 0;
 
   function render() {
-    const audience = [ownMember(), ...(values.audience.length ? recipientsOf(values) : [])].sort();
+    const audience = [
+      ownMember(),
+      ...(values.audience.length ? recipientsOf(values) : []),
+    ].sort();
     const removed = isUnsealed() ? [] : removedRecipients(alert, { audience });
-    button.disabled = isUnsealed() ? needsAudience(values.tlp) : !values.audience.length;
+    button.disabled = isUnsealed()
+      ? needsAudience(values.tlp)
+      : !values.audience.length;
     patch(
       summary,
       h(
@@ -171,14 +222,22 @@ export function openReaddressDialog(alert, etag) {
           ? t('readdress.federationSummary')
           : rich('recipients.readableBy', { members: sealedBadge(audience) }),
       ),
-      removed.length > 0 && h('p', rich('readdress.alreadyDelivered', { members: formatList(removed) })),
+      removed.length > 0 &&
+        h(
+          'p',
+          rich('readdress.alreadyDelivered', { members: formatList(removed) }),
+        ),
     );
   }
 
   async function send() {
     if (values.tlp === 'red' && !(await confirmRed(values))) return;
     const audience = isUnsealed() ? ['@federation'] : values.audience;
-    const body = { tlp: values.tlp, audience, reason: values.reason.trim() || null };
+    const body = {
+      tlp: values.tlp,
+      audience,
+      reason: values.reason.trim() || null,
+    };
     try {
       const { data } = await request('POST', '/alerts/{id}/readdress', {
         id: alert.id,
@@ -188,29 +247,49 @@ export function openReaddressDialog(alert, etag) {
       dialog.close();
       const leftOut =
         data.left_out &&
-        t('readdress.leftOut', { fields: formatList(data.left_out.map(field => label('field', field))) });
-      toast([missingKeyWarning(data), leftOut].filter(Boolean).join(' ') || t('readdress.done'));
+        t('readdress.leftOut', {
+          fields: formatList(data.left_out.map(field => label('field', field))),
+        });
+      toast(
+        [missingKeyWarning(data), leftOut].filter(Boolean).join(' ') ||
+          t('readdress.done'),
+      );
       location.hash = `#/alert/${data.id}`;
     } catch (error) {
       setChildren(problem, messageOf(error));
     }
   }
 
-  const dialog = openDialog({ class: 'prompt readdress', 'aria-label': t('readdress.title') }, [
-    h(
-      'div',
-      { class: 'fields' },
-      radios('tlp', t('field.tlp'), allowedTlpLevels(mayWiden ? null : alert.tlp), tlpBadge),
-      checkboxes('audience', t('field.audience'), options, String),
-      mayAddReaders &&
-        mayAddress(null) &&
-        checkboxes('open', t('readdress.or'), ['@federation'], () => t('readdress.federation')),
-      text('reason', t('common.reason'), { maxlength: 200 }),
-    ),
-    !mayWiden && h('p', { class: 'hint' }, t('readdress.operatorHint')),
-    summary,
-    h('p', { class: 'reason' }, button, h('button', { onclick: () => dialog.close() }, t('common.back'))),
-    problem,
-  ]);
+  const dialog = openDialog(
+    { class: 'prompt readdress', 'aria-label': t('readdress.title') },
+    [
+      h(
+        'div',
+        { class: 'fields' },
+        radios(
+          'tlp',
+          t('field.tlp'),
+          allowedTlpLevels(mayWiden ? null : alert.tlp),
+          tlpBadge,
+        ),
+        checkboxes('audience', t('field.audience'), options, String),
+        mayAddReaders &&
+          mayAddress(null) &&
+          checkboxes('open', t('readdress.or'), ['@federation'], () =>
+            t('readdress.federation'),
+          ),
+        text('reason', t('common.reason'), { maxlength: 200 }),
+      ),
+      !mayWiden && h('p', { class: 'hint' }, t('readdress.operatorHint')),
+      summary,
+      h(
+        'p',
+        { class: 'reason' },
+        button,
+        h('button', { onclick: () => dialog.close() }, t('common.back')),
+      ),
+      problem,
+    ],
+  );
   render();
 }

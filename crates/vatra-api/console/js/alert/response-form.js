@@ -36,26 +36,46 @@ export function responseForm(id, currentAlert) {
       'select',
       { name, 'aria-label': caption },
       h('option', { value: '' }, caption),
-      values.map(value => h('option', { value, selected: draft[name] === value }, render(value))),
+      values.map(value =>
+        h('option', { value, selected: draft[name] === value }, render(value)),
+      ),
     );
   /**
    * @param {keyof Entered} name
    * @param {string} caption
    */
   const input = (name, caption) =>
-    h('input', { name, 'aria-label': caption, placeholder: caption, value: draft[name] });
+    h('input', {
+      name,
+      'aria-label': caption,
+      placeholder: caption,
+      value: draft[name],
+    });
   const form = h(
     'form',
-    { class: 'more', onsubmit: send, oninput: () => saveItem(draftKey, enteredValues()) },
+    {
+      class: 'more',
+      onsubmit: send,
+      oninput: () => saveItem(draftKey, enteredValues()),
+    },
     h(
       'textarea',
-      { name: 'text', rows: 2, 'aria-label': t('field.impact'), placeholder: t('field.impact') },
+      {
+        name: 'text',
+        rows: 2,
+        'aria-label': t('field.impact'),
+        placeholder: t('field.impact'),
+      },
       draft.text,
     ),
     h(
       'p',
-      select('outlook', t('field.outlook'), OUTLOOKS, value => label('outlook', value)),
-      select('assistance', t('field.assistance'), ASSISTANCE, value => label('assistance', value)),
+      select('outlook', t('field.outlook'), OUTLOOKS, value =>
+        label('outlook', value),
+      ),
+      select('assistance', t('field.assistance'), ASSISTANCE, value =>
+        label('assistance', value),
+      ),
     ),
     input('assistance_text', t('field.assistance_text')),
     input('note', t('field.note')),
@@ -71,7 +91,9 @@ export function responseForm(id, currentAlert) {
 
   /** @returns {Entered} */
   function enteredValues() {
-    return Object.fromEntries([...new FormData(form)].filter(([, value]) => value));
+    return Object.fromEntries(
+      [...new FormData(form)].filter(([, value]) => value),
+    );
   }
 
   /** @param {Event} event */

@@ -1,6 +1,14 @@
 // The table of member responses on the alert page: delivery status, assessment and details.
 
-import { isObserver, isUnreachable, marksOf, members, nameOf, progressOf, unreachableLabel } from '../lib/state.js';
+import {
+  isObserver,
+  isUnreachable,
+  marksOf,
+  members,
+  nameOf,
+  progressOf,
+  unreachableLabel,
+} from '../lib/state.js';
 import { h } from '../lib/dom.js';
 import { label, t } from '../lib/i18n.js';
 import { displayStatus, statusBadge } from '../lib/icons.js';
@@ -14,7 +22,9 @@ import { formatTime } from '../lib/time.js';
 export function membersByImpact(alert) {
   /** @param {string} member */
   const rank = member =>
-    ['affected', 'investigating', 'contained'].indexOf(alert.responses[member]?.assessment ?? '') + 1 || 9;
+    ['affected', 'investigating', 'contained'].indexOf(
+      alert.responses[member]?.assessment ?? '',
+    ) + 1 || 9;
   return members()
     .filter(member => alert.audience?.includes(member) ?? true)
     .sort((a, b) => rank(a) - rank(b));
@@ -26,7 +36,9 @@ export function membersByImpact(alert) {
  */
 export function assistanceLabel({ assistance, assistance_text: text }) {
   if (assistance === 'offered') {
-    return text ? t('responses.assistanceOfferedWithText', { text }) : t('responses.assistanceOffered');
+    return text
+      ? t('responses.assistanceOfferedWithText', { text })
+      : t('responses.assistanceOffered');
   }
   if (text) return t('responses.assistanceRequestedWithText', { text });
   return assistance === 'requested' ? t('responses.assistanceRequested') : null;
@@ -37,7 +49,9 @@ function responseDetails(response) {
   const assistance = assistanceLabel(response);
   const sightings = positiveCount(response);
   const advisories = (response.advisories ?? []).map(({ title, url }) =>
-    title ? t('responses.titledAdvisory', { title, url }) : t('responses.advisory', { url }),
+    title
+      ? t('responses.titledAdvisory', { title, url })
+      : t('responses.advisory', { url }),
   );
   return [
     response.impact?.text,
@@ -64,8 +78,14 @@ export function responseTable(alert, reach, order) {
    * @param {Api<'ResponseView'> | undefined} response
    */
   const acknowledgement = (member, response) => {
-    if (response?.acknowledged) return [formatTime(response.acknowledged.at), h('small', response.acknowledged.by)];
-    return isUnreachable(member) ? h('span', { class: 'hatch since' }, unreachableLabel(member)) : '–';
+    if (response?.acknowledged)
+      return [
+        formatTime(response.acknowledged.at),
+        h('small', response.acknowledged.by),
+      ];
+    return isUnreachable(member)
+      ? h('span', { class: 'hatch since' }, unreachableLabel(member))
+      : '–';
   };
   /** @param {string} member */
   const row = member => {
@@ -82,14 +102,22 @@ export function responseTable(alert, reach, order) {
       ),
       h(
         'td',
-        statusBadge(displayStatus(progressOf({ ...alert, members: marks }, member))),
-        response?.impact?.outlook && h('small', label('outlook', response.impact.outlook)),
+        statusBadge(
+          displayStatus(progressOf({ ...alert, members: marks }, member)),
+        ),
+        response?.impact?.outlook &&
+          h('small', label('outlook', response.impact.outlook)),
       ),
       h('td', acknowledgement(member, response)),
       h('td', response && responseDetails(response)),
     );
   };
-  const columns = [t('common.member'), t('responses.status'), t('responses.acknowledged'), t('responses.details')];
+  const columns = [
+    t('common.member'),
+    t('responses.status'),
+    t('responses.acknowledged'),
+    t('responses.details'),
+  ];
   return h(
     'section',
     h(

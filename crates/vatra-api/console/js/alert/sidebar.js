@@ -33,7 +33,9 @@ export function deliverySection(alert, reach) {
   const canRead = member => reachOf(member)?.reads;
   const recipients = otherMembers().filter(canRead);
   const blocked = (alert.audience ?? []).filter(member => !canRead(member));
-  const relays = members().filter(member => !canRead(member) && !blocked.includes(member));
+  const relays = members().filter(
+    member => !canRead(member) && !blocked.includes(member),
+  );
   const undelivered = recipients.filter(member => !reachOf(member)?.holds);
   const pending = undelivered.filter(member => !isUnreachable(member));
   const delivered = recipients.length - undelivered.length;
@@ -44,7 +46,12 @@ export function deliverySection(alert, reach) {
     return h(
       'p',
       { class: 'call hatch-edge', 'data-label': tlp },
-      h('b', number ? t('delivery.call', { member }) : t('delivery.noPhone', { member })),
+      h(
+        'b',
+        number
+          ? t('delivery.call', { member })
+          : t('delivery.noPhone', { member }),
+      ),
       number && phoneLink(number, 'number'),
       h(
         'small',
@@ -60,19 +67,34 @@ export function deliverySection(alert, reach) {
   return h(
     'section',
     h('h2', t('delivery.title')),
-    h('meter', { min: 0, max: recipients.length, value: String(delivered), 'aria-label': t('delivery.meter') }),
+    h('meter', {
+      min: 0,
+      max: recipients.length,
+      value: String(delivered),
+      'aria-label': t('delivery.meter'),
+    }),
     h(
       'p',
       separated(
         ' ',
         rich('delivery.summary', { delivered, count: recipients.length }),
-        pending.length > 0 && t('delivery.pending', { members: formatList(pending.map(nameOf)) }),
+        pending.length > 0 &&
+          t('delivery.pending', { members: formatList(pending.map(nameOf)) }),
       ),
     ),
     undelivered.filter(isUnreachable).map(callout),
     blocked.length > 0 &&
-      h('p', { class: 'call hatch-edge' }, h('b', t('delivery.cannotDecrypt', { members: formatList(blocked) }))),
-    relays.length > 0 && h('p', { class: 'hint' }, t('delivery.relays', { members: formatList(relays) })),
+      h(
+        'p',
+        { class: 'call hatch-edge' },
+        h('b', t('delivery.cannotDecrypt', { members: formatList(blocked) })),
+      ),
+    relays.length > 0 &&
+      h(
+        'p',
+        { class: 'hint' },
+        t('delivery.relays', { members: formatList(relays) }),
+      ),
   );
 }
 
@@ -83,14 +105,23 @@ export function deliverySection(alert, reach) {
  */
 export function relatedSection(alert, related) {
   const items = related?.items ?? [];
-  const linked = new Set([...(alert.related ?? []), ...(alert.supersedes ?? [])]);
-  const unavailable = related ? [...linked].filter(id => !items.some(item => item.id === id)).length : 0;
+  const linked = new Set([
+    ...(alert.related ?? []),
+    ...(alert.supersedes ?? []),
+  ]);
+  const unavailable = related
+    ? [...linked].filter(id => !items.some(item => item.id === id)).length
+    : 0;
   /** @param {Api<'RelatedAlert'>} item */
   const row = item =>
     h(
       'li',
       { 'data-label': item.tlp },
-      h('a', { class: 'link', href: `#/alert/${item.id}` }, h('bdi', item.title)),
+      h(
+        'a',
+        { class: 'link', href: `#/alert/${item.id}` },
+        h('bdi', item.title),
+      ),
       h(
         'small',
         severityIcon(item.severity),
@@ -110,13 +141,22 @@ export function relatedSection(alert, related) {
     { class: 'related' },
     h('h2', t('field.related')),
     h('ul', items.map(row)),
-    unavailable > 0 && h('p', { class: 'hint' }, t('related.unavailable', { count: unavailable })),
+    unavailable > 0 &&
+      h(
+        'p',
+        { class: 'hint' },
+        t('related.unavailable', { count: unavailable }),
+      ),
     related?.index_behind && h('p', { class: 'hint' }, t('search.behind')),
     !readOnlyReason() &&
       h(
         'p',
         { class: 'buttons' },
-        h('a', { class: 'button', href: `#/publish?related=${alert.id}` }, t('related.publish')),
+        h(
+          'a',
+          { class: 'button', href: `#/publish?related=${alert.id}` },
+          t('related.publish'),
+        ),
       ),
   );
 }
@@ -127,37 +167,60 @@ export function relatedSection(alert, related) {
  */
 const fieldOf = op => (op.op === 'unknown' ? undefined : op.field);
 /** @param {Api<'HistoryOp'> | undefined} op */
-const writtenValue = op => (op?.op === 'set' || op?.op === 'add' ? op.value : undefined);
+const writtenValue = op =>
+  op?.op === 'set' || op?.op === 'add' ? op.value : undefined;
 
 /** @param {(string | undefined)[]} fields */
 const fieldLabels = fields =>
-  [...new Set(fields)].map(field => (field ? label('field', field) : t('history.unknownField'))).join(', ');
+  [...new Set(fields)]
+    .map(field => (field ? label('field', field) : t('history.unknownField')))
+    .join(', ');
 
 /** @param {Api<'HistoryItem'>} item */
 function describeChange({ member, section, action, ops }) {
   if (!ops.length) return rich('history.changed', { member });
   const fields = ops.map(fieldOf);
-  const values = Object.fromEntries(ops.map(op => [fieldOf(op) ?? '', writtenValue(op)]));
-  if (section.startsWith('part')) return rich('history.changedFields', { member, fields: fieldLabels(fields) });
+  const values = Object.fromEntries(
+    ops.map(op => [fieldOf(op) ?? '', writtenValue(op)]),
+  );
+  if (section.startsWith('part'))
+    return rich('history.changedFields', {
+      member,
+      fields: fieldLabels(fields),
+    });
   if (section === 'core') {
     const files = ops.filter(op => fieldOf(op) === 'attachments');
     const { name } = parseValue(files.at(0));
-    if (action !== 'create' && fields.every(field => field === 'attachments' || field === 'files')) {
-      if (files.length && files.every(op => op.op === 'remove')) return rich('history.detached', { member });
+    if (
+      action !== 'create' &&
+      fields.every(field => field === 'attachments' || field === 'files')
+    ) {
+      if (files.length && files.every(op => op.op === 'remove'))
+        return rich('history.detached', { member });
       if (files.length === 1 && typeof name === 'string')
         return rich('history.attached', { member, name: h('bdi', name) });
-      return rich('history.changedFields', { member, fields: t('field.attachments') });
+      return rich('history.changedFields', {
+        member,
+        fields: t('field.attachments'),
+      });
     }
     return action === 'create'
       ? rich('history.published', { member })
       : rich('history.changedFields', { member, fields: fieldLabels(fields) });
   }
   if (values.received_at) return rich('history.received', { member });
-  if (values.assessment) return rich('history.assessed', { member, status: statusLabel(String(values.assessment)) });
+  if (values.assessment)
+    return rich('history.assessed', {
+      member,
+      status: statusLabel(String(values.assessment)),
+    });
   if (values.acknowledged) return rich('history.acknowledged', { member });
-  const entered = fields.filter(field => field !== 'seen_at' && field !== 'answered');
+  const entered = fields.filter(
+    field => field !== 'seen_at' && field !== 'answered',
+  );
   if (!entered.length) return rich('history.viewed', { member });
-  if (entered.every(field => field === 'cleared')) return rich('history.cleared', { member });
+  if (entered.every(field => field === 'cleared'))
+    return rich('history.cleared', { member });
   return entered.every(field => field === 'note' || field === 'comments')
     ? rich('history.commented', { member })
     : rich('history.responded', { member, fields: fieldLabels(entered) });
@@ -221,16 +284,26 @@ const timelineEvents = item =>
 export function historySection(items) {
   // Skip changes that only add timeline entries, since those entries are listed themselves.
   const changes = items
-    .filter(item => !item.ops.length || item.ops.some(op => fieldOf(op) !== 'timeline'))
+    .filter(
+      item =>
+        !item.ops.length || item.ops.some(op => fieldOf(op) !== 'timeline'),
+    )
     .map(item => ({
       at: item.at,
       delayMs: Date.parse(item.received_at) - Date.parse(item.at),
       message: describeChange(item),
-      note: attribution(item, parseValue(item.ops.find(op => fieldOf(op) === 'acknowledged')).by),
+      note: attribution(
+        item,
+        parseValue(item.ops.find(op => fieldOf(op) === 'acknowledged')).by,
+      ),
       isEvent: item.section === 'core',
     }));
-  const events = items.filter(item => item.section === 'core').flatMap(item => timelineEvents(item).reverse());
-  const entries = [...changes, ...events].sort((a, b) => Date.parse(b.at) - Date.parse(a.at));
+  const events = items
+    .filter(item => item.section === 'core')
+    .flatMap(item => timelineEvents(item).reverse());
+  const entries = [...changes, ...events].sort(
+    (a, b) => Date.parse(b.at) - Date.parse(a.at),
+  );
   const rows = entries.map(({ at, delayMs, message, note, isEvent }) =>
     h(
       'li',
@@ -240,7 +313,12 @@ export function historySection(items) {
         'p',
         message,
         note && h('small', ' ', note),
-        delayMs > DELAY_THRESHOLD_MS && h('small', ' ', t('history.delay', { duration: formatDuration(delayMs) })),
+        delayMs > DELAY_THRESHOLD_MS &&
+          h(
+            'small',
+            ' ',
+            t('history.delay', { duration: formatDuration(delayMs) }),
+          ),
       ),
     ),
   );
@@ -249,7 +327,11 @@ export function historySection(items) {
     h(
       'section',
       h('h2', t('history.title')),
-      h('ol', { class: 'history', tabindex: 0, 'aria-label': t('history.label') }, rows),
+      h(
+        'ol',
+        { class: 'history', tabindex: 0, 'aria-label': t('history.label') },
+        rows,
+      ),
     )
   );
 }
@@ -263,18 +345,24 @@ export function detailsSection(alert) {
    * @param {string} name
    * @param {Child} value
    */
-  const detail = (name, value) => (Array.isArray(value) ? value.length > 0 : value) && [h('dt', name), h('dd', value)];
+  const detail = (name, value) =>
+    (Array.isArray(value) ? value.length > 0 : value) && [
+      h('dt', name),
+      h('dd', value),
+    ];
   /**
    * @template T
    * @param {T[] | undefined} items
    * @param {(item: T) => Child} render
    */
-  const lines = (items, render) => (items ?? []).map(item => h('p', render(item)));
+  const lines = (items, render) =>
+    (items ?? []).map(item => h('p', render(item)));
   /**
    * @param {string[] | undefined} items
    * @param {(item: string) => string} [render]
    */
-  const joined = (items, render = String) => (items ?? []).map(render).join(', ');
+  const joined = (items, render = String) =>
+    (items ?? []).map(render).join(', ');
   return h(
     'section',
     h('h2', t('details.title')),
@@ -297,11 +385,20 @@ export function detailsSection(alert) {
       ),
       detail(t('field.class'), label('class', alert.class)),
       detail(t('field.classification'), joined(alert.classification)),
-      detail(t('field.received_at'), alert.received_at && formatTime(alert.received_at)),
-      detail(t('field.effective'), alert.effective && formatTime(alert.effective)),
+      detail(
+        t('field.received_at'),
+        alert.received_at && formatTime(alert.received_at),
+      ),
+      detail(
+        t('field.effective'),
+        alert.effective && formatTime(alert.effective),
+      ),
       detail(t('field.expires'), alert.expires && formatTime(alert.expires)),
       detail(t('field.lang'), alert.lang && languageName(alert.lang)),
-      detail(t('field.translations'), joined(Object.keys(alert.translations ?? {}), languageName)),
+      detail(
+        t('field.translations'),
+        joined(Object.keys(alert.translations ?? {}), languageName),
+      ),
       detail(t('field.external_id'), alert.external_id),
       detail(t('field.vulnerabilities'), joined(alert.vulnerabilities)),
       detail(

@@ -17,7 +17,13 @@ export const outdatedNotice = ({ outdated }) =>
   h(
     'div',
     { class: 'notice outdated' },
-    h('p', h('b', t('translation.outdated', { language: languageName(outdated.lang) }))),
+    h(
+      'p',
+      h(
+        'b',
+        t('translation.outdated', { language: languageName(outdated.lang) }),
+      ),
+    ),
     h(
       'details',
       h('summary', t('translation.showOutdated')),
@@ -39,22 +45,51 @@ export const outdatedNotice = ({ outdated }) =>
 export function openTranslationDialog(alert, etag) {
   const translations = new Map(Object.entries(alert.translations ?? {}));
   const tags = [...translations.keys()];
-  const languageProps = { required: true, placeholder: t('form.languageExample'), autocomplete: 'off' };
-  const source = h('input', { name: 'source', value: alert.lang, ...languageProps });
-  const initial = tags.find(tag => translations.get(tag)?.outdated) ?? tags.at(0);
-  const language = h('input', { name: 'language', value: initial, list: 'languages', oninput: load, ...languageProps });
+  const languageProps = {
+    required: true,
+    placeholder: t('form.languageExample'),
+    autocomplete: 'off',
+  };
+  const source = h('input', {
+    name: 'source',
+    value: alert.lang,
+    ...languageProps,
+  });
+  const initial =
+    tags.find(tag => translations.get(tag)?.outdated) ?? tags.at(0);
+  const language = h('input', {
+    name: 'language',
+    value: initial,
+    list: 'languages',
+    oninput: load,
+    ...languageProps,
+  });
   const title = h('input', { name: 'title', required: true, maxlength: 256 });
   const body = h('textarea', { name: 'body', rows: 7 });
-  const [status, problem] = [h('p', { class: 'stale', role: 'status' }), errorLine()];
-  const remove = h('button', { type: 'button', onclick: () => send(null) }, t('common.remove'));
+  const [status, problem] = [
+    h('p', { class: 'stale', role: 'status' }),
+    errorLine(),
+  ];
+  const remove = h(
+    'button',
+    { type: 'button', onclick: () => send(null) },
+    t('common.remove'),
+  );
   /** @type {Api<'Translation'> | undefined} */
   let loaded;
 
   function load() {
     const next = translations.get(language.value.trim());
     // Keep what the user has written when only the language is corrected.
-    const isEdited = title.value !== (loaded?.title ?? '') || body.value !== (loaded?.body ?? '');
-    if (!isEdited) [title.value, body.value, loaded] = [next?.title ?? '', next?.body ?? '', next];
+    const isEdited =
+      title.value !== (loaded?.title ?? '') ||
+      body.value !== (loaded?.body ?? '');
+    if (!isEdited)
+      [title.value, body.value, loaded] = [
+        next?.title ?? '',
+        next?.body ?? '',
+        next,
+      ];
     remove.hidden = !next;
     patch(status, next?.outdated && t('translation.review'));
   }
@@ -82,7 +117,8 @@ export function openTranslationDialog(alert, etag) {
    * @param {string} caption
    * @param {Child} control
    */
-  const line = (caption, control) => h('label', { class: 'line' }, h('span', caption), h('div', control));
+  const line = (caption, control) =>
+    h('label', { class: 'line' }, h('span', caption), h('div', control));
 
   const dialog = openDialog(
     { class: 'editor', 'aria-labelledby': 'translation-title' },
@@ -112,7 +148,11 @@ export function openTranslationDialog(alert, etag) {
         { class: 'buttons' },
         h('button', { class: 'primary' }, t('translation.save')),
         remove,
-        h('button', { type: 'button', onclick: () => dialog.close() }, t('common.back')),
+        h(
+          'button',
+          { type: 'button', onclick: () => dialog.close() },
+          t('common.back'),
+        ),
       ),
     ),
   );

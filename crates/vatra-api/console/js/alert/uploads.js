@@ -26,7 +26,8 @@ const changed = () => {
 /** @param {string} id */
 export const uploadsOf = id => [...uploads].filter(item => item.alert === id);
 
-export const hasUnsentFiles = () => draftFiles.length > 0 || [...uploads].some(item => !item.error);
+export const hasUnsentFiles = () =>
+  draftFiles.length > 0 || [...uploads].some(item => !item.error);
 
 /** @param {Upload} item */
 export function dismissUpload(item) {
@@ -47,7 +48,11 @@ export function discardUploads() {
 export function fileProblem({ name, size }) {
   if (size === 0) return t('files.empty', { name });
   if (size <= FILE_BYTES_MAX) return null;
-  return t('files.tooLarge', { name, size: formatBytes(size), limit: formatBytes(FILE_BYTES_MAX) });
+  return t('files.tooLarge', {
+    name,
+    size: formatBytes(size),
+    limit: formatBytes(FILE_BYTES_MAX),
+  });
 }
 
 /**
@@ -67,14 +72,20 @@ async function send(item) {
     const content = await item.file.arrayBuffer();
     const sha256 = await hashOf(content);
     if (!uploads.has(item)) return;
-    await sendFile(item.alert, { name, sha256 }, new Blob([content], { type }), sentBytes => {
-      item.sentBytes = sentBytes;
-      changed();
-    });
+    await sendFile(
+      item.alert,
+      { name, sha256 },
+      new Blob([content], { type }),
+      sentBytes => {
+        item.sentBytes = sentBytes;
+        changed();
+      },
+    );
     uploads.delete(item);
   } catch (error) {
     item.error = messageOf(error);
-    if (uploads.has(item)) toast(t('files.failed', { name, reason: item.error }));
+    if (uploads.has(item))
+      toast(t('files.failed', { name, reason: item.error }));
   }
   changed();
 }

@@ -1,6 +1,11 @@
 // Actions on several selected alerts. Each alert is a separate request, so an action can fail for some of them.
 
-import { needsAcknowledgement, ownMember, readOnlyReason, statusOf } from '../lib/state.js';
+import {
+  needsAcknowledgement,
+  ownMember,
+  readOnlyReason,
+  statusOf,
+} from '../lib/state.js';
 import { h, patch } from '../lib/dom.js';
 import { acknowledgement, sendResponse } from '../alert/dialogs.js';
 import { NetworkError, isStaleWrite, messageOf, request } from '../lib/api.js';
@@ -24,7 +29,8 @@ import { toast } from '../lib/toast.js';
 /** @param {Alert} alert */
 const isOthers = alert => alert.owner !== ownMember();
 /** @param {Alert} alert */
-const canEnd = alert => alert.writers.includes(ownMember()) && statusOf(alert) === 'active';
+const canEnd = alert =>
+  alert.writers.includes(ownMember()) && statusOf(alert) === 'active';
 
 /**
  * @param {'resolve' | 'cancel'} action
@@ -35,9 +41,14 @@ const ending =
   ({ id, version }) =>
   async reason => {
     const { data, etag } = await request('GET', '/alerts/{id}', { id });
-    if (data.version.join() !== version.join()) throw new Error(t('selection.stale'));
+    if (data.version.join() !== version.join())
+      throw new Error(t('selection.stale'));
     const body = reason ? { reason } : {};
-    return request('POST', `/alerts/{id}/${action}`, { id, body, headers: { 'If-Match': etag } });
+    return request('POST', `/alerts/{id}/${action}`, {
+      id,
+      body,
+      headers: { 'If-Match': etag },
+    });
   };
 
 /** @type {Action[]} */
@@ -49,17 +60,24 @@ const ACTIONS = [
   },
   {
     name: statusLabel('not-affected'),
-    appliesTo: alert => isOthers(alert) && alert.responses[ownMember()]?.assessment !== 'not-affected',
+    appliesTo: alert =>
+      isOthers(alert) &&
+      alert.responses[ownMember()]?.assessment !== 'not-affected',
     prepare: alert => () =>
-      sendResponse(alert, { ...(needsAcknowledgement(alert) && acknowledgement()), assessment: 'not-affected' }),
+      sendResponse(alert, {
+        ...(needsAcknowledgement(alert) && acknowledgement()),
+        assessment: 'not-affected',
+      }),
   },
   {
     name: t('selection.markViewed'),
     appliesTo: alert => {
-      const { seen_at: seenAt, acknowledged } = alert.responses[ownMember()] ?? {};
+      const { seen_at: seenAt, acknowledged } =
+        alert.responses[ownMember()] ?? {};
       return isOthers(alert) && !seenAt && !acknowledged;
     },
-    prepare: alert => () => sendResponse(alert, { seen_at: new Date(now()).toISOString() }),
+    prepare: alert => () =>
+      sendResponse(alert, { seen_at: new Date(now()).toISOString() }),
   },
   {
     name: t('selection.clearAttention'),
@@ -69,7 +87,12 @@ const ACTIONS = [
       return () => clearItems(items);
     },
   },
-  { name: t('alert.resolve'), appliesTo: canEnd, prepare: ending('resolve'), question: t('selection.resolveTitle') },
+  {
+    name: t('alert.resolve'),
+    appliesTo: canEnd,
+    prepare: ending('resolve'),
+    question: t('selection.resolveTitle'),
+  },
   {
     name: t('selection.withdraw'),
     appliesTo: canEnd,
@@ -84,22 +107,39 @@ const ACTIONS = [
  * @param {(ids: string[]) => void} select Replaces the selection.
  */
 export function selectionBar(selectedAlerts, select) {
-  const element = h('div', { class: 'selection', role: 'group', 'aria-label': t('selection.label'), hidden: true });
+  const element = h('div', {
+    class: 'selection',
+    role: 'group',
+    'aria-label': t('selection.label'),
+    hidden: true,
+  });
   /** @type {{ alert: Alert, reason: string }[]} */
   let failures = [];
   let isBusy = false;
 
   /** @param {Action} action */
-  const targetsOf = action => selectedAlerts().filter(alert => !readOnlyReason(alert) && action.appliesTo(alert));
+  const targetsOf = action =>
+    selectedAlerts().filter(
+      alert => !readOnlyReason(alert) && action.appliesTo(alert),
+    );
 
   /** @param {Action} action */
   async function run(action) {
-    const targets = targetsOf(action).map(alert => ({ alert, write: action.prepare(alert) }));
+    const targets = targetsOf(action).map(alert => ({
+      alert,
+      write: action.prepare(alert),
+    }));
     const reason = h('input', { maxlength: 256, autocomplete: 'off' });
     if (action.question) {
-      const titles = targets.map(({ alert }) => h('li', h('code', alert.code), ' ', h('bdi', textOf(alert).title)));
+      const titles = targets.map(({ alert }) =>
+        h('li', h('code', alert.code), ' ', h('bdi', textOf(alert).title)),
+      );
       const isConfirmed = await confirmAction(action.question, action.name, [
-        h('ul', { class: 'targets', tabindex: 0, 'aria-label': t('selection.label') }, titles),
+        h(
+          'ul',
+          { class: 'targets', tabindex: 0, 'aria-label': t('selection.label') },
+          titles,
+        ),
         h('label', { class: 'reason' }, t('common.reason'), reason),
         h('p', { class: 'hint' }, t('end.hint')),
       ]);
@@ -116,11 +156,20 @@ export function selectionBar(selectedAlerts, select) {
         await write(reason.value.trim());
       } catch (error) {
         if (error instanceof NetworkError) outage = error;
-        failures.push({ alert, reason: isStaleWrite(error) ? t('selection.stale') : messageOf(error) });
+        failures.push({
+          alert,
+          reason: isStaleWrite(error) ? t('selection.stale') : messageOf(error),
+        });
       }
     }
     isBusy = false;
-    toast(t('selection.done', { action: action.name, done: targets.length - failures.length, count: targets.length }));
+    toast(
+      t('selection.done', {
+        action: action.name,
+        done: targets.length - failures.length,
+        count: targets.length,
+      }),
+    );
     select(failures.map(({ alert }) => alert.id));
   }
 
@@ -132,21 +181,34 @@ export function selectionBar(selectedAlerts, select) {
     const button = action => {
       const { length } = targetsOf(action);
       const props = { disabled: isBusy, onclick: () => run(action) };
-      return length > 0 && h('button', props, action.name, ' ', h('i', formatNumber(length)));
+      return (
+        length > 0 &&
+        h('button', props, action.name, ' ', h('i', formatNumber(length)))
+      );
     };
     patch(
       element,
       h(
         'ul',
-        { class: 'problem targets', tabindex: 0, 'aria-label': t('selection.failures') },
-        failures.map(({ alert, reason }) => h('li', t('selection.failed', { code: alert.code, reason }))),
+        {
+          class: 'problem targets',
+          tabindex: 0,
+          'aria-label': t('selection.failures'),
+        },
+        failures.map(({ alert, reason }) =>
+          h('li', t('selection.failed', { code: alert.code, reason })),
+        ),
       ),
       h(
         'p',
         { class: 'buttons' },
         h('b', t('selection.count', { count })),
         ACTIONS.map(button),
-        h('button', { class: 'quiet', onclick: () => select([]) }, t('selection.none')),
+        h(
+          'button',
+          { class: 'quiet', onclick: () => select([]) },
+          t('selection.none'),
+        ),
       ),
     );
   }

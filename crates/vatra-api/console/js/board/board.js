@@ -14,7 +14,16 @@ import state, {
   unreachableLabel,
   updated,
 } from '../lib/state.js';
-import { closestTo, h, kbd, patch, reorder, required, setChildren, srOnly } from '../lib/dom.js';
+import {
+  closestTo,
+  h,
+  kbd,
+  patch,
+  reorder,
+  required,
+  setChildren,
+  srOnly,
+} from '../lib/dom.js';
 import { openResponseDialog } from '../alert/dialogs.js';
 import { attentionPanel } from '../alert/attention-list.js';
 import { selectionBar } from './actions.js';
@@ -33,7 +42,12 @@ import {
   readFilters,
 } from './filters.js';
 import { label, t } from '../lib/i18n.js';
-import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from '../lib/icons.js';
+import {
+  MEMBER_STATUSES,
+  severityIcon,
+  statusIcon,
+  statusLabel,
+} from '../lib/icons.js';
 import { textOf } from '../lib/language.js';
 import { liveSearch } from './search.js';
 import { searchSummary } from './search-summary.js';
@@ -98,7 +112,10 @@ export function openBoard(main, { parameters, search }) {
   const scroll = h('div', { class: 'scroll' }, table, empty, footer);
   const attention = attentionPanel();
   const tools = boardToolbar(arrivals, changeFilters, resetFilters);
-  const actions = selectionBar(() => shownAlerts().filter(alert => selected.has(alert.id)), setSelection);
+  const actions = selectionBar(
+    () => shownAlerts().filter(alert => selected.has(alert.id)),
+    setSelection,
+  );
   const summary = searchSummary();
   const page = boardPage(isNew => {
     render(isNew);
@@ -107,7 +124,8 @@ export function openBoard(main, { parameters, search }) {
   });
   const found = liveSearch(isRepeat => {
     render(!isRepeat);
-    if (!isRepeat && found.result) announce(t('search.found', { count: shown.size }));
+    if (!isRepeat && found.result)
+      announce(t('search.found', { count: shown.size }));
   });
   const board = h(
     'section',
@@ -117,11 +135,25 @@ export function openBoard(main, { parameters, search }) {
     h('div', actions.element, readout),
   );
   table.style.setProperty('--members', String(columns.length));
-  setChildren(main, h('div', { class: 'desk' }, h('h1', { class: 'sr' }, t('board.title')), attention.element, board));
+  setChildren(
+    main,
+    h(
+      'div',
+      { class: 'desk' },
+      h('h1', { class: 'sr' }, t('board.title')),
+      attention.element,
+      board,
+    ),
+  );
 
   /** Summarises the state that affects every row. All rows are rendered again only when this changes. */
   function connectivityKey() {
-    return [readOnlyReason(), ...columns.map(member => isUnreachable(member) && unreachableLabel(member))].join();
+    return [
+      readOnlyReason(),
+      ...columns.map(
+        member => isUnreachable(member) && unreachableLabel(member),
+      ),
+    ].join();
   }
 
   function renderHead() {
@@ -131,7 +163,11 @@ export function openBoard(main, { parameters, search }) {
     /** @param {string} member */
     const width = member => {
       if (isUnreachable(member) && !isNarrow) return 'off';
-      return member === ownMember() ? 'own' : isObserver(member) ? 'observer' : 'other';
+      return member === ownMember()
+        ? 'own'
+        : isObserver(member)
+          ? 'observer'
+          : 'other';
     };
     /** @param {string} member */
     const note = member => {
@@ -140,11 +176,18 @@ export function openBoard(main, { parameters, search }) {
         const time = formatTime(since);
         return h(
           'small',
-          h('span', { 'aria-hidden': 'true' }, since && !isNarrow ? t('member.since', { time }) : time),
+          h(
+            'span',
+            { 'aria-hidden': 'true' },
+            since && !isNarrow ? t('member.since', { time }) : time,
+          ),
           srOnly(unreachableLabel(member)),
         );
       }
-      return behind.entries > 0 && h('small', { class: 'late' }, `−${behind.entries}`);
+      return (
+        behind.entries > 0 &&
+        h('small', { class: 'late' }, `−${behind.entries}`)
+      );
     };
     patch(
       widths,
@@ -156,7 +199,14 @@ export function openBoard(main, { parameters, search }) {
       head,
       h(
         'tr',
-        h('td', { class: 'pick' }, h('label', h('input', { type: 'checkbox', 'aria-label': t('selection.all') }))),
+        h(
+          'td',
+          { class: 'pick' },
+          h(
+            'label',
+            h('input', { type: 'checkbox', 'aria-label': t('selection.all') }),
+          ),
+        ),
         h('th', { scope: 'col', class: 'age' }, t('board.age')),
         h('th', { scope: 'col' }, t('board.alert')),
         wide.matches && h('th', { scope: 'col' }, t('board.latestResponse')),
@@ -192,7 +242,13 @@ export function openBoard(main, { parameters, search }) {
     for (const [id, alert] of shown) {
       const row = rows.get(id);
       if (row?.alert === alert && !isStale?.(id)) continue;
-      const element = alertRow(id, alert, columns, wide.matches, recent.has(id));
+      const element = alertRow(
+        id,
+        alert,
+        columns,
+        wide.matches,
+        recent.has(id),
+      );
       if (row) patchRow(row.element, element);
       rows.set(id, { element: row?.element ?? element, alert });
     }
@@ -206,7 +262,10 @@ export function openBoard(main, { parameters, search }) {
       if (box) box.checked = selected.has(id);
     }
     const checked = selected.size > 0 && selected.size === shown.size;
-    Object.assign(required(head.querySelector('input')), { checked, indeterminate: selected.size > 0 && !checked });
+    Object.assign(required(head.querySelector('input')), {
+      checked,
+      indeterminate: selected.size > 0 && !checked,
+    });
     actions.render();
   }
 
@@ -219,7 +278,12 @@ export function openBoard(main, { parameters, search }) {
 
   /** @param {string | null | undefined} id */
   function toggle(id) {
-    if (id) setSelection(selected.has(id) ? [...selected].filter(other => other !== id) : [...selected, id]);
+    if (id)
+      setSelection(
+        selected.has(id)
+          ? [...selected].filter(other => other !== id)
+          : [...selected, id],
+      );
   }
 
   /**
@@ -234,16 +298,28 @@ export function openBoard(main, { parameters, search }) {
       ? h('span', t('board.exerciseGroup', { name: exercise.name }))
       : hasEnded
         ? h('span', t('search.ended'))
-        : [severityIcon(severity), h('span', label('severity', severity)), h('i', label('class', alert.class))];
+        : [
+            severityIcon(severity),
+            h('span', label('severity', severity)),
+            h('i', label('class', alert.class)),
+          ];
     const colspan = columns.length + (wide.matches ? 4 : 3);
-    return h('tr', { class: isExercise ? 'group exercise' : 'group' }, h('th', { colspan, scope: 'colgroup' }, title));
+    return h(
+      'tr',
+      { class: isExercise ? 'group exercise' : 'group' },
+      h('th', { colspan, scope: 'colgroup' }, title),
+    );
   }
 
   /** Returns the listed alerts that are not in the table yet, except those that moved up from the next page. */
   function deferredAlerts() {
     const alerts = listedAlerts();
-    const end = hadNextPage ? alerts.findLastIndex(alert => shown.has(alert.id) && !alert.exercise) : Infinity;
-    return alerts.filter((alert, index) => !shown.has(alert.id) && (index < end || alert.exercise));
+    const end = hadNextPage
+      ? alerts.findLastIndex(alert => shown.has(alert.id) && !alert.exercise)
+      : Infinity;
+    return alerts.filter(
+      (alert, index) => !shown.has(alert.id) && (index < end || alert.exercise),
+    );
   }
 
   /** Adds, moves and removes rows to match the listed alerts. `isNew` is true for another page or query. */
@@ -267,10 +343,16 @@ export function openBoard(main, { parameters, search }) {
     renderRows();
     let group = '';
     const elements = alerts.flatMap(alert => {
-      const key = [alert.exercise?.name, statusOf(alert) === 'active' && [alert.class, alert.severity]];
+      const key = [
+        alert.exercise?.name,
+        statusOf(alert) === 'active' && [alert.class, alert.severity],
+      ];
       const previous = group;
       group = String(alert.exercise && !isSearching() ? key[0] : key);
-      return [...(group === previous ? [] : [headingRow(alert)]), required(rows.get(alert.id)).element];
+      return [
+        ...(group === previous ? [] : [headingRow(alert)]),
+        required(rows.get(alert.id)).element,
+      ];
     });
     reorder(body, elements);
     table.hidden = alerts.length === 0;
@@ -280,7 +362,8 @@ export function openBoard(main, { parameters, search }) {
   /** Renders the listed alerts. Unless they are a new page or query, no row moves while the user is interacting. */
   function render(isNew = false) {
     if (isNew || !shown.size || !isInteracting()) return layOut(isNew);
-    for (const alert of listedAlerts()) if (shown.has(alert.id)) shown.set(alert.id, alert);
+    for (const alert of listedAlerts())
+      if (shown.has(alert.id)) shown.set(alert.id, alert);
     renderHead();
     renderRows();
     renderControls();
@@ -304,8 +387,14 @@ export function openBoard(main, { parameters, search }) {
       main.focus({ preventScroll: true });
     };
     return [
-      error && h('p', { class: 'problem', role: 'alert' }, t('board.failed', { reason: error })),
-      page.hasMoreExercises && h('p', { class: 'hint' }, t('board.moreExercises')),
+      error &&
+        h(
+          'p',
+          { class: 'problem', role: 'alert' },
+          t('board.failed', { reason: error }),
+        ),
+      page.hasMoreExercises &&
+        h('p', { class: 'hint' }, t('board.moreExercises')),
       (next || page.hasPrevious()) &&
         h(
           'p',
@@ -317,24 +406,44 @@ export function openBoard(main, { parameters, search }) {
               (needsScan()
                 ? t('board.scanned', { first, last, total })
                 : // With the filter for unacknowledged alerts, the node may count only some of the matches.
-                  t('pager.range', { first, last, total: Math.max(total, last) })),
+                  t('pager.range', {
+                    first,
+                    last,
+                    total: Math.max(total, last),
+                  })),
           ),
-          h('button', { disabled: !page.hasPrevious(), onclick: () => turn(-1) }, t('pager.previous')),
-          h('button', { disabled: !next, onclick: () => turn(1) }, t('pager.next')),
+          h(
+            'button',
+            { disabled: !page.hasPrevious(), onclick: () => turn(-1) },
+            t('pager.previous'),
+          ),
+          h(
+            'button',
+            { disabled: !next, onclick: () => turn(1) },
+            t('pager.next'),
+          ),
         ),
     ];
   }
 
   function emptyState() {
     if (!table.hidden || found.error || page.error) return null;
-    if (isSearching() && (!found.result || found.result.isBehind)) return h('p', t('search.searching'));
+    if (isSearching() && (!found.result || found.result.isBehind))
+      return h('p', t('search.searching'));
     if (!isSearching() && !page.isLoaded) return h('p', t('board.loading'));
     if (isSearching() || filterCount())
       return [
         h('p', isSearching() ? t('search.noMatches') : t('board.noMatches')),
-        h('button', { onclick: () => resetFilters(filters.view) }, t('board.clearFilters')),
+        h(
+          'button',
+          { onclick: () => resetFilters(filters.view) },
+          t('board.clearFilters'),
+        ),
       ];
-    return [h('p', t('board.empty')), h('p', t('board.upToDate', { time: formatTime(now()) }))];
+    return [
+      h('p', t('board.empty')),
+      h('p', t('board.upToDate', { time: formatTime(now()) })),
+    ];
   }
 
   /** Empties the table for another page or query. */
@@ -345,7 +454,9 @@ export function openBoard(main, { parameters, search }) {
   }
 
   function applyFilters() {
-    found.setQuery(isSearching() ? { text: filters.text, scope: boardQuery() } : null);
+    found.setQuery(
+      isSearching() ? { text: filters.text, scope: boardQuery() } : null,
+    );
     if (isSearching()) page.close();
     else page.open();
     restart();
@@ -388,7 +499,10 @@ export function openBoard(main, { parameters, search }) {
 
   function scheduleInsert() {
     clearTimeout(insertTimer);
-    insertTimer = setTimeout(() => board.isConnected && render(), INSERT_DELAY_MS);
+    insertTimer = setTimeout(
+      () => board.isConnected && render(),
+      INSERT_DELAY_MS,
+    );
   }
 
   /**
@@ -405,9 +519,14 @@ export function openBoard(main, { parameters, search }) {
     const sentences = [
       first.exercise
         ? t('board.announceExercise', { member, title })
-        : t('board.announce', { member, severity: label('severity', first.severity), title }),
+        : t('board.announce', {
+            member,
+            severity: label('severity', first.severity),
+            title,
+          }),
     ];
-    if (more.length) sentences.push(t('board.announceMore', { count: more.length }));
+    if (more.length)
+      sentences.push(t('board.announceMore', { count: more.length }));
     announce(sentences.join(' '), first.class === 'flash' && !first.exercise);
   }
 
@@ -424,7 +543,8 @@ export function openBoard(main, { parameters, search }) {
     connectivity = connectivityKey();
     const affectsAll = connectivity !== before || changes.isClaims;
     render();
-    if (affectsAll || changes.attention) renderRows(id => affectsAll || Boolean(changes.attention?.has(id)));
+    if (affectsAll || changes.attention)
+      renderRows(id => affectsAll || Boolean(changes.attention?.has(id)));
     if (affectsAll || changes.attention) attention.render();
   }
 
@@ -440,7 +560,10 @@ export function openBoard(main, { parameters, search }) {
   function move(step) {
     const ids = [...shown.keys()];
     const at = current ? ids.indexOf(current) : -1;
-    if (ids.length) focusRow(ids[at < 0 ? 0 : Math.min(ids.length - 1, Math.max(0, at + step))]);
+    if (ids.length)
+      focusRow(
+        ids[at < 0 ? 0 : Math.min(ids.length - 1, Math.max(0, at + step))],
+      );
   }
 
   /** @param {string | null} id */
@@ -454,8 +577,12 @@ export function openBoard(main, { parameters, search }) {
     // The current alert is undefined if a filter has hidden it.
     const active = shownAlerts().filter(alert => statusOf(alert) === 'active');
     const alert = shown.get(current ?? '');
-    if (alert !== undefined && !active.some(other => other === alert)) return toast(t('board.inactive'));
-    openResponseDialog(alert ?? active.find(isUnacknowledged) ?? active[0], focusCurrent);
+    if (alert !== undefined && !active.some(other => other === alert))
+      return toast(t('board.inactive'));
+    openResponseDialog(
+      alert ?? active.find(isUnacknowledged) ?? active[0],
+      focusCurrent,
+    );
   }
 
   /** @type {HTMLElement | null} */
@@ -466,7 +593,10 @@ export function openBoard(main, { parameters, search }) {
     describedCell = target;
     const alert = shown.get(target?.closest('tr')?.dataset.id ?? '');
     const member = target?.dataset.member;
-    setChildren(readout, alert && member ? describeCell(alert, member) : legend());
+    setChildren(
+      readout,
+      alert && member ? describeCell(alert, member) : legend(),
+    );
   }
 
   /** @param {Event} event */
@@ -491,7 +621,8 @@ export function openBoard(main, { parameters, search }) {
   });
   table.addEventListener('focusout', scheduleInsert);
   table.addEventListener('change', event => {
-    if (closestTo(event, 'thead')) setSelection(selected.size ? [] : [...shown.keys()]);
+    if (closestTo(event, 'thead'))
+      setSelection(selected.size ? [] : [...shown.keys()]);
     else toggle(closestTo(event, 'tr')?.dataset.id);
   });
   scroll.addEventListener('pointerenter', () => {
@@ -502,7 +633,9 @@ export function openBoard(main, { parameters, search }) {
     showCellDetails(null);
     scheduleInsert();
   });
-  scroll.addEventListener('pointermove', event => showCellDetails(closestTo(event, 'td.cell')));
+  scroll.addEventListener('pointermove', event =>
+    showCellDetails(closestTo(event, 'td.cell')),
+  );
   scroll.addEventListener('click', onClick);
   wide.addEventListener('change', onWidthChange);
   readFilters(parameters);
@@ -523,7 +656,8 @@ export function openBoard(main, { parameters, search }) {
         focusCurrent();
       },
       Escape: () => {
-        if (document.activeElement instanceof HTMLElement) document.activeElement.blur();
+        if (document.activeElement instanceof HTMLElement)
+          document.activeElement.blur();
         current = null;
         setSelection([]);
       },

@@ -1,7 +1,19 @@
 // The board's views and filters. They are stored in the URL, and applied by the node wherever it supports them.
 
-import state, { isUnacknowledged, members, ownMember, statusOf } from '../lib/state.js';
-import { CLASSES, KINDS, SECTORS, SEVERITIES, STATUSES, TLP_LEVELS } from '../lib/enums.js';
+import state, {
+  isUnacknowledged,
+  members,
+  ownMember,
+  statusOf,
+} from '../lib/state.js';
+import {
+  CLASSES,
+  KINDS,
+  SECTORS,
+  SEVERITIES,
+  STATUSES,
+  TLP_LEVELS,
+} from '../lib/enums.js';
 import { HOUR_MS, now } from '../lib/time.js';
 
 /**
@@ -17,10 +29,17 @@ const RESPONSE_FILTERS = {
   unacknowledged: isUnacknowledged,
   affected: anyResponse('assessment', 'affected'),
   assistance: anyResponse('assistance', 'requested'),
-  conflicts: alert => Object.keys(alert.conflicts).length > 0 || alert.cancel_disputed,
+  conflicts: alert =>
+    Object.keys(alert.conflicts).length > 0 || alert.cancel_disputed,
 };
 /** @type {Record<string, number>} */
-const PERIOD_HOURS = { '1h': 1, '12h': 12, '24h': 24, '7d': 7 * 24, '30d': 30 * 24 };
+const PERIOD_HOURS = {
+  '1h': 1,
+  '12h': 12,
+  '24h': 24,
+  '7d': 7 * 24,
+  '30d': 30 * 24,
+};
 
 /** Returns the valid values of each filter. */
 export const filterOptions = () => ({
@@ -56,12 +75,16 @@ const NAMES = /** @type {FilterName[]} */ (Object.keys(NONE));
 /** The active filters. The search text is not in the URL, because the browser's history would keep it. */
 export const filters = { ...NONE, text: '' };
 export const isSearching = () => filters.text.trim() !== '';
-export const filterCount = () => NAMES.filter(name => name !== 'view' && filters[name]).length;
-export const clearFilters = (view = '') => Object.assign(filters, NONE, { view, text: '' });
+export const filterCount = () =>
+  NAMES.filter(name => name !== 'view' && filters[name]).length;
+export const clearFilters = (view = '') =>
+  Object.assign(filters, NONE, { view, text: '' });
 
 /** Returns the fragment of the URL that opens the board with the current filters. */
 export function boardHash() {
-  const query = new URLSearchParams(NAMES.filter(name => filters[name]).map(name => [name, filters[name]])).toString();
+  const query = new URLSearchParams(
+    NAMES.filter(name => filters[name]).map(name => [name, filters[name]]),
+  ).toString();
   return `#/board${query && `?${query}`}`;
 }
 
@@ -71,7 +94,9 @@ export function boardHash() {
  */
 export function readFilters(parameters) {
   const options = filterOptions();
-  for (const name of NAMES) filters[name] = options[name].find(value => value === parameters.get(name)) ?? '';
+  for (const name of NAMES)
+    filters[name] =
+      options[name].find(value => value === parameters.get(name)) ?? '';
 }
 
 /**
@@ -87,17 +112,22 @@ export function searchBoard(text) {
 function listedClasses() {
   if (filters.class) return [filters.class];
   // A search covers all views.
-  return CLASSES.filter(name => isSearching() || (name === 'bulk') === (filters.view === 'feeds'));
+  return CLASSES.filter(
+    name => isSearching() || (name === 'bulk') === (filters.view === 'feeds'),
+  );
 }
 
 /** @returns {string[]} */
 function listedStatuses() {
   if (filters.status) return [filters.status];
-  return STATUSES.filter(name => isSearching() || (name !== 'active') === (filters.view === 'ended'));
+  return STATUSES.filter(
+    name => isSearching() || (name !== 'active') === (filters.view === 'ended'),
+  );
 }
 
 /** Returns true if the node cannot apply one of the filters, so that the console must examine its results. */
-export const needsScan = () => filters.show !== '' && filters.show !== 'unacknowledged';
+export const needsScan = () =>
+  filters.show !== '' && filters.show !== 'unacknowledged';
 
 /**
  * Returns the parameters of `/board` for the filters. `since` stays a period, so that equal filters compare equal.
@@ -105,7 +135,11 @@ export const needsScan = () => filters.show !== '' && filters.show !== 'unacknow
  */
 export function boardQuery() {
   const isAwaiting = filters.show === 'unacknowledged';
-  const others = isAwaiting ? state.charter.members.map(item => item.code).filter(code => code !== ownMember()) : [];
+  const others = isAwaiting
+    ? state.charter.members
+        .map(item => item.code)
+        .filter(code => code !== ownMember())
+    : [];
   return {
     class: listedClasses().join(),
     status: listedStatuses().join(),
@@ -127,7 +161,9 @@ export function boardQuery() {
  */
 export const asOfNow = query => ({
   ...query,
-  since: query.since && new Date(now() - PERIOD_HOURS[query.since] * HOUR_MS).toISOString(),
+  since:
+    query.since &&
+    new Date(now() - PERIOD_HOURS[query.since] * HOUR_MS).toISOString(),
 });
 
 /**

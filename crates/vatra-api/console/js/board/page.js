@@ -1,8 +1,23 @@
 // One page of the board. The node filters and sorts; stream events update the page until it is fetched again.
 
-import { byUrgency, isUnreachable, members, progressOf, remember, updated, withDefaults } from '../lib/state.js';
+import {
+  byUrgency,
+  isUnreachable,
+  members,
+  progressOf,
+  remember,
+  updated,
+  withDefaults,
+} from '../lib/state.js';
 import { messageOf, request } from '../lib/api.js';
-import { asOfNow, boardHash, boardQuery, filters, matches, needsScan } from './filters.js';
+import {
+  asOfNow,
+  boardHash,
+  boardQuery,
+  filters,
+  matches,
+  needsScan,
+} from './filters.js';
 import { throttled } from '../lib/throttle.js';
 
 const PAGE_ROWS = 50;
@@ -34,7 +49,11 @@ export function boardPage(onLoad) {
   /** @param {Alert[]} alerts */
   function setAlerts(alerts) {
     // The sort is stable, so alerts of the same rank keep the node's order.
-    alerts.sort(filters.view === 'ended' ? (a, b) => Number(!!a.exercise) - Number(!!b.exercise) : byUrgency);
+    alerts.sort(
+      filters.view === 'ended'
+        ? (a, b) => Number(!!a.exercise) - Number(!!b.exercise)
+        : byUrgency,
+    );
     page.alerts = new Map(alerts.map(alert => [alert.id, alert]));
   }
 
@@ -58,7 +77,8 @@ export function boardPage(onLoad) {
     setAlerts([...arrived.reverse(), ...page.alerts.values()]);
     // The next refresh restores the size of the page. Until then, bound its growth during a burst.
     const limit = (needsScan() ? SCAN_ROWS : PAGE_ROWS) + 2 * PAGE_ROWS;
-    for (const id of [...page.alerts.keys()].slice(limit)) page.alerts.delete(id);
+    for (const id of [...page.alerts.keys()].slice(limit))
+      page.alerts.delete(id);
     return true;
   }
 
@@ -88,8 +108,18 @@ export function boardPage(onLoad) {
       .map(withDefaults)
       .filter(alert => !filters.show || matches(alert))
       // An unchanged alert keeps its identity, so that its row is not rendered again.
-      .map(alert => [page.alerts.get(alert.id)].find(old => JSON.stringify(old) === JSON.stringify(alert)) ?? alert);
-    setAlerts([...alerts, ...[...page.alerts.values()].filter(old => !old.exercise === (realm === 'exercise'))]);
+      .map(
+        alert =>
+          [page.alerts.get(alert.id)].find(
+            old => JSON.stringify(old) === JSON.stringify(alert),
+          ) ?? alert,
+      );
+    setAlerts([
+      ...alerts,
+      ...[...page.alerts.values()].filter(
+        old => !old.exercise === (realm === 'exercise'),
+      ),
+    ]);
     for (const changes of missed) if (apply(changes)) refresh();
     for (const alert of page.alerts.values()) remember(alert);
     return data;
@@ -102,7 +132,14 @@ export function boardPage(onLoad) {
       const data = await fetchRealm(filters.realm || 'ops', start?.cursor);
       if (!data) return;
       const { total, next, items } = data;
-      Object.assign(page, { total, next, offset: start?.offset ?? 0, size: items.length, isLoaded: true, error: null });
+      Object.assign(page, {
+        total,
+        next,
+        offset: start?.offset ?? 0,
+        size: items.length,
+        isLoaded: true,
+        error: null,
+      });
       onLoad(isNew);
       // Exercise alerts follow the real ones on every page, and must not delay them.
       const extra = !filters.realm && (await fetchRealm('exercise'));
@@ -126,7 +163,9 @@ export function boardPage(onLoad) {
 
   function isDelivering() {
     const reachable = members().filter(member => !isUnreachable(member));
-    return [...page.alerts.values()].some(alert => reachable.some(code => progressOf(alert, code).mark === 'missing'));
+    return [...page.alerts.values()].some(alert =>
+      reachable.some(code => progressOf(alert, code).mark === 'missing'),
+    );
   }
 
   const page = {
@@ -143,8 +182,13 @@ export function boardPage(onLoad) {
     refresh,
     /** Loads the page for the current filters. `step` is 1 for the next page, and -1 for the previous one. */
     open(step = 0) {
-      if (position.hash !== boardHash()) position = { hash: boardHash(), starts: [] };
-      if (step > 0 && page.next) position.starts.push({ cursor: page.next, offset: page.offset + page.size });
+      if (position.hash !== boardHash())
+        position = { hash: boardHash(), starts: [] };
+      if (step > 0 && page.next)
+        position.starts.push({
+          cursor: page.next,
+          offset: page.offset + page.size,
+        });
       if (step < 0) position.starts.pop();
       page.close();
       isOpen = true;
@@ -155,13 +199,22 @@ export function boardPage(onLoad) {
     update(changes) {
       if (!isOpen) return;
       if (changes.alerts.size) concurrent?.push(changes);
-      const isStale = changes.isReloaded || (changes.isReach && isDelivering()) || (changes.isStatus && page.error);
+      const isStale =
+        changes.isReloaded ||
+        (changes.isReach && isDelivering()) ||
+        (changes.isStatus && page.error);
       if ((page.isLoaded && apply(changes)) || isStale) refresh();
     },
     close() {
       generation += 1;
       isOpen = false;
-      Object.assign(page, { alerts: new Map(), next: null, hasMoreExercises: false, isLoaded: false, error: null });
+      Object.assign(page, {
+        alerts: new Map(),
+        next: null,
+        hasMoreExercises: false,
+        isLoaded: false,
+        error: null,
+      });
     },
   };
   return page;

@@ -13,7 +13,14 @@ import state, {
 } from '../lib/state.js';
 import { h, srOnly } from '../lib/dom.js';
 import { formatList, label, t } from '../lib/i18n.js';
-import { displayStatus, outdatedTag, sealedBadge, statusIcon, statusLabel, tlpText } from '../lib/icons.js';
+import {
+  displayStatus,
+  outdatedTag,
+  sealedBadge,
+  statusIcon,
+  statusLabel,
+  tlpText,
+} from '../lib/icons.js';
 import { languageName, textOf } from '../lib/language.js';
 import { assistanceLabel } from '../alert/response-table.js';
 import { formatDuration, formatTime, now } from '../lib/time.js';
@@ -26,7 +33,11 @@ const statusAt = (alert, member) => displayStatus(progressOf(alert, member));
 
 /** @param {string} member */
 export function columnClass(member) {
-  const kinds = [member === ownMember() && 'own', isUnreachable(member) && 'hatch', isObserver(member) && 'observer'];
+  const kinds = [
+    member === ownMember() && 'own',
+    isUnreachable(member) && 'hatch',
+    isObserver(member) && 'observer',
+  ];
   return ['cell', ...kinds.filter(Boolean)].join(' ');
 }
 
@@ -58,8 +69,24 @@ function statusCell(alert, member) {
  * Returns false for a response that only stores comments or cleared attention items.
  * @param {Api<'ResponseView'>} response
  */
-const isAnswer = ({ acknowledged, seen_at: seenAt, assessment, assistance, impact, note, sightings }) =>
-  Boolean(acknowledged || seenAt || assessment || assistance || impact || note || sightings?.length);
+const isAnswer = ({
+  acknowledged,
+  seen_at: seenAt,
+  assessment,
+  assistance,
+  impact,
+  note,
+  sightings,
+}) =>
+  Boolean(
+    acknowledged ||
+      seenAt ||
+      assessment ||
+      assistance ||
+      impact ||
+      note ||
+      sightings?.length,
+  );
 
 /**
  * Renders the most recent response. Only wide screens have this column.
@@ -69,9 +96,11 @@ function latestResponseCell(alert) {
   const [member, response] =
     Object.entries(alert.responses)
       .filter(([code, response]) => code !== alert.owner && isAnswer(response))
-      .sort(([, a], [, b]) => b.modified_at.localeCompare(a.modified_at))[0] ?? [];
+      .sort(([, a], [, b]) => b.modified_at.localeCompare(a.modified_at))[0] ??
+    [];
   if (!response) return h('td', { class: 'latest' });
-  const text = response.note ?? response.impact?.text ?? response.assistance_text;
+  const text =
+    response.note ?? response.impact?.text ?? response.assistance_text;
   return h(
     'td',
     { class: 'latest' },
@@ -79,7 +108,10 @@ function latestResponseCell(alert) {
       'span',
       formatTime(response.modified_at),
       ' ',
-      t('board.memberStatus', { member, status: statusLabel(statusAt(alert, member)) }),
+      t('board.memberStatus', {
+        member,
+        status: statusLabel(statusAt(alert, member)),
+      }),
     ),
     text && h('small', text),
   );
@@ -90,27 +122,55 @@ function latestResponseCell(alert) {
  * @param {AlertText} text
  */
 function tags(alert, text) {
-  const conflicts = Object.keys(alert.conflicts).map(field => label('field', field));
+  const conflicts = Object.keys(alert.conflicts).map(field =>
+    label('field', field),
+  );
   const claim = state.claims.get(alert.id);
-  const requesters = Object.keys(alert.responses).filter(member => alert.responses[member].assistance === 'requested');
-  const comments = Object.values(alert.responses).reduce((sum, item) => sum + (item.comments?.length ?? 0), 0);
+  const requesters = Object.keys(alert.responses).filter(
+    member => alert.responses[member].assistance === 'requested',
+  );
+  const comments = Object.values(alert.responses).reduce(
+    (sum, item) => sum + (item.comments?.length ?? 0),
+    0,
+  );
   return [
     outdatedTag(text),
     claim && h('b', { class: 'tag' }, t('tag.assigned', { name: claim.by })),
     requesters.length > 0 &&
-      h('b', { class: 'tag' }, t('tag.assistanceRequested', { members: formatList(requesters) })),
-    conflicts.length > 0 && h('b', { class: 'tag warn' }, t('tag.conflicts', { fields: conflicts.join(', ') })),
+      h(
+        'b',
+        { class: 'tag' },
+        t('tag.assistanceRequested', { members: formatList(requesters) }),
+      ),
+    conflicts.length > 0 &&
+      h(
+        'b',
+        { class: 'tag warn' },
+        t('tag.conflicts', { fields: conflicts.join(', ') }),
+      ),
     alert.owner_status && h('b', { class: 'tag warn' }, t('tag.formerMember')),
-    alert.cancel_disputed && h('b', { class: 'tag warn' }, t('tag.statusConflict')),
-    alert.responses[ownMember()]?.outdated && h('b', { class: 'tag warn' }, t('tag.severityRaised')),
-    !['green', 'clear'].includes(alert.tlp) && h('b', { class: 'tag' }, tlpText(alert.tlp)),
+    alert.cancel_disputed &&
+      h('b', { class: 'tag warn' }, t('tag.statusConflict')),
+    alert.responses[ownMember()]?.outdated &&
+      h('b', { class: 'tag warn' }, t('tag.severityRaised')),
+    !['green', 'clear'].includes(alert.tlp) &&
+      h('b', { class: 'tag' }, tlpText(alert.tlp)),
     alert.audience && sealedBadge(alert.audience),
-    comments > 0 && h('span', { class: 'tag' }, t('tag.comments', { count: comments })),
+    comments > 0 &&
+      h('span', { class: 'tag' }, t('tag.comments', { count: comments })),
     Boolean(alert.attachments?.length) &&
-      h('span', { class: 'tag' }, t('tag.attachments', { count: alert.attachments?.length ?? 0 })),
+      h(
+        'span',
+        { class: 'tag' },
+        t('tag.attachments', { count: alert.attachments?.length ?? 0 }),
+      ),
     text.isForeign &&
       alert.lang &&
-      h('span', { class: 'tag' }, t('tag.language', { language: languageName(alert.lang) })),
+      h(
+        'span',
+        { class: 'tag' },
+        t('tag.language', { language: languageName(alert.lang) }),
+      ),
   ];
 }
 
@@ -123,7 +183,9 @@ const duplicates = others =>
   h(
     'details',
     h('summary', t('board.duplicates', { count: others.length })),
-    others.map(({ id, title }) => h('a', { href: `#/alert/${id}` }, h('bdi', title))),
+    others.map(({ id, title }) =>
+      h('a', { href: `#/alert/${id}` }, h('bdi', title)),
+    ),
   );
 
 /**
@@ -150,21 +212,40 @@ export function alertRow(id, alert, columns, isWide, isNew) {
     );
   }
   const text = textOf(alert);
-  const prefix = t('board.rowLabel', { severity: label('severity', alert.severity), member: nameOf(alert.owner) });
-  const categories = [label('kind', alert.kind), ...alert.sectors.map(sector => label('sector', sector))];
+  const prefix = t('board.rowLabel', {
+    severity: label('severity', alert.severity),
+    member: nameOf(alert.owner),
+  });
+  const categories = [
+    label('kind', alert.kind),
+    ...alert.sectors.map(sector => label('sector', sector)),
+  ];
   const ended = statusOf(alert) !== 'active';
   return h(
     'tr',
-    { 'data-id': id, class: `${ended ? 'ended' : alert.severity}${alert.exercise ? ' exercise' : ''}` },
+    {
+      'data-id': id,
+      class: `${ended ? 'ended' : alert.severity}${alert.exercise ? ' exercise' : ''}`,
+    },
     h(
       'td',
       { class: 'pick' },
-      h('label', h('input', { type: 'checkbox', 'aria-label': t('selection.row', { code: alert.code }) })),
+      h(
+        'label',
+        h('input', {
+          type: 'checkbox',
+          'aria-label': t('selection.row', { code: alert.code }),
+        }),
+      ),
     ),
     h(
       'td',
       { class: 'age' },
-      h('b', { 'data-badge': isNew && t('board.newBadge') }, formatDuration(now() - Date.parse(alert.issued_at))),
+      h(
+        'b',
+        { 'data-badge': isNew && t('board.newBadge') },
+        formatDuration(now() - Date.parse(alert.issued_at)),
+      ),
       h('small', formatTime(alert.issued_at)),
     ),
     h(
@@ -180,7 +261,13 @@ export function alertRow(id, alert, columns, isWide, isNew) {
       h(
         'small',
         categories.join(' · '),
-        ended && alert.exercise && h('b', { class: 'tag' }, t('form.exercise', { name: alert.exercise.name })),
+        ended &&
+          alert.exercise &&
+          h(
+            'b',
+            { class: 'tag' },
+            t('form.exercise', { name: alert.exercise.name }),
+          ),
         tags(alert, text),
         h('span', { class: 'code' }, alert.code),
       ),
@@ -188,7 +275,11 @@ export function alertRow(id, alert, columns, isWide, isNew) {
     ),
     isWide && latestResponseCell(alert),
     ended
-      ? h('td', { class: 'cell', colspan: columns.length }, h('b', label('alertStatus', statusOf(alert))))
+      ? h(
+          'td',
+          { class: 'cell', colspan: columns.length },
+          h('b', label('alertStatus', statusOf(alert))),
+        )
       : columns.map(member => statusCell(alert, member)),
   );
 }
@@ -200,7 +291,9 @@ export function alertRow(id, alert, columns, isWide, isNew) {
  */
 export function patchRow(row, updated) {
   row.className = updated.className;
-  updated.querySelector('details')?.toggleAttribute('open', row.querySelector('details[open]') !== null);
+  updated
+    .querySelector('details')
+    ?.toggleAttribute('open', row.querySelector('details[open]') !== null);
   const cells = /** @type {HTMLElement[]} */ ([...updated.children]);
   for (const [index, next] of cells.entries()) {
     const old = /** @type {HTMLElement | undefined} */ (row.children[index]);
@@ -208,8 +301,10 @@ export function patchRow(row, updated) {
     if (!old) row.append(next);
     if (!old || old.isEqualNode(next)) continue;
     const hadFocus = old.contains(document.activeElement);
-    const isSameMember = next.dataset.member && next.dataset.member === old.dataset.member;
-    if (isSameMember && old.textContent !== next.textContent) next.classList.add('changed');
+    const isSameMember =
+      next.dataset.member && next.dataset.member === old.dataset.member;
+    if (isSameMember && old.textContent !== next.textContent)
+      next.classList.add('changed');
     old.replaceWith(next);
     if (hadFocus) next.querySelector('a')?.focus({ preventScroll: true });
   }
@@ -223,12 +318,20 @@ export function patchRow(row, updated) {
  */
 export function describeCell(alert, code) {
   const response = alert.responses[code];
-  const [member, status] = [`${code} ${nameOf(code)}`, statusLabel(statusAt(alert, code))];
+  const [member, status] = [
+    `${code} ${nameOf(code)}`,
+    statusLabel(statusAt(alert, code)),
+  ];
   return [
-    isUnreachable(code) ? t('board.lastKnownStatus', { member, status }) : t('board.memberStatus', { member, status }),
+    isUnreachable(code)
+      ? t('board.lastKnownStatus', { member, status })
+      : t('board.memberStatus', { member, status }),
     isUnreachable(code) && unreachableLabel(code),
     response?.acknowledged &&
-      t('response.acknowledgedBy', { time: formatTime(response.acknowledged.at), name: response.acknowledged.by }),
+      t('response.acknowledgedBy', {
+        time: formatTime(response.acknowledged.at),
+        name: response.acknowledged.by,
+      }),
     response?.outdated && t('tag.severityRaised'),
     response?.impact?.text,
     response?.note,

@@ -14,12 +14,16 @@ const UNRECOGNISED_MAX = 10;
  * @returns {Child[]}
  */
 function cells({ value, normalised, reported_by, sighted_by, total, alerts }) {
-  const negative = alerts.flatMap(alert => alert.sightings ?? []).filter(sighting => !sighting.positive);
+  const negative = alerts
+    .flatMap(alert => alert.sightings ?? [])
+    .filter(sighting => !sighting.positive);
   /** @param {boolean} isFalsePositive */
   const membersWith = isFalsePositive =>
     formatList([
       ...new Set(
-        negative.filter(item => (item.kind === 'false-positive') === isFalsePositive).map(item => item.member),
+        negative
+          .filter(item => (item.kind === 'false-positive') === isFalsePositive)
+          .map(item => item.member),
       ),
     ]);
   const [harmless, absent] = [membersWith(true), membersWith(false)];
@@ -28,7 +32,8 @@ function cells({ value, normalised, reported_by, sighted_by, total, alerts }) {
   return [
     [
       h('code', normalised ? defang(normalised) : value),
-      covered_by && h('small', t('search.coveredBy', { value: defang(covered_by) })),
+      covered_by &&
+        h('small', t('search.coveredBy', { value: defang(covered_by) })),
       relation === 'within' && h('small', t('search.within')),
     ],
     reported_by.join(', '),
@@ -40,8 +45,10 @@ function cells({ value, normalised, reported_by, sighted_by, total, alerts }) {
     [
       formatNumber(total),
       total === alerts.length && [
-        alerts.every(alert => alert.context_only) && h('small', t('search.contextOnly')),
-        alerts.every(alert => alert.status !== 'active' || alert.expired) && h('small', t('search.allEnded')),
+        alerts.every(alert => alert.context_only) &&
+          h('small', t('search.contextOnly')),
+        alerts.every(alert => alert.status !== 'active' || alert.expired) &&
+          h('small', t('search.allEnded')),
       ],
     ],
   ];
@@ -50,23 +57,45 @@ function cells({ value, normalised, reported_by, sighted_by, total, alerts }) {
 export function searchSummary() {
   const warnings = h('div', { class: 'notice', role: 'status' });
   const caption = h('p');
-  const headings = [t('indicators.value'), t('search.reportedBy'), t('search.sightedBy'), t('search.alerts')];
+  const headings = [
+    t('indicators.value'),
+    t('search.reportedBy'),
+    t('search.sightedBy'),
+    t('search.alerts'),
+  ];
   const table = pagedTable(t('search.lookup'), headings, cells);
-  const element = h('div', { class: 'lookup', tabindex: 0, hidden: true }, warnings, caption, table.element);
+  const element = h(
+    'div',
+    { class: 'lookup', tabindex: 0, hidden: true },
+    warnings,
+    caption,
+    table.element,
+  );
   return {
     element,
     /** @param {{ result: SearchResult | null, error: string | null }} search */
     render({ result, error }) {
       const { lookup, values = [] } = result ?? {};
       // A single term such as `node.js` is not a mistyped value if it was found in a text.
-      const unrecognised = values.length > 1 || !result?.alerts.size ? (lookup?.unrecognised ?? []) : [];
+      const unrecognised =
+        values.length > 1 || !result?.alerts.size
+          ? (lookup?.unrecognised ?? [])
+          : [];
       const examples = unrecognised.slice(0, UNRECOGNISED_MAX).join(', ');
       patch(
         warnings,
-        error && h('p', { class: 'problem' }, t('search.failed', { reason: error })),
+        error &&
+          h('p', { class: 'problem' }, t('search.failed', { reason: error })),
         result?.isBehind && h('p', h('b', t('search.behind'))),
         result?.isPartial && h('p', t('search.partial')),
-        examples !== '' && h('p', t('search.unrecognised', { count: unrecognised.length, values: examples })),
+        examples !== '' &&
+          h(
+            'p',
+            t('search.unrecognised', {
+              count: unrecognised.length,
+              values: examples,
+            }),
+          ),
       );
       patch(
         caption,
@@ -74,7 +103,10 @@ export function searchSummary() {
           lookup.items.length > 0 && [
             tlpBadge(lookup.tlp),
             ' ',
-            t('search.known', { known: lookup.items.length, count: values.length }),
+            t('search.known', {
+              known: lookup.items.length,
+              count: values.length,
+            }),
           ],
       );
       table.setItems(lookup?.items ?? []);

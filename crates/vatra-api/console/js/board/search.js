@@ -19,7 +19,8 @@ const ID_OR_CODE = /^([\da-f]{8,32}|[\da-tv-z]{4}-[\da-tv-z]{4})$/i;
  * Returns true if a term has the shape of an address, name, URL or hash. Only the node validates it.
  * @param {string} term
  */
-const isValue = term => /[.:@].*[^.:*]$|[[({](dot|at)[\])}]|^[\da-f]{32,}$/i.test(term);
+const isValue = term =>
+  /[.:@].*[^.:*]$|[[({](dot|at)[\])}]|^[\da-f]{32,}$/i.test(term);
 
 /**
  * Decides what to request: a text search, a lookup of `values`, an alert by its `id`, or several of these.
@@ -32,13 +33,18 @@ export function planSearch(input) {
   // A URL can contain commas and semicolons.
   const terms = text
     .split(/\s+/)
-    .flatMap(term => (/\/\/|\/\]/.test(term) ? term.replace(/[,;]$/, '') : term.split(/[,;]/)))
+    .flatMap(term =>
+      /\/\/|\/\]/.test(term) ? term.replace(/[,;]$/, '') : term.split(/[,;]/),
+    )
     .filter(Boolean);
   const count = terms.filter(isValue).length;
   // A text search requires all terms, but a list of values asks about each of them.
   const isList = count > 1 && count > terms.length / 2;
   const isSingleValue = count === 1 && terms.length === 1;
-  if (isList || (isSingleValue && new TextEncoder().encode(text).length > TEXT_MAX_BYTES)) {
+  if (
+    isList ||
+    (isSingleValue && new TextEncoder().encode(text).length > TEXT_MAX_BYTES)
+  ) {
     return { values: [...new Set(terms)] };
   }
   const last = input.split(/\s/).at(-1) ?? '';
@@ -56,26 +62,48 @@ export function planSearch(input) {
  */
 async function fetchResult({ text: input, scope }) {
   const { text, id, values } = planSearch(input);
-  const common = { ...asOfNow(scope), realm: scope.realm ?? 'ops,exercise', limit: RESULTS_MAX };
+  const common = {
+    ...asOfNow(scope),
+    realm: scope.realm ?? 'ops,exercise',
+    limit: RESULTS_MAX,
+  };
   /** @param {BoardQuery} query */
-  const list = async query => (await request('GET', '/board', { query: { ...common, ...query } })).data;
+  const list = async query =>
+    (await request('GET', '/board', { query: { ...common, ...query } })).data;
   // Separate requests, so that ended alerts cannot displace active ones.
   const statuses = scope.status?.startsWith('active,')
     ? ['active', scope.status.replace('active,', '')]
     : [scope.status];
   // An exercise must not make a value look reported or sighted, so the lookup covers only real alerts.
-  const lookUp = async () => (await request('POST', '/indicators/lookup', { body: { values } })).data;
+  const lookUp = async () =>
+    (await request('POST', '/indicators/lookup', { body: { values } })).data;
   const [lookup, pages] = await Promise.all([
     values.length ? lookUp() : null,
-    Promise.all([...(text ? statuses.map(status => list({ text, status })) : []), ...(id ? [list({ id })] : [])]),
+    Promise.all([
+      ...(text ? statuses.map(status => list({ text, status })) : []),
+      ...(id ? [list({ id })] : []),
+    ]),
   ]);
   const listed = text ? [] : (lookup?.items ?? []);
-  const matched = new Set(listed.flatMap(item => item.alerts.map(alert => alert.id)));
+  const matched = new Set(
+    listed.flatMap(item => item.alerts.map(alert => alert.id)),
+  );
   // The cache cannot tell whether an alert changed within a period.
-  const cached = scope.since ? [] : [...matched].flatMap(id => state.alerts.get(id) ?? []);
-  const unknown = [...matched].filter(id => !cached.some(alert => alert.id === id));
-  pages.push(...(await Promise.all(unknown.slice(0, FETCHES_MAX).map(id => list({ id })))));
-  const alerts = [...cached, ...pages.flatMap(page => page.items).map(withDefaults)];
+  const cached = scope.since
+    ? []
+    : [...matched].flatMap(id => state.alerts.get(id) ?? []);
+  const unknown = [...matched].filter(
+    id => !cached.some(alert => alert.id === id),
+  );
+  pages.push(
+    ...(await Promise.all(
+      unknown.slice(0, FETCHES_MAX).map(id => list({ id })),
+    )),
+  );
+  const alerts = [
+    ...cached,
+    ...pages.flatMap(page => page.items).map(withDefaults),
+  ];
   return {
     alerts: new Map(alerts.map(alert => [alert.id, alert])),
     values,
@@ -113,9 +141,11 @@ export function liveSearch(onResult) {
       isStale = false;
       const outcome = await fetchResult(sent).catch(messageOf);
       if (query !== sent) return;
-      [search.result, search.error] = typeof outcome === 'string' ? [null, outcome] : [outcome, null];
+      [search.result, search.error] =
+        typeof outcome === 'string' ? [null, outcome] : [outcome, null];
       isBusy = false;
-      if (isStale || !search.result || search.result.isBehind) schedule(REPEAT_MS, true);
+      if (isStale || !search.result || search.result.isBehind)
+        schedule(REPEAT_MS, true);
       onResult(isRepeat);
     }, delayMs);
   }

@@ -15,7 +15,11 @@ const VIEWS = [
 /** @type {[name: FilterName, caption: string, labelOf: (value: string) => string][]} */
 const MENUS = [
   ['show', t('filter.response'), value => label('responseFilter', value)],
-  ['severity', t('field.severity'), value => t('filter.atLeast', { severity: label('severity', value) })],
+  [
+    'severity',
+    t('field.severity'),
+    value => t('filter.atLeast', { severity: label('severity', value) }),
+  ],
   ['kind', t('field.kind'), VALUE_LABELS.kind],
   ['class', t('filter.class'), VALUE_LABELS.class],
   ['tlp', t('field.tlp'), VALUE_LABELS.tlp],
@@ -34,7 +38,9 @@ const MENUS = [
  */
 export function boardToolbar(arrivals, onChange, onReset) {
   const options = filterOptions();
-  const views = VIEWS.map(([view, name]) => h('button', { 'data-view': view, onclick: () => onReset(view) }, name));
+  const views = VIEWS.map(([view, name]) =>
+    h('button', { 'data-view': view, onclick: () => onReset(view) }, name),
+  );
   const menus = MENUS.map(([name, caption, labelOf]) =>
     h(
       'select',
@@ -50,32 +56,69 @@ export function boardToolbar(arrivals, onChange, onReset) {
       options[name].map(value => h('option', { value }, labelOf(value))),
     ),
   );
-  const reset = h('button', { class: 'quiet', onclick: () => onReset(filters.view) }, t('board.clearFilters'));
-  const row = h('div', { class: 'toolbar filters', role: 'group', 'aria-label': t('filter.label') }, menus, reset);
+  const reset = h(
+    'button',
+    { class: 'quiet', onclick: () => onReset(filters.view) },
+    t('board.clearFilters'),
+  );
+  const row = h(
+    'div',
+    {
+      class: 'toolbar filters',
+      role: 'group',
+      'aria-label': t('filter.label'),
+    },
+    menus,
+    reset,
+  );
   // Only a narrow screen shows this button.
   const toggle = h('button', {
     class: 'quiet toggle',
     'aria-expanded': 'false',
-    onclick: () => toggle.setAttribute('aria-expanded', String(row.classList.toggle('open'))),
+    onclick: () =>
+      toggle.setAttribute(
+        'aria-expanded',
+        String(row.classList.toggle('open')),
+      ),
   });
-  const publish = h('a', { class: 'button', href: '#/publish' }, t('form.publish'), kbd('p'));
+  const publish = h(
+    'a',
+    { class: 'button', href: '#/publish' },
+    t('form.publish'),
+    kbd('p'),
+  );
 
   return {
     element: h(
       'div',
-      h('div', { class: 'toolbar' }, views, toggle, h('span', { class: 'grow' }), arrivals, publish),
+      h(
+        'div',
+        { class: 'toolbar' },
+        views,
+        toggle,
+        h('span', { class: 'grow' }),
+        arrivals,
+        publish,
+      ),
       row,
     ),
     render() {
       for (const button of views)
-        button.setAttribute('aria-pressed', String(!isSearching() && button.dataset.view === filters.view));
+        button.setAttribute(
+          'aria-pressed',
+          String(!isSearching() && button.dataset.view === filters.view),
+        );
       for (const [index, [name]] of MENUS.entries()) {
         const menu = menus[index];
         if (menu.value !== filters[name]) menu.value = filters[name];
         menu.classList.toggle('set', filters[name] !== '');
         menu.hidden = name === 'realm' && !filters.realm && !exercises().length;
       }
-      patch(toggle, t('filter.label'), filterCount() > 0 && h('i', formatNumber(filterCount())));
+      patch(
+        toggle,
+        t('filter.label'),
+        filterCount() > 0 && h('i', formatNumber(filterCount())),
+      );
       reset.hidden = filterCount() === 0;
       publish.hidden = readOnlyReason() !== null;
     },

@@ -48,13 +48,15 @@ function authHeaders() {
  * Returns the text to show for a caught error.
  * @param {unknown} error
  */
-export const messageOf = error => (error instanceof Error ? error.message : String(error));
+export const messageOf = error =>
+  error instanceof Error ? error.message : String(error);
 
 /**
  * Returns true if a write failed because the record no longer matches `If-Match`.
  * @param {unknown} error
  */
-export const isStaleWrite = error => error instanceof ApiError && error.status === 412;
+export const isStaleWrite = error =>
+  error instanceof ApiError && error.status === 412;
 
 /** The node rejected the request. Nothing was changed unless the message says otherwise. */
 export class ApiError extends Error {
@@ -63,8 +65,13 @@ export class ApiError extends Error {
    * @param {Partial<Api<'Problem'>>} problem
    */
   constructor(response, problem) {
-    const detail = problem.detail ?? t('error.http', { status: response.status });
-    super([detail, problem.remedy].flatMap(text => (text ? toSentence(text) : [])).join(' '));
+    const detail =
+      problem.detail ?? t('error.http', { status: response.status });
+    super(
+      [detail, problem.remedy]
+        .flatMap(text => (text ? toSentence(text) : []))
+        .join(' '),
+    );
     this.status = response.status;
     /** The top-level field that is invalid: `countries` for `countries[0]`. */
     this.field = problem.field?.match(/^\w+/)?.[0] ?? null;
@@ -82,7 +89,8 @@ export class NetworkError extends Error {
 }
 
 /** @param {string} text */
-const toSentence = text => `${text.replace(/^./, letter => letter.toUpperCase())}${/[.!?]$/.test(text) ? '' : '.'}`;
+const toSentence = text =>
+  `${text.replace(/^./, letter => letter.toUpperCase())}${/[.!?]$/.test(text) ? '' : '.'}`;
 
 /**
  * Returns the URL of an operation. Query parameters that are undefined are omitted.
@@ -90,8 +98,12 @@ const toSentence = text => `${text.replace(/^./, letter => letter.toUpperCase())
  * @param {RequestParts} parts
  */
 function urlOf(path, { id = '', query = {} }) {
-  const parameters = Object.entries(query).filter(([, value]) => value !== undefined);
-  const search = new URLSearchParams(parameters.map(([name, value]) => [name, String(value)])).toString();
+  const parameters = Object.entries(query).filter(
+    ([, value]) => value !== undefined,
+  );
+  const search = new URLSearchParams(
+    parameters.map(([name, value]) => [name, String(value)]),
+  ).toString();
   const root = path.split('/')[1] === 'login' ? '' : ROOT;
   return `${root}${path.replace(/\{\w+\}/, encodeURIComponent(id))}${search && `?${search}`}`;
 }
@@ -135,7 +147,8 @@ function errorOf(response, problem, sentToken) {
   // A gateway error without a problem document comes from a proxy that cannot reach the node.
   if (!problem && response.status >= 502) return new NetworkError();
   // A late 401 for a previous token must not end the current session.
-  if (response.status === 401 && sentToken !== null && sentToken === token) onUnauthorized();
+  if (response.status === 401 && sentToken !== null && sentToken === token)
+    onUnauthorized();
   return new ApiError(response, problem ?? {});
 }
 
@@ -144,7 +157,12 @@ function errorOf(response, problem, sentToken) {
  * @param {string} url
  */
 export async function fetchFile(url) {
-  const response = await send('GET', url, {}, AbortSignal.timeout(TRANSFER_TIMEOUT_MS));
+  const response = await send(
+    'GET',
+    url,
+    {},
+    AbortSignal.timeout(TRANSFER_TIMEOUT_MS),
+  );
   return response.blob().catch(() => Promise.reject(new NetworkError()));
 }
 
@@ -160,15 +178,25 @@ export const sendFile = (id, query, content, onProgress) =>
   new Promise((resolve, reject) => {
     const [transfer, sentToken] = [new XMLHttpRequest(), token];
     transfer.open('POST', urlOf('/alerts/{id}/attachments', { id, query }));
-    for (const [name, value] of Object.entries(authHeaders())) transfer.setRequestHeader(name, value);
-    transfer.setRequestHeader('Content-Type', content.type || 'application/octet-stream');
-    Object.assign(transfer, { responseType: 'json', timeout: TRANSFER_TIMEOUT_MS });
+    for (const [name, value] of Object.entries(authHeaders()))
+      transfer.setRequestHeader(name, value);
+    transfer.setRequestHeader(
+      'Content-Type',
+      content.type || 'application/octet-stream',
+    );
+    Object.assign(transfer, {
+      responseType: 'json',
+      timeout: TRANSFER_TIMEOUT_MS,
+    });
     transfer.upload.onprogress = event => onProgress(event.loaded);
     transfer.onloadend = () => {
       const { status, response } = transfer;
       if (status === 0) reject(new NetworkError());
       else if (status < 300) resolve();
-      else reject(errorOf({ status, headers: new Headers() }, response, sentToken));
+      else
+        reject(
+          errorOf({ status, headers: new Headers() }, response, sentToken),
+        );
     };
     transfer.send(content);
   });
@@ -179,8 +207,17 @@ export const sendFile = (id, query, content, onProgress) =>
  * @param {string} path
  * @param {RequestParts} parts
  */
-async function exchange(method, path, { timeoutMs = REQUEST_TIMEOUT_MS, ...parts }) {
-  const response = await send(method, urlOf(path, parts), parts, AbortSignal.timeout(timeoutMs));
+async function exchange(
+  method,
+  path,
+  { timeoutMs = REQUEST_TIMEOUT_MS, ...parts },
+) {
+  const response = await send(
+    method,
+    urlOf(path, parts),
+    parts,
+    AbortSignal.timeout(timeoutMs),
+  );
   setClock(Date.parse(response.headers.get('date') ?? ''));
   try {
     return { data: await response.json(), etag: response.headers.get('etag') };
@@ -199,7 +236,11 @@ async function exchange(method, path, { timeoutMs = REQUEST_TIMEOUT_MS, ...parts
  * @returns {Promise<{ data: DataOf<M, P>, etag: string | null }>}
  */
 export const request = (method, path, ...options) =>
-  exchange(method, path, /** @type {RequestParts[]} */ (/** @type {unknown} */ (options))[0] ?? {});
+  exchange(
+    method,
+    path,
+    /** @type {RequestParts[]} */ (/** @type {unknown} */ (options))[0] ?? {},
+  );
 
 /**
  * Yields the items of each page of a paginated list.
@@ -212,7 +253,10 @@ export async function* fetchPages(path, options) {
   /** @type {string | undefined} */
   let cursor;
   do {
-    const { data } = await exchange('GET', path, { ...parts, query: { ...parts.query, cursor } });
+    const { data } = await exchange('GET', path, {
+      ...parts,
+      query: { ...parts.query, cursor },
+    });
     /** @type {{ items: ItemOf<P>[], next: string | null }} */
     const { items, next } = data;
     yield items;
@@ -249,10 +293,14 @@ export async function* streamEvents(query, signal) {
       AbortSignal.any([signal, timeout.signal]),
     );
     if (!response.body) return;
-    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    const reader = response.body
+      .pipeThrough(new TextDecoderStream())
+      .getReader();
     let partialLine = '';
     for (;;) {
-      const { done, value } = await reader.read().catch(() => ({ done: true, value: '' }));
+      const { done, value } = await reader
+        .read()
+        .catch(() => ({ done: true, value: '' }));
       if (done) return;
       clearTimeout(timer);
       timer = setTimeout(() => timeout.abort(), STREAM_TIMEOUT_MS);

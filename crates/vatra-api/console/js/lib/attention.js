@@ -17,7 +17,8 @@ export const attentionItems = () => state.attention?.items ?? [];
 export const waitingDrafts = () => state.attention?.inbox ?? [];
 
 /** @param {Api<'WaitingDrafts'>[]} inbox */
-export const draftCount = inbox => inbox.reduce((sum, { drafts }) => sum + drafts, 0);
+export const draftCount = inbox =>
+  inbox.reduce((sum, { drafts }) => sum + drafts, 0);
 
 /** @param {string} id */
 export const itemsOf = id => attentionItems().filter(item => item.alert === id);
@@ -26,7 +27,10 @@ export const itemsOf = id => attentionItems().filter(item => item.alert === id);
  * Returns the items about alerts that must be reported to `member` by phone.
  * @param {string} member
  */
-export const callsTo = member => attentionItems().filter(item => item.kind === 'undelivered' && item.member === member);
+export const callsTo = member =>
+  attentionItems().filter(
+    item => item.kind === 'undelivered' && item.member === member,
+  );
 
 /** @param {AttentionItem} item */
 export const identityOf = ({ alert, key }) => `${alert} ${key}`;
@@ -43,8 +47,13 @@ export function addedItems(previous, next, previousAt) {
   // When items are cleared from a truncated list, older ones take their place.
   /** @param {AttentionItem} item */
   const wasOmitted = ({ kind, alert, at }) =>
-    previous.truncated && kind === 'new' && !alerts.has(alert) && Date.parse(at) < previousAt - 60000;
-  return next.items.filter(item => !identities.has(identityOf(item)) && !wasOmitted(item));
+    previous.truncated &&
+    kind === 'new' &&
+    !alerts.has(alert) &&
+    Date.parse(at) < previousAt - 60000;
+  return next.items.filter(
+    item => !identities.has(identityOf(item)) && !wasOmitted(item),
+  );
 }
 
 /** Returns the items of active extreme alerts that have awaited an acknowledgement for `ESCALATION_MS` or longer. */
@@ -73,13 +82,21 @@ export function itemText({ alert, title }) {
  */
 export function headline(item) {
   const member = item.member ?? item.owner;
-  const [severity, status] = [label('severity', item.severity), label('alertStatus', item.status)];
+  const [severity, status] = [
+    label('severity', item.severity),
+    label('alertStatus', item.status),
+  ];
   const isActive = item.status === 'active';
   switch (item.kind) {
     case 'new':
-      return isActive ? t('attention.new', { member, severity }) : t('attention.newButEnded', { member, status });
+      return isActive
+        ? t('attention.new', { member, severity })
+        : t('attention.newButEnded', { member, status });
     case 'severity_raised':
-      return t('attention.severityRaised', { previous: label('severity', item.previous_severity), severity });
+      return t('attention.severityRaised', {
+        previous: label('severity', item.previous_severity),
+        severity,
+      });
     case 'instruction_changed':
       return t('attention.instructionChanged');
     case 'ended':
@@ -93,7 +110,9 @@ export function headline(item) {
     case 'overdue':
       return t('attention.overdue', { member });
     case 'undelivered':
-      return isActive ? t('attention.undelivered', { member }) : t('attention.endingUndelivered', { member, status });
+      return isActive
+        ? t('attention.undelivered', { member })
+        : t('attention.endingUndelivered', { member, status });
     default:
       return t('attention.title');
   }
@@ -101,8 +120,11 @@ export function headline(item) {
 
 /** @param {Api<'DiffSpan'>} span */
 function diffSpan({ change, text }) {
-  if (change === 'removed') return h('del', srOnly(`${t('attention.removed')} `), text);
-  return change === 'added' ? h('ins', srOnly(`${t('attention.added')} `), text) : text;
+  if (change === 'removed')
+    return h('del', srOnly(`${t('attention.removed')} `), text);
+  return change === 'added'
+    ? h('ins', srOnly(`${t('attention.added')} `), text)
+    : text;
 }
 
 /**
@@ -110,7 +132,8 @@ function diffSpan({ change, text }) {
  * @param {AttentionItem} item
  */
 export function itemDetail({ kind, diff, text, phone }) {
-  if (phone) return rich('attention.call', { number: phoneLink(phone, 'link') });
+  if (phone)
+    return rich('attention.call', { number: phoneLink(phone, 'link') });
   if (kind === 'overdue' || kind === 'undelivered') return t('member.noPhone');
   if (diff?.length) return h('bdi', diff.map(diffSpan));
   return text ? h('bdi', text) : null;

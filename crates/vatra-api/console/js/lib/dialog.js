@@ -42,7 +42,11 @@ export const confirmAction = (question, action, details) =>
           'p',
           { class: 'reason' },
           h('button', { onclick: () => dialog.close() }, t('common.back')),
-          h('button', { class: 'primary', onclick: () => dialog.close('yes') }, action),
+          h(
+            'button',
+            { class: 'primary', onclick: () => dialog.close('yes') },
+            action,
+          ),
         ),
       ],
       () => resolve(dialog.returnValue === 'yes'),
@@ -56,7 +60,12 @@ export const confirmAction = (question, action, details) =>
  * @param {() => Promise<void>} write
  * @param {string} [staleMessage] The error for a record that another user has changed.
  */
-export async function submit(dialog, problem, write, staleMessage = t('end.stale')) {
+export async function submit(
+  dialog,
+  problem,
+  write,
+  staleMessage = t('end.stale'),
+) {
   if (dialog.classList.contains('busy')) return;
   dialog.classList.add('busy');
   setChildren(problem);

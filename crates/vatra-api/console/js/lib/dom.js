@@ -8,7 +8,8 @@ const SVG_NAMESPACE = 'http://www.w3.org/2000/svg';
  * @param {T | null | undefined} value
  */
 export function required(value) {
-  if (value === null || value === undefined) throw new TypeError('a required value is missing');
+  if (value === null || value === undefined)
+    throw new TypeError('a required value is missing');
   return value;
 }
 
@@ -18,7 +19,8 @@ export function required(value) {
  * @param {string} selector
  * @returns {HTMLElement | null}
  */
-export const closestTo = (event, selector) => /** @type {Element} */ (event.target).closest(selector);
+export const closestTo = (event, selector) =>
+  /** @type {Element} */ (event.target).closest(selector);
 
 /** @param {Child[]} children */
 const flatten = children =>
@@ -42,8 +44,16 @@ const isProps = value => value?.constructor === Object;
 function build(element, first, rest) {
   for (const [name, value] of Object.entries(isProps(first) ? first : {})) {
     if (value === undefined || value === null || value === false) continue;
-    if (name.startsWith('on')) element.addEventListener(name.slice(2), /** @type {EventListener} */ (value));
-    else if (name in element && typeof value !== 'string' && typeof value !== 'number')
+    if (name.startsWith('on'))
+      element.addEventListener(
+        name.slice(2),
+        /** @type {EventListener} */ (value),
+      );
+    else if (
+      name in element &&
+      typeof value !== 'string' &&
+      typeof value !== 'number'
+    )
       Object.assign(element, { [name]: value });
     else element.setAttribute(name, value === true ? '' : String(value));
   }
@@ -58,7 +68,8 @@ function build(element, first, rest) {
  * @param {Props<HTMLElementTagNameMap[Tag]> | Child} [first]
  * @param {...Child} rest
  */
-export const h = (tag, first, ...rest) => build(document.createElement(tag), first, rest);
+export const h = (tag, first, ...rest) =>
+  build(document.createElement(tag), first, rest);
 
 /**
  * Creates an SVG element. Takes the same arguments as `h`.
@@ -66,14 +77,16 @@ export const h = (tag, first, ...rest) => build(document.createElement(tag), fir
  * @param {Props<SVGElement> | Child} [first]
  * @param {...Child} rest
  */
-export const svg = (tag, first, ...rest) => build(document.createElementNS(SVG_NAMESPACE, tag), first, rest);
+export const svg = (tag, first, ...rest) =>
+  build(document.createElementNS(SVG_NAMESPACE, tag), first, rest);
 
 /**
  * Replaces all children of `element`.
  * @param {Element} element
  * @param {...Child} children
  */
-export const setChildren = (element, ...children) => element.replaceChildren(...flatten(children));
+export const setChildren = (element, ...children) =>
+  element.replaceChildren(...flatten(children));
 
 /**
  * Puts `separator` between independent labels or sentences, skipping the absent ones.
@@ -104,12 +117,15 @@ const isSameContainer = (old, next) =>
  * @param {...Child} children
  */
 export function patch(element, ...children) {
-  const next = flatten(children).map(child => (child instanceof Node ? child : new Text(child)));
+  const next = flatten(children).map(child =>
+    child instanceof Node ? child : new Text(child),
+  );
   next.forEach((child, index) => {
     const old = element.childNodes[index];
     if (!old) element.append(child);
     else if (old === child || old.isEqualNode(child)) return;
-    else if (isSameContainer(old, child)) patch(/** @type {Element} */ (old), ...child.childNodes);
+    else if (isSameContainer(old, child))
+      patch(/** @type {Element} */ (old), ...child.childNodes);
     else old.replaceWith(child);
   });
   while (element.childNodes.length > next.length) element.lastChild?.remove();
@@ -122,7 +138,8 @@ export function patch(element, ...children) {
  */
 export function reorder(element, children) {
   const wanted = new Set(children);
-  for (const child of [...element.children]) if (!wanted.has(child)) child.remove();
+  for (const child of [...element.children])
+    if (!wanted.has(child)) child.remove();
   let cursor = element.firstElementChild;
   for (const child of children) {
     if (child === cursor) cursor = child.nextElementSibling;
@@ -148,4 +165,6 @@ export const kbd = text => h('kbd', text);
  * @param {(text: string) => Child} [renderText] Renders the text outside the backticks.
  */
 export const inlineCode = (line, renderText = text => text) =>
-  line.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h('code', part) : renderText(part)));
+  line
+    .split(/`([^`]+)`/)
+    .map((part, index) => (index % 2 ? h('code', part) : renderText(part)));

@@ -12,7 +12,9 @@ const DOWNLOAD_MS = 60000;
  * @param {BlobPart} content
  */
 export function saveFile(name, content) {
-  const href = URL.createObjectURL(new Blob([content], { type: 'application/octet-stream' }));
+  const href = URL.createObjectURL(
+    new Blob([content], { type: 'application/octet-stream' }),
+  );
   h('a', { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_MS);
 }

@@ -4,16 +4,31 @@
 export const SEVERITIES = ['extreme', 'severe', 'moderate', 'minor', 'unknown'];
 /** @type {Api<'Class'>[]} */
 export const CLASSES = ['flash', 'priority', 'routine', 'bulk'];
-export const STATUSES = ['active', 'resolved', 'superseded', 'cancelled', 'expired'];
+export const STATUSES = [
+  'active',
+  'resolved',
+  'superseded',
+  'cancelled',
+  'expired',
+];
 /** @type {Tlp[]} */
 export const TLP_LEVELS = ['clear', 'green', 'amber', 'amber+strict', 'red'];
 /**
  * Returns the strictest of the given TLP labels, or undefined if there is none.
  * @param {(Tlp | null | undefined)[]} labels
  */
-export const strictestTlp = labels => TLP_LEVELS.findLast(level => labels.includes(level));
+export const strictestTlp = labels =>
+  TLP_LEVELS.findLast(level => labels.includes(level));
 /** @type {Api<'AlertKind'>[]} */
-export const KINDS = ['incident', 'outage', 'threat', 'vulnerability', 'campaign', 'advisory', 'request'];
+export const KINDS = [
+  'incident',
+  'outage',
+  'threat',
+  'vulnerability',
+  'campaign',
+  'advisory',
+  'request',
+];
 /** @type {Api<'Sector'>[]} */
 export const SECTORS = [
   'energy',
@@ -40,23 +55,60 @@ export const SECTORS = [
   'postal',
 ];
 /** @type {Api<'Assessment'>[]} */
-export const ASSESSMENTS = ['not-affected', 'investigating', 'affected', 'contained', 'recovered'];
+export const ASSESSMENTS = [
+  'not-affected',
+  'investigating',
+  'affected',
+  'contained',
+  'recovered',
+];
 /** @type {Api<'Urgency'>[]} */
 export const URGENCIES = ['immediate', 'expected', 'future', 'past', 'unknown'];
 /** @type {Api<'Certainty'>[]} */
-export const CERTAINTIES = ['observed', 'likely', 'possible', 'unlikely', 'unknown'];
+export const CERTAINTIES = [
+  'observed',
+  'likely',
+  'possible',
+  'unlikely',
+  'unknown',
+];
 /** @type {Api<'Action'>[]} */
-export const ACTIONS = ['acknowledge-by', 'report-sightings', 'patch', 'isolate', 'monitor'];
+export const ACTIONS = [
+  'acknowledge-by',
+  'report-sightings',
+  'patch',
+  'isolate',
+  'monitor',
+];
 /** @type {Api<'Outlook'>[]} */
 export const OUTLOOKS = ['improving', 'stable', 'worsening'];
 /** @type {Api<'Assistance'>[]} */
 export const ASSISTANCE = ['requested', 'offered', 'none'];
 /** @type {Api<'SightingKind'>[]} */
-export const SIGHTING_KINDS = ['seen', 'true-positive', 'false-positive', 'not-seen'];
+export const SIGHTING_KINDS = [
+  'seen',
+  'true-positive',
+  'false-positive',
+  'not-seen',
+];
 /** @type {Api<'ContactRole'>[]} */
-export const CONTACT_ROLES = ['duty-officer', 'crisis', 'head', 'liaison', 'technical', 'press', 'exercise'];
+export const CONTACT_ROLES = [
+  'duty-officer',
+  'crisis',
+  'head',
+  'liaison',
+  'technical',
+  'press',
+  'exercise',
+];
 /** @type {Api<'PhoneUsage'>[]} */
-export const PHONE_USAGES = ['voice', 'emergency', 'mobile', 'satellite', 'fax'];
+export const PHONE_USAGES = [
+  'voice',
+  'emergency',
+  'mobile',
+  'satellite',
+  'fax',
+];
 /** @type {Api<'ShiftDuty'>[]} */
 export const SHIFT_DUTIES = ['primary', 'backup'];
 export const ROLES = ['subscriber', 'contributor', 'operator', 'admin'];

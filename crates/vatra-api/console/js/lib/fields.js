@@ -28,7 +28,8 @@ export const VALUE_LABELS = {
 export function fieldValueLabel(field, value) {
   if (value === null || value === undefined) return t('common.emptyValue');
   const text = String(value);
-  if (/^\d{4}-\d\d-\d\dT/.test(text)) return t('time.utc', { time: text.slice(0, 16).replace('T', ' ') });
+  if (/^\d{4}-\d\d-\d\dT/.test(text))
+    return t('time.utc', { time: text.slice(0, 16).replace('T', ' ') });
   return VALUE_LABELS[field]?.(text) ?? text;
 }
 
@@ -39,7 +40,12 @@ export function fieldValueLabel(field, value) {
  * @param {Child} control
  */
 const fieldRow = (tag, field, caption, control) =>
-  h(tag, { class: 'line', 'data-field': field }, h('span', caption), h('div', control));
+  h(
+    tag,
+    { class: 'line', 'data-field': field },
+    h('span', caption),
+    h('div', control),
+  );
 
 /**
  * Returns constructors for controls that show `values` and, when edited, update it and call `onChange`.
@@ -116,7 +122,15 @@ export function controls(values, onChange) {
         'label',
         field,
         caption,
-        h('textarea', { name: field, rows, oninput: event => onInput(field, event.target.value) }, values[field]),
+        h(
+          'textarea',
+          {
+            name: field,
+            rows,
+            oninput: event => onInput(field, event.target.value),
+          },
+          values[field],
+        ),
       ),
 
     /**
@@ -160,7 +174,8 @@ export function controls(values, onChange) {
           type: 'datetime-local',
           name: field,
           value: values[field]?.slice(0, 16),
-          onchange: event => onInput(field, event.target.value && `${event.target.value}:00Z`),
+          onchange: event =>
+            onInput(field, event.target.value && `${event.target.value}:00Z`),
         }),
       ),
 
@@ -180,7 +195,9 @@ export function controls(values, onChange) {
         h(
           'div',
           { class: 'choice', role: 'radiogroup', 'aria-label': caption },
-          options.map(value => h('label', radio(field, value, disabled), render(value))),
+          options.map(value =>
+            h('label', radio(field, value, disabled), render(value)),
+          ),
         ),
       ),
 
@@ -198,7 +215,9 @@ export function controls(values, onChange) {
         h(
           'div',
           { class: 'checkboxes', role: 'group', 'aria-label': caption },
-          options.map(value => h('label', checkbox(field, value), render(value))),
+          options.map(value =>
+            h('label', checkbox(field, value), render(value)),
+          ),
         ),
       ),
   };
@@ -214,14 +233,24 @@ export function showFieldError(form, error) {
   const previous = form.querySelector('.invalid');
   previous?.classList.remove('invalid');
   previous?.querySelector('.problem')?.remove();
-  for (const name of ['aria-invalid', 'aria-describedby']) form.querySelector(`[${name}]`)?.removeAttribute(name);
-  const row = error?.field && form.querySelector(`[data-field="${error.field}"]`);
+  for (const name of ['aria-invalid', 'aria-describedby'])
+    form.querySelector(`[${name}]`)?.removeAttribute(name);
+  const row =
+    error?.field && form.querySelector(`[data-field="${error.field}"]`);
   if (!error || !row) return false;
   row.classList.add('invalid');
-  row.lastElementChild?.append(h('p', { class: 'problem', role: 'alert', id: 'field-error' }, error.message));
+  row.lastElementChild?.append(
+    h(
+      'p',
+      { class: 'problem', role: 'alert', id: 'field-error' },
+      error.message,
+    ),
+  );
   const details = row.closest('details');
   if (details) details.open = true;
-  const control = /** @type {HTMLElement} */ (row.querySelector('input, textarea'));
+  const control = /** @type {HTMLElement} */ (
+    row.querySelector('input, textarea')
+  );
   control.setAttribute('aria-invalid', 'true');
   control.setAttribute('aria-describedby', 'field-error');
   control.focus();

@@ -11,11 +11,16 @@ export const primarySubtag = tag => tag.toLowerCase().split('-')[0];
 
 /** Returns the user's languages in order of preference: the one chosen in the console, then those of the browser. */
 export const preferredLanguages = () =>
-  [getPreference('language') ?? [], navigator.languages].flat().map(primarySubtag);
+  [getPreference('language') ?? [], navigator.languages]
+    .flat()
+    .map(primarySubtag);
 
-const wantsUkrainian = preferredLanguages().find(tag => tag === 'en' || tag === 'uk') === 'uk';
+const wantsUkrainian =
+  preferredLanguages().find(tag => tag === 'en' || tag === 'uk') === 'uk';
 // The console must start even if the translation fails to load.
-const language = wantsUkrainian ? await import('../locales/uk.js').catch(() => english) : english;
+const language = wantsUkrainian
+  ? await import('../locales/uk.js').catch(() => english)
+  : english;
 
 /** The BCP 47 tag of the interface language. */
 export const { LOCALE } = language;
@@ -48,8 +53,11 @@ export const formatNumber = number => numberFormat.format(number);
  */
 export function formatBytes(bytes) {
   if (bytes < 1024) return t('size.bytes', { size: bytes });
-  if (bytes < 1024 ** 2) return t('size.kibibytes', { size: Math.round(bytes / 1024) });
-  return t('size.mebibytes', { size: Math.ceil((bytes / 1024 ** 2) * 10) / 10 });
+  if (bytes < 1024 ** 2)
+    return t('size.kibibytes', { size: Math.round(bytes / 1024) });
+  return t('size.mebibytes', {
+    size: Math.ceil((bytes / 1024 ** 2) * 10) / 10,
+  });
 }
 
 /**
@@ -63,7 +71,8 @@ export const formatList = items => listFormat.format(items);
  * @param {MessageKey} key
  * @param {Record<string, string | number>} [params]
  */
-export const t = (key, params = {}) => interpolate(template(key, params), params).join('');
+export const t = (key, params = {}) =>
+  interpolate(template(key, params), params).join('');
 
 /**
  * Returns the message for `key` as an array of children for `h`. Parameters may be DOM nodes.
@@ -74,7 +83,9 @@ export const t = (key, params = {}) => interpolate(template(key, params), params
 export const rich = (key, params = {}) =>
   template(key, params)
     .split(/<\/?b>/)
-    .map((text, index) => (index % 2 ? h('b', interpolate(text, params)) : interpolate(text, params)));
+    .map((text, index) =>
+      index % 2 ? h('b', interpolate(text, params)) : interpolate(text, params),
+    );
 
 /**
  * Returns the label of an enum value. A value from a newer node has no label and is shown as words.
@@ -98,7 +109,9 @@ function template(key, { count }) {
     console.error(`missing message: ${key}`);
     return key;
   }
-  return typeof message === 'string' ? message : (message[pluralRules.select(Number(count))] ?? message.other);
+  return typeof message === 'string'
+    ? message
+    : (message[pluralRules.select(Number(count))] ?? message.other);
 }
 
 /**
@@ -107,7 +120,8 @@ function template(key, { count }) {
  */
 function interpolate(text, params) {
   /** @param {Child} value */
-  const format = value => (typeof value === 'number' ? formatNumber(value) : value);
+  const format = value =>
+    typeof value === 'number' ? formatNumber(value) : value;
   // Splitting on a capture group puts the placeholder names at the odd indexes.
   return text
     .split(/\{(\w+)\}/)

@@ -21,11 +21,18 @@ export function textOf({ title, body, lang, translations = {} }) {
   if (!lang) return original;
   for (const preferred of preferredLanguages()) {
     if (primarySubtag(lang) === preferred) return original;
-    const tags = Object.keys(translations).filter(other => primarySubtag(other) === preferred);
+    const tags = Object.keys(translations).filter(
+      other => primarySubtag(other) === preferred,
+    );
     const tag = tags.find(other => !translations[other].outdated) ?? tags.at(0);
     if (!tag) continue;
     const translation = translations[tag];
-    if (translation.outdated) return { ...original, isForeign: true, outdated: { ...translation, lang: tag } };
+    if (translation.outdated)
+      return {
+        ...original,
+        isForeign: true,
+        outdated: { ...translation, lang: tag },
+      };
     return {
       title: translation.title,
       body: translation.body ?? body,

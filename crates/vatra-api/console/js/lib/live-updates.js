@@ -1,7 +1,14 @@
 // Keeps the client state in sync with the node: follows the event stream, and polls the status and the attention list.
 
 import state, { emit, remember, updated, withDefaults } from './state.js';
-import { ApiError, NetworkError, fetchAll, messageOf, request, streamEvents } from './api.js';
+import {
+  ApiError,
+  NetworkError,
+  fetchAll,
+  messageOf,
+  request,
+  streamEvents,
+} from './api.js';
 import { addedItems, attentionItems } from './attention.js';
 import { t } from './i18n.js';
 import { throttled } from './throttle.js';
@@ -57,7 +64,9 @@ function untilHidden(signal) {
     setTimeout(() => {
       if (!needsStream()) hidden.abort();
     }, HIDDEN_GRACE_MS);
-  document.addEventListener('visibilitychange', check, { signal: AbortSignal.any([signal, hidden.signal]) });
+  document.addEventListener('visibilitychange', check, {
+    signal: AbortSignal.any([signal, hidden.signal]),
+  });
   check();
   return hidden.signal;
 }
@@ -75,7 +84,12 @@ export async function start() {
     request('GET', '/status'),
     request('GET', '/charter'),
   ]);
-  [state.me, state.status, state.charter, state.offlineSince] = [me.data, status.data, charter.data, null];
+  [state.me, state.status, state.charter, state.offlineSince] = [
+    me.data,
+    status.data,
+    charter.data,
+    null,
+  ];
   running = new AbortController();
   requestLeadership(running.signal);
   pollStatus(running.signal);
@@ -85,8 +99,17 @@ export async function start() {
 export function stop() {
   running?.abort();
   running = null;
-  Object.assign(state, { me: null, alerts: new Map(), boardOrder: [], contacts: new Map() });
-  Object.assign(state, { attention: null, attentionError: null, exercises: null });
+  Object.assign(state, {
+    me: null,
+    alerts: new Map(),
+    boardOrder: [],
+    contacts: new Map(),
+  });
+  Object.assign(state, {
+    attention: null,
+    attentionError: null,
+    exercises: null,
+  });
 }
 
 /** @param {AbortSignal} signal */
@@ -95,14 +118,20 @@ async function pollStatus(signal) {
     await sleep(state.offlineSince ? RETRY_MS : STATUS_INTERVAL_MS);
     if (signal.aborted || !needsStream()) continue;
     await refreshStatus();
-    if (state.attentionError || Math.abs(now() - attentionAt) >= ATTENTION_INTERVAL_MS) refreshAttention();
+    if (
+      state.attentionError ||
+      Math.abs(now() - attentionAt) >= ATTENTION_INTERVAL_MS
+    )
+      refreshAttention();
   }
 }
 
 /** Fetches the node's status, and marks the node as offline if it does not respond. */
 export async function refreshStatus() {
   try {
-    const { data } = await request('GET', '/status', { timeoutMs: STATUS_TIMEOUT_MS });
+    const { data } = await request('GET', '/status', {
+      timeoutMs: STATUS_TIMEOUT_MS,
+    });
     [state.status, state.offlineSince] = [data, null];
     if (data.charter_epoch !== state.charter.epoch) {
       state.charter = (await request('GET', '/charter')).data;
@@ -111,8 +140,12 @@ export async function refreshStatus() {
       });
     }
   } catch (error) {
-    if (!(error instanceof NetworkError || error instanceof ApiError)) throw error;
-    if (error instanceof NetworkError && performance.now() - lastEventAt > ONLINE_GRACE_MS)
+    if (!(error instanceof NetworkError || error instanceof ApiError))
+      throw error;
+    if (
+      error instanceof NetworkError &&
+      performance.now() - lastEventAt > ONLINE_GRACE_MS
+    )
       state.offlineSince ??= now();
   }
   emit(changes => {
@@ -139,24 +172,36 @@ async function followStream(signal) {
         status_changes: true,
         realm: REALMS,
       };
-      for await (const event of streamEvents(query, AbortSignal.any([signal, hidden]))) {
+      for await (const event of streamEvents(
+        query,
+        AbortSignal.any([signal, hidden]),
+      )) {
         if (signal.aborted) return;
         // Load the snapshot after the stream has opened, so that no change is missed between the two.
         if (cursor === null || event.type === 'vatra.reset') {
           state.alerts.clear();
-          await Promise.all([loadContacts(signal), loadClaims(), loadExercises()]);
+          await Promise.all([
+            loadContacts(signal),
+            loadClaims(),
+            loadExercises(),
+          ]);
           refreshAttention();
           emit(changes => {
             changes.isReloaded = true;
           });
         }
-        [state.streamError, hasTimedOut, lastEventAt] = [null, false, performance.now()];
+        [state.streamError, hasTimedOut, lastEventAt] = [
+          null,
+          false,
+          performance.now(),
+        ];
         applyEvent(event);
         cursor = event.cursor ?? cursor;
       }
     } catch (error) {
       // Report any failure, because the user must know that updates have stopped. The loop then retries.
-      if (!(error instanceof NetworkError)) [state.streamError, hasTimedOut] = [messageOf(error), false];
+      if (!(error instanceof NetworkError))
+        [state.streamError, hasTimedOut] = [messageOf(error), false];
     }
     if (signal.aborted) return;
     if (hidden.aborted) continue;
@@ -171,7 +216,10 @@ async function followStream(signal) {
 async function loadAttention() {
   const [session, requestedAt] = [running, now()];
   if (!session || state.offlineSince) return;
-  const outcome = await request('GET', '/attention').then(({ data }) => data, messageOf);
+  const outcome = await request('GET', '/attention').then(
+    ({ data }) => data,
+    messageOf,
+  );
   if (session !== running) return;
   const [previous, hadError] = [state.attention, state.attentionError !== null];
   if (typeof outcome === 'string') {
@@ -181,13 +229,26 @@ async function loadAttention() {
     });
   }
   const added = previous ? addedItems(previous, outcome, attentionAt) : [];
-  const hasNewDrafts = previous && outcome.inbox?.some(({ by }) => !previous.inbox?.some(item => item.by === by));
-  [state.attention, state.attentionError, attentionAt] = [outcome, null, requestedAt];
+  const hasNewDrafts =
+    previous &&
+    outcome.inbox?.some(
+      ({ by }) => !previous.inbox?.some(item => item.by === by),
+    );
+  [state.attention, state.attentionError, attentionAt] = [
+    outcome,
+    null,
+    requestedAt,
+  ];
   if (!hadError && JSON.stringify(previous) === JSON.stringify(outcome)) return;
   // Only a changed instruction affects the row of an alert.
-  const rows = [...(previous?.items ?? []), ...outcome.items].filter(item => item.kind === 'instruction_changed');
+  const rows = [...(previous?.items ?? []), ...outcome.items].filter(
+    item => item.kind === 'instruction_changed',
+  );
   emit(changes => {
-    changes.attention = new Set([...(changes.attention ?? []), ...rows.map(item => item.alert)]);
+    changes.attention = new Set([
+      ...(changes.attention ?? []),
+      ...rows.map(item => item.alert),
+    ]);
     changes.addedItems.push(...added);
     changes.hasNewDrafts ||= Boolean(hasNewDrafts);
     changes.isFirstAttention ||= !previous;
@@ -195,7 +256,11 @@ async function loadAttention() {
 }
 
 /** Fetches the attention list soon. During a burst of events, this keeps the node busy a fifth of the time at most. */
-export const refreshAttention = throttled(loadAttention, { delayMs: 100, pauseMs: 400, factor: 4 });
+export const refreshAttention = throttled(loadAttention, {
+  delayMs: 100,
+  pauseMs: 400,
+  factor: 4,
+});
 
 export async function loadExercises() {
   const session = running;
@@ -207,10 +272,13 @@ export async function loadExercises() {
 
 // A failed request is repeated, because the publish form must know of every running exercise.
 /** @type {() => void} */
-const refreshExercises = throttled(async () => running && loadExercises().catch(refreshExercises), {
-  pauseMs: RETRY_MS,
-  factor: 4,
-});
+const refreshExercises = throttled(
+  async () => running && loadExercises().catch(refreshExercises),
+  {
+    pauseMs: RETRY_MS,
+    factor: 4,
+  },
+);
 
 /** @param {AbortSignal} signal */
 async function loadContacts(signal) {
@@ -237,13 +305,19 @@ function applyEvent({ type, subject, data, recordedtime }) {
     refreshStatus();
     refreshAttention();
   } else if (type === 'vatra.reach.changed') {
-    if (attentionItems().some(item => item.kind === 'undelivered')) refreshAttention();
+    if (attentionItems().some(item => item.kind === 'undelivered'))
+      refreshAttention();
     emit(changes => {
       changes.isReach = true;
     });
   } else if (type === 'vatra.claims.changed') loadClaims().catch(() => null);
   else if (subject && /^vatra\.(exercise\.)?alert\./.test(type))
-    applyAlert(subject, type, /** @type {ReceivedAlert} */ (data), recordedtime ?? undefined);
+    applyAlert(
+      subject,
+      type,
+      /** @type {ReceivedAlert} */ (data),
+      recordedtime ?? undefined,
+    );
   else if (subject && type.startsWith('vatra.contact.'))
     applyContact(subject, /** @type {Api<'StoredContactView'>} */ (data));
 }
@@ -258,7 +332,10 @@ function applyAlert(id, type, data, receivedAt) {
   const before = state.alerts.get(id);
   const isCreated = type.endsWith('.created');
   // For an alert that we may no longer read, the event contains little more than the ID.
-  const alert = data.title === undefined ? null : updated(before, withDefaults({ received_at: receivedAt, ...data }));
+  const alert =
+    data.title === undefined
+      ? null
+      : updated(before, withDefaults({ received_at: receivedAt, ...data }));
   if (!alert) state.alerts.delete(id);
   else if (before || alert.class !== 'bulk') remember(alert);
   if (type.startsWith('vatra.exercise.')) {

@@ -37,32 +37,48 @@ export function parseBlocks(text) {
       open = undefined;
     } else {
       const [item, heading] = [LIST_ITEM.exec(line), HEADING.exec(line)];
-      const kind = item ? (item[1] ? 'numbered' : 'bullets') : heading ? 'heading' : 'paragraph';
+      const kind = item
+        ? item[1]
+          ? 'numbered'
+          : 'bullets'
+        : heading
+          ? 'heading'
+          : 'paragraph';
       if (open?.kind !== kind) {
         open = { kind, lines: [] };
         blocks.push(open);
       }
-      open.lines.push({ text: item?.[2] ?? heading?.[1] ?? line, ...(item?.[1] && { number: Number(item[1]) }) });
+      open.lines.push({
+        text: item?.[2] ?? heading?.[1] ?? line,
+        ...(item?.[1] && { number: Number(item[1]) }),
+      });
     }
   }
   return blocks;
 }
 
 /** @param {string} text */
-const bold = text => text.split(BOLD).map((part, index) => (index % 2 ? h('b', part) : part));
+const bold = text =>
+  text.split(BOLD).map((part, index) => (index % 2 ? h('b', part) : part));
 
 /** @param {string} line */
 const inline = line => inlineCode(line, bold);
 
 /** @param {Block} block */
 function render({ kind, lines }) {
-  if (kind === 'code') return h('pre', h('code', lines.map(line => line.text).join('\n')));
+  if (kind === 'code')
+    return h('pre', h('code', lines.map(line => line.text).join('\n')));
   if (kind === 'bullets' || kind === 'numbered') {
     // Items keep their numbers, because people refer to steps by number.
-    const items = lines.map(({ text, number }) => h('li', { value: number }, inline(text)));
+    const items = lines.map(({ text, number }) =>
+      h('li', { value: number }, inline(text)),
+    );
     return h(kind === 'bullets' ? 'ul' : 'ol', items);
   }
-  const content = lines.map(({ text }, index) => [index > 0 && h('br'), inline(text)]);
+  const content = lines.map(({ text }, index) => [
+    index > 0 && h('br'),
+    inline(text),
+  ]);
   // An author's headings are not part of the page's outline.
   return h('p', kind === 'heading' ? h('b', content) : content);
 }

@@ -12,7 +12,8 @@ import { isRestricted, tlpBadge } from './icons.js';
  * @param {AlertText} text
  */
 export function externalTitle(alert, { title, outdated }) {
-  if (isRestricted(alert)) return t('alert.restrictedTitle', { code: alert.code });
+  if (isRestricted(alert))
+    return t('alert.restrictedTitle', { code: alert.code });
   return outdated ? t('translation.outdatedTitle', { title }) : title;
 }
 
@@ -23,12 +24,21 @@ export function externalTitle(alert, { title, outdated }) {
  * @param {HTMLElement} main
  */
 export function markPrintedPages(main) {
-  const [header, footer] = ['head', 'tail'].map(side => h('p', { class: `marking ${side}`, 'aria-hidden': 'true' }));
+  const [header, footer] = ['head', 'tail'].map(side =>
+    h('p', { class: `marking ${side}`, 'aria-hidden': 'true' }),
+  );
   function update() {
-    const tlp = TLP_LEVELS.findLast(level => main.querySelector(`[data-label="${level}"]`)) ?? 'green';
+    const tlp =
+      TLP_LEVELS.findLast(level =>
+        main.querySelector(`[data-label="${level}"]`),
+      ) ?? 'green';
     for (const marking of [header, footer]) patch(marking, tlpBadge(tlp));
     if (!header.isConnected) main.prepend(header);
     if (!footer.isConnected) main.append(footer);
   }
-  new MutationObserver(update).observe(main, { childList: true, subtree: true, attributeFilter: ['data-label'] });
+  new MutationObserver(update).observe(main, {
+    childList: true,
+    subtree: true,
+    attributeFilter: ['data-label'],
+  });
 }

@@ -19,8 +19,16 @@ export function pagedTable(name, headings, cells) {
   let first = 0;
   const body = h('tbody');
   const range = h('span');
-  const previous = h('button', { type: 'button', onclick: () => show(first - PAGE_ROWS) }, t('pager.previous'));
-  const next = h('button', { type: 'button', onclick: () => show(first + PAGE_ROWS) }, t('pager.next'));
+  const previous = h(
+    'button',
+    { type: 'button', onclick: () => show(first - PAGE_ROWS) },
+    t('pager.previous'),
+  );
+  const next = h(
+    'button',
+    { type: 'button', onclick: () => show(first + PAGE_ROWS) },
+    t('pager.next'),
+  );
   const pager = h('p', { class: 'pager' }, range, previous, next);
   const head = h(
     'thead',
@@ -29,7 +37,12 @@ export function pagedTable(name, headings, cells) {
       headings.map(heading => h('th', { scope: 'col' }, heading)),
     ),
   );
-  const element = h('div', { class: 'paged', hidden: true }, pager, h('table', { 'aria-label': name }, head, body));
+  const element = h(
+    'div',
+    { class: 'paged', hidden: true },
+    pager,
+    h('table', { 'aria-label': name }, head, body),
+  );
 
   /** @param {number} start */
   function show(start) {
@@ -44,7 +57,11 @@ export function pagedTable(name, headings, cells) {
         ),
       ),
     );
-    range.textContent = t('pager.range', { first: first + 1, last, total: items.length });
+    range.textContent = t('pager.range', {
+      first: first + 1,
+      last,
+      total: items.length,
+    });
     previous.disabled = first === 0;
     next.disabled = last === items.length;
     pager.hidden = items.length <= PAGE_ROWS;

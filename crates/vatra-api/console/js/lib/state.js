@@ -6,14 +6,24 @@ import { t } from './i18n.js';
 import { DAY_MS, formatTime, now } from './time.js';
 
 /** Contact roles and phone types, in the order in which to call them. */
-const ROLE_CALL_ORDER = ['duty-officer', 'crisis', 'head', 'liaison', 'technical'];
+const ROLE_CALL_ORDER = [
+  'duty-officer',
+  'crisis',
+  'head',
+  'liaison',
+  'technical',
+];
 const PHONE_CALL_ORDER = ['emergency', 'voice', 'mobile', 'satellite'];
 /** Maximum number of alerts in `state.alerts`. */
 const CACHED_ALERTS_MAX = 500;
 /** A contact must be verified again after this time. `vatra doctor` uses the same interval. */
 const VERIFICATION_INTERVAL_MS = 182 * DAY_MS;
 /** The kinds of attention item that an acknowledgement removes. */
-export const ACKNOWLEDGEABLE_KINDS = ['new', 'severity_raised', 'instruction_changed'];
+export const ACKNOWLEDGEABLE_KINDS = [
+  'new',
+  'severity_raised',
+  'instruction_changed',
+];
 
 const state = {
   me: /** @type {Api<'Me'> | null} */ (null),
@@ -44,7 +54,8 @@ export default state;
 export const currentUser = () => required(state.me);
 
 /** @param {string} role */
-export const hasRole = role => state.me !== null && ROLES.indexOf(state.me.role) >= ROLES.indexOf(role);
+export const hasRole = role =>
+  state.me !== null && ROLES.indexOf(state.me.role) >= ROLES.indexOf(role);
 
 /**
  * Returns whether the token may write to `audience`: a list of members, or null for the whole federation.
@@ -52,7 +63,12 @@ export const hasRole = role => state.me !== null && ROLES.indexOf(state.me.role)
  */
 export function mayAddress(audience) {
   const { member: own, may_address: allowed } = currentUser();
-  return !allowed || Boolean(audience?.every(member => member === own || allowed.includes(member)));
+  return (
+    !allowed ||
+    Boolean(
+      audience?.every(member => member === own || allowed.includes(member)),
+    )
+  );
 }
 
 /**
@@ -76,16 +92,19 @@ export const ownMember = () => currentUser().member;
 /** Returns all member codes: our own first, then the others alphabetically, with observers last. */
 export function members() {
   /** @param {Api<'MemberInfo'>} item */
-  const rank = item => (item.code === ownMember() ? 0 : item.role === 'observer' ? 2 : 1);
+  const rank = item =>
+    item.code === ownMember() ? 0 : item.role === 'observer' ? 2 : 1;
   return [...state.charter.members]
     .sort((a, b) => rank(a) - rank(b) || a.code.localeCompare(b.code))
     .map(item => item.code);
 }
 
-export const otherMembers = () => members().filter(member => member !== ownMember());
+export const otherMembers = () =>
+  members().filter(member => member !== ownMember());
 
 /** @param {string} member */
-const charterEntry = member => state.charter.members.find(item => item.code === member);
+const charterEntry = member =>
+  state.charter.members.find(item => item.code === member);
 /** @param {string} member */
 export const isObserver = member => charterEntry(member)?.role === 'observer';
 /**
@@ -112,7 +131,8 @@ export const connectionOf = member =>
     nodes: [],
   };
 /** @param {string} member */
-export const isUnreachable = member => connectionOf(member).reachability === 'unreachable';
+export const isUnreachable = member =>
+  connectionOf(member).reachability === 'unreachable';
 
 /**
  * Returns a label such as `Unreachable since 14:02`.
@@ -120,7 +140,9 @@ export const isUnreachable = member => connectionOf(member).reachability === 'un
  */
 export function unreachableLabel(member) {
   const { since } = connectionOf(member);
-  return since ? t('member.unreachableSince', { time: formatTime(since) }) : t('member.neverSeen');
+  return since
+    ? t('member.unreachableSince', { time: formatTime(since) })
+    : t('member.neverSeen');
 }
 
 /**
@@ -128,7 +150,13 @@ export function unreachableLabel(member) {
  * @param {ReceivedAlert} alert
  * @returns {Alert}
  */
-export const withDefaults = alert => ({ responses: {}, conflicts: {}, members: {}, timeline: [], ...alert });
+export const withDefaults = alert => ({
+  responses: {},
+  conflicts: {},
+  members: {},
+  timeline: [],
+  ...alert,
+});
 
 /**
  * Returns the version of an alert from a stream event, with the fields that only the board supplies.
@@ -137,7 +165,14 @@ export const withDefaults = alert => ({ responses: {}, conflicts: {}, members: {
  * @returns {Alert}
  */
 export const updated = (before, alert) =>
-  before ? { ...alert, members: before.members, received_at: before.received_at, same_item: before.same_item } : alert;
+  before
+    ? {
+        ...alert,
+        members: before.members,
+        received_at: before.received_at,
+        same_item: before.same_item,
+      }
+    : alert;
 
 /**
  * Adds an alert to the cache, and evicts the oldest entry if the cache is full.
@@ -146,14 +181,16 @@ export const updated = (before, alert) =>
 export function remember(alert) {
   state.alerts.delete(alert.id);
   state.alerts.set(alert.id, alert);
-  if (state.alerts.size > CACHED_ALERTS_MAX) state.alerts.delete(required(state.alerts.keys().next().value));
+  if (state.alerts.size > CACHED_ALERTS_MAX)
+    state.alerts.delete(required(state.alerts.keys().next().value));
 }
 
 /**
  * Returns the status of an alert, which is `expired` for an active alert that has expired.
  * @param {Alert} alert
  */
-export const statusOf = ({ status, expired }) => (status === 'active' && expired ? 'expired' : status);
+export const statusOf = ({ status, expired }) =>
+  status === 'active' && expired ? 'expired' : status;
 
 /**
  * Converts a response from `/alerts/{id}/reach` to delivery marks by member.
@@ -162,7 +199,10 @@ export const statusOf = ({ status, expired }) => (status === 'active' && expired
  */
 export const marksOf = reach =>
   Object.fromEntries(
-    reach.members.map(({ member, holds, reads }) => [member, { mark: holds && reads ? 'received' : 'missing' }]),
+    reach.members.map(({ member, holds, reads }) => [
+      member,
+      { mark: holds && reads ? 'received' : 'missing' },
+    ]),
   );
 
 /**
@@ -170,11 +210,19 @@ export const marksOf = reach =>
  * @param {Alert} alert
  * @param {string} member
  */
-export function progressOf({ owner, audience, members: marks, responses }, member) {
-  if (audience && !audience.includes(member)) return { mark: 'outside', assessment: null };
+export function progressOf(
+  { owner, audience, members: marks, responses },
+  member,
+) {
+  if (audience && !audience.includes(member))
+    return { mark: 'outside', assessment: null };
   const response = responses[member];
   const delivery =
-    member === owner ? 'published' : member === ownMember() ? 'received' : (marks[member]?.mark ?? 'missing');
+    member === owner
+      ? 'published'
+      : member === ownMember()
+        ? 'received'
+        : (marks[member]?.mark ?? 'missing');
   // A member that acknowledged a lower severity may not have received the change yet.
   const mark = response?.outdated
     ? delivery === 'missing'
@@ -195,7 +243,11 @@ export function progressOf({ owner, audience, members: marks, responses }, membe
 export function needsAcknowledgement({ id, responses }) {
   const response = responses[ownMember()];
   if (!response?.acknowledged || response.outdated) return true;
-  return Boolean(state.attention?.items.some(item => item.alert === id && item.kind === 'instruction_changed'));
+  return Boolean(
+    state.attention?.items.some(
+      item => item.alert === id && item.kind === 'instruction_changed',
+    ),
+  );
 }
 
 /**
@@ -203,7 +255,9 @@ export function needsAcknowledgement({ id, responses }) {
  * @param {Alert} alert
  */
 export const isUnacknowledged = alert =>
-  alert.owner !== ownMember() && alert.class !== 'bulk' && needsAcknowledgement(alert);
+  alert.owner !== ownMember() &&
+  alert.class !== 'bulk' &&
+  needsAcknowledgement(alert);
 
 /**
  * Compares alerts in board order: real before exercise, then by class, then by severity.
@@ -217,17 +271,22 @@ export const byUrgency = (a, b) =>
 
 /** Returns the node's issues that concern sinks, subscriptions and sources. */
 export const integrationIssues = () =>
-  state.status.issues.filter(({ code }) => /^(sink-|source-|dead-letters$|paused$)/.test(code));
+  state.status.issues.filter(({ code }) =>
+    /^(sink-|source-|dead-letters$|paused$)/.test(code),
+  );
 
 export const exercises = () => state.exercises ?? [];
 
 /** Returns our member's contacts, sorted by name. */
 export const ownContacts = () =>
-  [...state.contacts.values()].filter(item => item.owner === ownMember()).sort((a, b) => a.name.localeCompare(b.name));
+  [...state.contacts.values()]
+    .filter(item => item.owner === ownMember())
+    .sort((a, b) => a.name.localeCompare(b.name));
 
 /** @param {Contact} contact */
 export const needsVerification = contact =>
-  now() - Date.parse(contact.last_verified ?? contact.issued_at) >= VERIFICATION_INTERVAL_MS;
+  now() - Date.parse(contact.last_verified ?? contact.issued_at) >=
+  VERIFICATION_INTERVAL_MS;
 
 /**
  * Returns a member's current duty contact, the people on shift, all their phone numbers in calling order, and the
@@ -242,33 +301,50 @@ export function onDuty(member) {
     !(Date.parse(from ?? '') > at || Date.parse(until ?? '') <= at);
   /** @param {Contact | undefined} item */
   const currentShifts = item =>
-    (item?.shifts ?? []).filter(shift => Date.parse(shift.from) <= at && at < Date.parse(shift.to));
+    (item?.shifts ?? []).filter(
+      shift => Date.parse(shift.from) <= at && at < Date.parse(shift.to),
+    );
   /** @param {Contact} item */
   const rank = item =>
     (currentShifts(item).length ? 0 : 10) +
-    (ROLE_CALL_ORDER.indexOf(item.role ?? '') + 1 || ROLE_CALL_ORDER.length + 1);
+    (ROLE_CALL_ORDER.indexOf(item.role ?? '') + 1 ||
+      ROLE_CALL_ORDER.length + 1);
   const contact = [...state.contacts.values()]
-    .filter(item => item.owner === member && item.phones?.length && isValid(item))
+    .filter(
+      item => item.owner === member && item.phones?.length && isValid(item),
+    )
     .sort((a, b) => rank(a) - rank(b))
     .at(0);
   /** @param {Api<'Phone'>} phone */
-  const phoneRank = phone => PHONE_CALL_ORDER.indexOf(phone.usage ?? 'voice') + 1 || PHONE_CALL_ORDER.length + 1;
+  const phoneRank = phone =>
+    PHONE_CALL_ORDER.indexOf(phone.usage ?? 'voice') + 1 ||
+    PHONE_CALL_ORDER.length + 1;
   /**
    * @param {Contact | undefined} item
    * @param {string} [person]
    */
   const phonesOf = (item, person) =>
-    [...(item?.phones ?? [])].sort((a, b) => phoneRank(a) - phoneRank(b)).map(phone => ({ ...phone, person }));
+    [...(item?.phones ?? [])]
+      .sort((a, b) => phoneRank(a) - phoneRank(b))
+      .map(phone => ({ ...phone, person }));
   const people = currentShifts(contact)
     .sort((a, b) => Number(a.duty === 'backup') - Number(b.duty === 'backup'))
     .map(({ person, to }) => {
       const entry = state.contacts.get(person);
-      return { name: entry?.name ?? person, tlp: entry?.tlp, to, phones: phonesOf(entry, entry?.name) };
+      return {
+        name: entry?.name ?? person,
+        tlp: entry?.tlp,
+        to,
+        phones: phonesOf(entry, entry?.name),
+      };
     });
   const [first, ...others] = people.map(person => person.phones);
   // Calling order: the person on shift, the desk, the backups, then all fax numbers.
   const phones = [...(first ?? []), ...phonesOf(contact), ...others.flat()]
-    .filter((phone, index, all) => all.findIndex(other => other.number === phone.number) === index)
+    .filter(
+      (phone, index, all) =>
+        all.findIndex(other => other.number === phone.number) === index,
+    )
     .sort((a, b) => Number(a.usage === 'fax') - Number(b.usage === 'fax'));
   const tlp = strictestTlp([contact, ...people].map(item => item?.tlp));
   return { contact, people, phones, tlp, number: phones.at(0)?.number ?? null };

@@ -22,7 +22,12 @@ export function throttled(task, { delayMs = 0, pauseMs, factor }) {
       await task();
     } finally {
       const endedAt = performance.now();
-      readyAt = endedAt + Math.min(PAUSE_MAX_MS, Math.max(pauseMs, (endedAt - startedAt) * factor));
+      readyAt =
+        endedAt +
+        Math.min(
+          PAUSE_MAX_MS,
+          Math.max(pauseMs, (endedAt - startedAt) * factor),
+        );
       isScheduled = false;
       if (isRequested) request();
     }

@@ -30,24 +30,40 @@ export function formatTime(timestamp) {
   if (!timestamp) return '–';
   const at = new Date(timestamp);
   const time = `${pad(at.getUTCHours())}:${pad(at.getUTCMinutes())}`;
-  if (at.toISOString().slice(0, 10) === new Date(now()).toISOString().slice(0, 10)) return time;
-  const year = at.getUTCFullYear() === new Date(now()).getUTCFullYear() ? undefined : 'numeric';
+  if (
+    at.toISOString().slice(0, 10) === new Date(now()).toISOString().slice(0, 10)
+  )
+    return time;
+  const year =
+    at.getUTCFullYear() === new Date(now()).getUTCFullYear()
+      ? undefined
+      : 'numeric';
   /** @type {Intl.DateTimeFormatOptions} */
   const style =
-    Math.abs(now() - at.getTime()) < 6 * DAY_MS ? { weekday: 'short' } : { day: 'numeric', month: 'short', year };
-  return t('time.dayAndTime', { day: at.toLocaleDateString(LOCALE, { ...style, timeZone: 'UTC' }), time });
+    Math.abs(now() - at.getTime()) < 6 * DAY_MS
+      ? { weekday: 'short' }
+      : { day: 'numeric', month: 'short', year };
+  return t('time.dayAndTime', {
+    day: at.toLocaleDateString(LOCALE, { ...style, timeZone: 'UTC' }),
+    time,
+  });
 }
 
 /**
  * Formats a time in full, for a page that is read later: `2026-03-04 14:02`.
  * @param {string | number} timestamp
  */
-export const formatDateTime = timestamp => new Date(timestamp).toISOString().slice(0, 16).replace('T', ' ');
+export const formatDateTime = timestamp =>
+  new Date(timestamp).toISOString().slice(0, 16).replace('T', ' ');
 
 /** @param {number} milliseconds */
 function splitDuration(milliseconds) {
   const total = Math.floor(Math.max(0, milliseconds) / 60000);
-  return { days: Math.floor(total / 1440), hours: Math.floor(total / 60) % 24, minutes: total % 60 };
+  return {
+    days: Math.floor(total / 1440),
+    hours: Math.floor(total / 60) % 24,
+    minutes: total % 60,
+  };
 }
 
 /**
@@ -77,7 +93,9 @@ export function formatAgo(timestamp) {
  * @param {number} seconds
  */
 export const formatSeconds = seconds =>
-  seconds < 90 ? t('duration.seconds', { seconds }) : t('duration.minutes', { minutes: Math.round(seconds / 60) });
+  seconds < 90
+    ? t('duration.seconds', { seconds })
+    : t('duration.minutes', { minutes: Math.round(seconds / 60) });
 
 /**
  * Returns the time `at` in a time zone as `{ time: '16:47', offset: 'UTC+2', isNight }`, or null without a valid zone.

@@ -13,7 +13,9 @@ let timer = 0;
  * @param {boolean} [isUrgent]
  */
 export function announce(text, isUrgent = false) {
-  required(document.getElementById(isUrgent ? 'urgent' : 'polite')).textContent = text;
+  required(
+    document.getElementById(isUrgent ? 'urgent' : 'polite'),
+  ).textContent = text;
 }
 
 /**

@@ -47,22 +47,28 @@ export const MESSAGES = {
   'login.submit': 'Sign in',
   'login.sso': 'Sign in with single sign-on',
   'login.ssoRefused': 'The identity provider refused the sign-in ({error}).',
-  'login.signOutFailed': 'The node did not respond, so your session may still be open.',
+  'login.signOutFailed':
+    'The node did not respond, so your session may still be open.',
   'login.help':
     'The browser does not store the token. Sign out before you leave. To sign in without a token, run {command}.',
   'login.invalidToken': 'Invalid token.',
   'login.invalidLink':
     'This sign-in link has expired or was already used. Run “vatra console” again, or enter a token.',
-  'login.expired': 'Your session has ended. Sign in again. Your drafts are saved.',
+  'login.expired':
+    'Your session has ended. Sign in again. Your drafts are saved.',
 
   // Request errors, and reasons why writing is not possible
   'error.http': 'The request failed with HTTP status {status}.',
   'error.noResponse': 'The node is not responding.',
   'error.offline': '{node} is not responding. You cannot send anything now.',
-  'error.audienceForbidden': 'Your token may not write to all recipients of this alert.',
-  'error.readOnlyToken': 'Your token is read-only. You need the Contributor role to publish or respond.',
-  'error.readOnlyNode': '{node} is read-only. Use another node at your site until it recovers.',
-  'error.readOnlyNodeWithReason': '{node} is read-only: {reason}. Use another node at your site until it recovers.',
+  'error.audienceForbidden':
+    'Your token may not write to all recipients of this alert.',
+  'error.readOnlyToken':
+    'Your token is read-only. You need the Contributor role to publish or respond.',
+  'error.readOnlyNode':
+    '{node} is read-only. Use another node at your site until it recovers.',
+  'error.readOnlyNodeWithReason':
+    '{node} is read-only: {reason}. Use another node at your site until it recovers.',
   'error.streamTimeout': 'the event stream timed out',
   'error.observer': 'Your member is an observer. It cannot respond to alerts.',
 
@@ -102,18 +108,22 @@ export const MESSAGES = {
   'statusBar.moreAlerts': '{count} more',
   'statusBar.escalate': 'Overdue: call <b>{contact}</b>',
   'statusBar.escalateToBackup': 'Overdue: call <b>the backup duty officer</b>',
-  'statusBar.drill': '<b>DRILL</b> Disconnected from {members} until {time}: {reason}',
-  'statusBar.drillAll': '<b>DRILL</b> Disconnected from all members until {time}: {reason}',
+  'statusBar.drill':
+    '<b>DRILL</b> Disconnected from {members} until {time}: {reason}',
+  'statusBar.drillAll':
+    '<b>DRILL</b> Disconnected from all members until {time}: {reason}',
   'statusBar.noUpdates': '<b>No live updates</b> from {node}: {reason}',
   'statusBar.readOnly': '<b>Read-only.</b> You cannot publish on this node.',
-  'statusBar.readOnlyWithReason': '<b>Read-only:</b> {reason}. You cannot publish on this node.',
+  'statusBar.readOnlyWithReason':
+    '<b>Read-only:</b> {reason}. You cannot publish on this node.',
   'statusBar.isolated': '<b>{node} is isolated.</b>',
   'statusBar.isolatedSince': '<b>{node} is isolated</b> since {time}.',
   'statusBar.isolatedAdvice':
     'You can still publish and respond. Changes are sent when a link returns. Report urgent alerts by phone.',
   'statusBar.manyUnreachable': {
     one: '<b>{count} member</b> unreachable: {members}. See the roster for phone numbers.',
-    other: '<b>{count} members</b> unreachable: {members}. See the roster for phone numbers.',
+    other:
+      '<b>{count} members</b> unreachable: {members}. See the roster for phone numbers.',
   },
   'statusBar.unreachableSince': '<b>{member}</b> unreachable since {time}',
   'statusBar.neverSeen': '<b>{member}</b> unreachable (never seen)',
@@ -127,7 +137,8 @@ export const MESSAGES = {
   },
   'statusBar.syncingWithEta': {
     one: 'Syncing from <b>{member}</b>: {count} entry left, about {duration}',
-    other: 'Syncing from <b>{member}</b>: {count} entries left, about {duration}',
+    other:
+      'Syncing from <b>{member}</b>: {count} entries left, about {duration}',
   },
   'statusBar.offline':
     '<b>{node} has not responded</b> since {time}. This page may be out of date. Reconnecting… Use another node or the printed roster.',
@@ -140,8 +151,10 @@ export const MESSAGES = {
   'alarms.quietHours': 'Only flash alerts from {start} to {end}',
   'alarms.quietStart': 'Start of quiet hours',
   'alarms.quietEnd': 'End of quiet hours',
-  'alarms.hint': 'Extreme and severe alerts are flash alerts. Keep this page open to receive alarms.',
-  'alarms.blocked': 'Notifications are blocked. Allow them for this site in your browser settings.',
+  'alarms.hint':
+    'Extreme and severe alerts are flash alerts. Keep this page open to receive alarms.',
+  'alarms.blocked':
+    'Notifications are blocked. Allow them for this site in your browser settings.',
   'alarms.notify': 'Show a notification for items that need attention',
   'notification.offlineTitle': 'Connection to {node} lost',
   'notification.offlineBody': 'This console is not receiving alerts.',
@@ -156,12 +169,16 @@ export const MESSAGES = {
   'board.noMatches': 'No alerts match the filters.',
   'board.clearFilters': 'Clear filters',
   'board.empty': 'No alerts in this view.',
-  'board.upToDate': 'Up to date at {time}, except for alerts from unreachable members.',
+  'board.upToDate':
+    'Up to date at {time}, except for alerts from unreachable members.',
   'board.newAlerts': '{count} new',
   'board.newBadge': 'new',
   'board.announce': 'New alert from {member} ({severity}): {title}.',
   'board.announceExercise': 'New exercise alert from {member}: {title}.',
-  'board.announceMore': { one: '{count} more new alert.', other: '{count} more new alerts.' },
+  'board.announceMore': {
+    one: '{count} more new alert.',
+    other: '{count} more new alerts.',
+  },
   'board.rowLabel': '{severity}, from {member}:',
   'board.ended': 'ended',
   'board.inactive': 'This alert is no longer active',
@@ -172,7 +189,8 @@ export const MESSAGES = {
   'board.viewEnded': 'Ended',
   'board.failed': 'Could not load the alerts. {reason}',
   'board.scanned': 'Matches among alerts {first}–{last} of {total}',
-  'board.moreExercises': 'There are more exercise alerts. Use the filter “Exercises only” to see all of them.',
+  'board.moreExercises':
+    'There are more exercise alerts. Use the filter “Exercises only” to see all of them.',
   'board.duplicates': {
     one: '{count} more alert about the same item',
     other: '{count} more alerts about the same item',
@@ -201,7 +219,8 @@ export const MESSAGES = {
   'alert.title': 'Alert',
   'alert.restrictedTitle': 'Alert {code}',
   'alert.loading': 'Loading alert…',
-  'alert.notFound': 'Alert not found. It is not on this node, or you do not have permission to read it.',
+  'alert.notFound':
+    'Alert not found. It is not on this node, or you do not have permission to read it.',
   'alert.backToBoard': 'Back to board',
   'alert.exerciseSeverity': '{severity} (exercise)',
   'alert.exerciseBanner':
@@ -218,7 +237,8 @@ export const MESSAGES = {
   'alert.assign': 'Assign to me',
   'alert.reassign': 'Reassign to me',
   'alert.unassign': 'Unassign',
-  'alert.assignTooltip': 'Show your colleagues that {name} is working on this alert',
+  'alert.assignTooltip':
+    'Show your colleagues that {name} is working on this alert',
   'alert.assignedToYou': 'Assigned to you since {time}',
   'alert.assignedTo': 'Assigned to {name} since {time}',
   'alert.edit': 'Edit',
@@ -227,19 +247,27 @@ export const MESSAGES = {
   'alert.withdraw': 'Withdraw alert',
   'alert.keepActive': 'Keep active',
   'alert.print': 'Print',
-  'alert.editForbidden': 'Only {members} can edit this alert. Press “a” to respond.',
+  'alert.editForbidden':
+    'Only {members} can edit this alert. Press “a” to respond.',
   'alert.inactive': 'No longer active: {status}',
   'alert.viewNewer': 'View newer version',
   'alert.newerUnavailable': 'No newer active version is shared with you.',
-  'alert.severityRaised': 'Severity raised since your response (previously: {severity}).',
-  'alert.endedByRemoval': 'This alert ended because {member} was removed from the federation.',
-  'alert.ownerRemoved': '{member} was removed from the federation. The other writers maintain this alert.',
-  'alert.ownerObserver': '{member} is now an observer and can no longer update this alert.',
-  'alert.forked': 'The publishing node sent contradictory versions. Verify this alert by phone.',
-  'alert.newerFormat': 'Part of this alert cannot be shown. It requires a newer version of Vatra.',
+  'alert.severityRaised':
+    'Severity raised since your response (previously: {severity}).',
+  'alert.endedByRemoval':
+    'This alert ended because {member} was removed from the federation.',
+  'alert.ownerRemoved':
+    '{member} was removed from the federation. The other writers maintain this alert.',
+  'alert.ownerObserver':
+    '{member} is now an observer and can no longer update this alert.',
+  'alert.forked':
+    'The publishing node sent contradictory versions. Verify this alert by phone.',
+  'alert.newerFormat':
+    'Part of this alert cannot be shown. It requires a newer version of Vatra.',
   'alert.statusConflict':
     'This alert was ended and edited at the same time. It stays active until an editor resolves the conflict.',
-  'alert.formerRecipients': 'The previous version was already delivered to {members}.',
+  'alert.formerRecipients':
+    'The previous version was already delivered to {members}.',
   'alert.unacknowledged': 'Unacknowledged.',
   'alert.acknowledgeHint': 'Press {keys} to acknowledge.',
   'alert.acknowledgedAt': '{time} by {name}',
@@ -251,8 +279,10 @@ export const MESSAGES = {
   'end.withdrawTitle': 'Withdraw alert (it was sent in error):',
   'end.withdrawSubmit': 'Withdraw alert',
   'end.withdrawn': 'Alert withdrawn: {title}',
-  'end.hint': 'The change is sent to all recipients. Unreachable members receive it when they reconnect.',
-  'end.stale': 'Another user has changed this alert. Go back, review the changes and try again.',
+  'end.hint':
+    'The change is sent to all recipients. Unreachable members receive it when they reconnect.',
+  'end.stale':
+    'Another user has changed this alert. Go back, review the changes and try again.',
 
   // Responses
   'response.title': 'Respond as {member}',
@@ -260,8 +290,10 @@ export const MESSAGES = {
   'response.acknowledgedBy': 'Acknowledged at {time} by {name}',
   'response.previouslyAcknowledged': 'Acknowledged at {time} by {name}.',
   'response.outdated': 'The severity was raised after your last response.',
-  'response.hint': 'Your response is signed and sent to all recipients. Press {key} to close.',
-  'response.changed': 'Not acknowledged: the alert has just changed. Read it again.',
+  'response.hint':
+    'Your response is signed and sent to all recipients. Press {key} to close.',
+  'response.changed':
+    'Not acknowledged: the alert has just changed. Read it again.',
   'response.acknowledged': 'Alert acknowledged: {title}',
   'response.statusSet': 'Status set to “{status}”: {title}',
   'response.addDetails': 'Add details',
@@ -275,21 +307,29 @@ export const MESSAGES = {
   'responses.assistanceRequestedWithText': 'Assistance requested: {text}',
   'responses.assistanceOffered': 'Assistance offered',
   'responses.assistanceOfferedWithText': 'Assistance offered: {text}',
-  'responses.sightings': { one: '{count} sighting', other: '{count} sightings' },
+  'responses.sightings': {
+    one: '{count} sighting',
+    other: '{count} sightings',
+  },
   'responses.advisory': 'Advisory: {url}',
   'responses.titledAdvisory': '{title}: {url}',
 
   // Conflicts
   'conflicts.label': 'Conflicts',
-  'conflicts.title': { one: 'Conflict in {count} field', other: 'Conflicts in {count} fields' },
+  'conflicts.title': {
+    one: 'Conflict in {count} field',
+    other: 'Conflicts in {count} fields',
+  },
   'conflicts.chooseHint':
     'These values were written concurrently. Choose one to keep. The others remain in the history.',
-  'conflicts.readOnlyHint': 'These values were written concurrently. Only {members} can resolve the conflict.',
+  'conflicts.readOnlyHint':
+    'These values were written concurrently. Only {members} can resolve the conflict.',
   'conflicts.use': 'Use this value',
   'conflicts.useLabel': 'Use this value for {field}: {value}',
   'conflicts.current': 'Currently shown',
   'conflicts.resolved': 'Conflict resolved: {field}',
-  'conflicts.stale': 'Another user has changed this alert. Review the changes and choose again.',
+  'conflicts.stale':
+    'Another user has changed this alert. Review the changes and choose again.',
 
   // Alert sidebar
   'delivery.title': 'Delivery',
@@ -300,9 +340,11 @@ export const MESSAGES = {
   },
   'delivery.pending': 'Sending to {members}.',
   'delivery.call': 'Not delivered to {member}. Call:',
-  'delivery.noPhone': 'Not delivered to {member}. No phone number is available.',
+  'delivery.noPhone':
+    'Not delivered to {member}. No phone number is available.',
   'delivery.dutyDesk': 'Duty desk',
-  'delivery.cannotDecrypt': 'Not readable by {members}: delivery is withheld or the encryption key is missing.',
+  'delivery.cannotDecrypt':
+    'Not readable by {members}: delivery is withheld or the encryption key is missing.',
   'delivery.relays': 'Relayed encrypted by {members}.',
   'history.title': 'History',
   'history.label': 'History, newest first',
@@ -350,12 +392,16 @@ export const MESSAGES = {
   'indicators.copy': 'Copy',
   'indicators.copyAll': 'Copy all',
   'indicators.copyDefanged': 'Copy defanged',
-  'indicators.copied': { one: 'Copied {count} value.', other: 'Copied {count} values.' },
+  'indicators.copied': {
+    one: 'Copied {count} value.',
+    other: 'Copied {count} values.',
+  },
   'indicators.copiedContext': {
     one: '{count} value is not for detection.',
     other: '{count} values are not for detection.',
   },
-  'indicators.copyFailed': 'Could not copy to the clipboard. Export the indicators instead.',
+  'indicators.copyFailed':
+    'Could not copy to the clipboard. Export the indicators instead.',
   'indicators.exportList': 'Export list',
   'indicators.exportCsv': 'Export CSV',
   'sighting.report': 'Report a sighting',
@@ -366,9 +412,11 @@ export const MESSAGES = {
   'sighting.replace': 'Replace “{kind}” ({time})',
   'sighting.positive': '{member}: {kind} ×{count}',
   'sighting.negative': '{member}: {kind}',
-  'paste.placeholder': 'Paste a report, an email or a list. You review the extracted values before they are added.',
+  'paste.placeholder':
+    'Paste a report, an email or a list. You review the extracted values before they are added.',
   'paste.preview': 'Preview indicators',
-  'paste.hint': 'Select the values to add. Mark a value as context if it must not be blocked.',
+  'paste.hint':
+    'Select the values to add. Mark a value as context if it must not be blocked.',
   'paste.nothing': 'No valid indicators were found in the text.',
   'paste.found': 'Extracted indicators',
   'paste.add': 'Add',
@@ -382,20 +430,32 @@ export const MESSAGES = {
   'paste.confirm': { one: 'Add {count} value', other: 'Add {count} values' },
   'paste.discard': 'Discard text',
   'paste.confirmed': 'Indicators to add',
-  'paste.added': { one: '{count} indicator will be added.', other: '{count} indicators will be added.' },
+  'paste.added': {
+    one: '{count} indicator will be added.',
+    other: '{count} indicators will be added.',
+  },
   'paste.remove': 'Remove',
-  'paste.unconfirmed': 'Preview and add the pasted indicators, or discard the text.',
+  'paste.unconfirmed':
+    'Preview and add the pasted indicators, or discard the text.',
 
   // Search
   'search.searching': 'Searching…',
-  'search.found': { one: '{count} alert found.', other: '{count} alerts found.' },
+  'search.found': {
+    one: '{count} alert found.',
+    other: '{count} alerts found.',
+  },
   'search.noMatches': 'No alerts match the search and the filters.',
   'search.ended': 'No longer active',
   'search.failed': 'The search failed. {reason}',
-  'search.behind': 'The search index is behind, so matching alerts may be missing. Retrying…',
-  'search.partial': 'More alerts match than are shown. Narrow the search to see them.',
+  'search.behind':
+    'The search index is behind, so matching alerts may be missing. Retrying…',
+  'search.partial':
+    'More alerts match than are shown. Narrow the search to see them.',
   'search.lookup': 'Known values',
-  'search.known': { one: '{known} of {count} value is known.', other: '{known} of {count} values are known.' },
+  'search.known': {
+    one: '{known} of {count} value is known.',
+    other: '{known} of {count} values are known.',
+  },
   'search.unrecognised': {
     one: '{count} value is not a valid indicator: {values}',
     other: '{count} values are not valid indicators, including: {values}',
@@ -428,18 +488,29 @@ export const MESSAGES = {
   'form.severityRequired': 'Select a severity.',
   'form.tlpRequired': 'Select a TLP label.',
   'form.recipientsRequired': 'Select the recipients.',
-  'form.changeRecipientsFirst': 'All members can read this alert. Use “Change recipients” to restrict it.',
+  'form.changeRecipientsFirst':
+    'All members can read this alert. Use “Change recipients” to restrict it.',
   'form.sectorRequired': 'Select at least one sector.',
   'form.noChanges': 'No changes to send.',
-  'form.submit': { one: 'Publish to {count} member', other: 'Publish to {count} members' },
-  'form.submitExercise': { one: 'Publish EXERCISE to {count} member', other: 'Publish EXERCISE to {count} members' },
-  'form.submitUpdate': { one: 'Send update to {count} member', other: 'Send update to {count} members' },
+  'form.submit': {
+    one: 'Publish to {count} member',
+    other: 'Publish to {count} members',
+  },
+  'form.submitExercise': {
+    one: 'Publish EXERCISE to {count} member',
+    other: 'Publish EXERCISE to {count} members',
+  },
+  'form.submitUpdate': {
+    one: 'Send update to {count} member',
+    other: 'Send update to {count} members',
+  },
   'form.sending': 'Sending…',
   'form.published': 'Alert published. Delivery has started.',
   'form.updated': 'Alert updated. Delivery has started.',
   'form.noResponse':
     'The node is not responding, and the alert may not have been saved. Send it again: this does not create a duplicate.',
-  'form.editForbidden': 'Only the editors of this alert can change it. You can add a response instead.',
+  'form.editForbidden':
+    'Only the editors of this alert can change it. You can add a response instead.',
   'form.stale': 'This alert was changed while you were editing.',
   'form.showChanges': 'Show changes',
   'form.reviewChanges': 'Review the changes, then send again.',
@@ -449,28 +520,38 @@ export const MESSAGES = {
 
   // Recipients
   'recipients.title': 'Recipients',
-  'recipients.all': { one: '<b>{count}</b> other member', other: '<b>All</b> {count} other members' },
+  'recipients.all': {
+    one: '<b>{count}</b> other member',
+    other: '<b>All</b> {count} other members',
+  },
   'recipients.some': {
     one: '<b>{selected}</b> of {count} other member',
     other: '<b>{selected}</b> of {count} other members',
   },
-  'recipients.selectTlp': 'Select a TLP label to define how the alert may be shared.',
+  'recipients.selectTlp':
+    'Select a TLP label to define how the alert may be shared.',
   'recipients.readableBy': 'Readable by {members}',
   'recipients.othersRelay': 'Other members relay it encrypted.',
   'recipients.immediate': 'Immediate',
   'recipients.delayed': 'Delayed (link busy)',
   'recipients.call': 'Notify {member} by phone',
   'recipients.confirmLabel': 'Confirm recipients',
-  'recipients.confirm': 'Send this {tlp} alert to <b>{members}</b>? It cannot be recalled.',
+  'recipients.confirm':
+    'Send this {tlp} alert to <b>{members}</b>? It cannot be recalled.',
   'recipients.confirmSubmit': 'Send alert',
-  'recipients.missingKey': 'Alert saved, but {members} cannot decrypt it. Notify them by phone.',
+  'recipients.missingKey':
+    'Alert saved, but {members} cannot decrypt it. Notify them by phone.',
   'readdress.title': 'Change recipients',
   'readdress.or': 'Or',
   'readdress.federation': 'All members, not sealed',
-  'readdress.federationSummary': 'Readable by all members. Requires TLP:CLEAR or TLP:GREEN.',
-  'readdress.alreadyDelivered': '<b>Already delivered to {members}.</b> They keep the current version.',
-  'readdress.operatorHint': 'You need the Operator role to lower the label or add recipients.',
-  'readdress.leftOut': 'Alert replaced. The new version omits what other members wrote in: {fields}.',
+  'readdress.federationSummary':
+    'Readable by all members. Requires TLP:CLEAR or TLP:GREEN.',
+  'readdress.alreadyDelivered':
+    '<b>Already delivered to {members}.</b> They keep the current version.',
+  'readdress.operatorHint':
+    'You need the Operator role to lower the label or add recipients.',
+  'readdress.leftOut':
+    'Alert replaced. The new version omits what other members wrote in: {fields}.',
   'readdress.submit': 'Replace alert',
   'readdress.done': 'Alert replaced. Delivery has started.',
 
@@ -499,8 +580,10 @@ export const MESSAGES = {
   'mesh.eta': '{duration} left',
   'mesh.problems': 'Problems',
   'mesh.noProblems': 'No problems found.',
-  'mesh.remediesHidden': 'You need the Operator role to see the recommended actions.',
-  'map.label': 'Map of members by round-trip time from this node. The table contains the same data.',
+  'mesh.remediesHidden':
+    'You need the Operator role to see the recommended actions.',
+  'map.label':
+    'Map of members by round-trip time from this node. The table contains the same data.',
   'map.direct': 'Direct',
   'map.metered': 'Metered',
   'map.relayed': 'Relayed',
@@ -513,13 +596,19 @@ export const MESSAGES = {
   'drill.hours': { one: '{count} hour', other: '{count} hours' },
   'drill.reasonPlaceholder': 'Reason (shown in the status bar)',
   'drill.start': 'Start drill',
-  'drill.hint': 'You can still publish during a drill. The drill ends automatically.',
+  'drill.hint':
+    'You can still publish during a drill. The drill ends automatically.',
   'drill.membersRequired': 'Select at least one member.',
-  'drill.started': { one: 'Disconnected from {count} member', other: 'Disconnected from {count} members' },
+  'drill.started': {
+    one: 'Disconnected from {count} member',
+    other: 'Disconnected from {count} members',
+  },
   'drill.forbidden': 'You need the Operator role to start a drill.',
   'drill.running': 'Drill in progress',
-  'drill.status': 'Disconnected from {members} until {time}. Started by {name}: {reason}',
-  'drill.statusAll': 'Disconnected from all members until {time}. Started by {name}: {reason}',
+  'drill.status':
+    'Disconnected from {members} until {time}. Started by {name}: {reason}',
+  'drill.statusAll':
+    'Disconnected from all members until {time}. Started by {name}: {reason}',
   'drill.end': 'End drill',
   'drill.ended': 'Drill ended. Syncing has started.',
 
@@ -542,12 +631,16 @@ export const MESSAGES = {
   'roster.copy': 'Copy',
   'roster.copyLabel': 'Copy the phone number of {member}',
   'roster.copied': 'Copied {number}',
-  'roster.copyFailed': 'Could not copy to the clipboard. The number is {number}',
+  'roster.copyFailed':
+    'Could not copy to the clipboard. The number is {number}',
   'roster.ownSite': 'Your site',
   'roster.reachable': 'Reachable',
   'roster.neverVerified': 'Never verified',
   'roster.verifiedToday': 'Verified today',
-  'roster.verifiedDaysAgo': { one: 'Verified {count} day ago', other: 'Verified {count} days ago' },
+  'roster.verifiedDaysAgo': {
+    one: 'Verified {count} day ago',
+    other: 'Verified {count} days ago',
+  },
   'roster.noPhone': 'No phone number. Ask a neighbouring member.',
   'roster.call': 'Call {member}',
   'roster.contact': 'Contact {member}',
@@ -575,11 +668,19 @@ export const MESSAGES = {
   'attention.title': 'Needs attention',
   'attention.empty': 'Nothing needs attention.',
   'attention.failed': 'Could not update this list. {reason}',
-  'attention.truncated': 'There are more items than the node lists. Others appear as you clear these.',
-  'attention.count': { one: '{count} item needs attention', other: '{count} items need attention' },
-  'attention.more': { one: 'Show more ({count} alert left)', other: 'Show more ({count} alerts left)' },
+  'attention.truncated':
+    'There are more items than the node lists. Others appear as you clear these.',
+  'attention.count': {
+    one: '{count} item needs attention',
+    other: '{count} items need attention',
+  },
+  'attention.more': {
+    one: 'Show more ({count} alert left)',
+    other: 'Show more ({count} alerts left)',
+  },
   'attention.new': 'New alert from {member} ({severity})',
-  'attention.newButEnded': 'New alert from {member}, no longer active: {status}',
+  'attention.newButEnded':
+    'New alert from {member}, no longer active: {status}',
   'attention.severityRaised': 'Severity raised from {previous} to {severity}',
   'attention.instructionChanged': 'Instructions changed',
   'attention.reopened': 'Active despite its ending',
@@ -587,13 +688,17 @@ export const MESSAGES = {
   'attention.assistance': '{member} requests assistance',
   'attention.overdue': '{member} has not acknowledged',
   'attention.undelivered': 'Not delivered to {member}',
-  'attention.endingUndelivered': '{member} does not know of the status “{status}”',
+  'attention.endingUndelivered':
+    '{member} does not know of the status “{status}”',
   'attention.call': 'Call {number}',
   'attention.removed': 'Removed:',
   'attention.added': 'Added:',
   'attention.clear': 'Clear',
   'attention.clearAll': 'Clear all {count}',
-  'attention.cleared': { one: 'Cleared {count} item', other: 'Cleared {count} items' },
+  'attention.cleared': {
+    one: 'Cleared {count} item',
+    other: 'Cleared {count} items',
+  },
 
   // Actions on selected alerts
   'selection.label': 'Selected alerts',
@@ -604,8 +709,10 @@ export const MESSAGES = {
   'selection.markViewed': 'Mark as viewed',
   'selection.clearAttention': 'Clear attention items',
   'selection.withdraw': 'Withdraw',
-  'selection.resolveTitle': 'Resolve these alerts because the situation is over?',
-  'selection.withdrawTitle': 'Withdraw these alerts because they were sent in error?',
+  'selection.resolveTitle':
+    'Resolve these alerts because the situation is over?',
+  'selection.withdrawTitle':
+    'Withdraw these alerts because they were sent in error?',
   'selection.done': {
     one: '{action}: done for {done} of {count} alert.',
     other: '{action}: done for {done} of {count} alerts.',
@@ -622,7 +729,8 @@ export const MESSAGES = {
   'comments.to': 'to {member}',
   'comments.reply': 'Reply',
   'comments.send': 'Comment',
-  'comments.hint': 'All readers of the alert can read it. It cannot be edited later.',
+  'comments.hint':
+    'All readers of the alert can read it. It cannot be edited later.',
   'comments.required': 'Enter a comment.',
   'comments.sent': 'Comment added',
   'comments.earlier': 'Show earlier comments ({count})',
@@ -633,8 +741,10 @@ export const MESSAGES = {
   'files.hash': 'SHA-256 {hash}',
   'files.warning': 'Files are not scanned for malware.',
   'files.empty': '{name} is empty.',
-  'files.tooLarge': '{name} is {size}, and the limit is {limit}. Compress or split it.',
-  'files.tooMany': 'The limit is {limit} files per alert. Combine the files in an archive.',
+  'files.tooLarge':
+    '{name} is {size}, and the limit is {limit}. Compress or split it.',
+  'files.tooMany':
+    'The limit is {limit} files per alert. Combine the files in an archive.',
   'files.failed': 'Could not attach {name}. {reason}',
   'files.uploading': 'Uploading: {percent}%',
   'files.receiving': 'Receiving: {percent}%',
@@ -642,7 +752,8 @@ export const MESSAGES = {
   'files.delivered': 'Delivered to {members}',
   'files.noContent': 'The alert describes this file but does not contain it.',
   'files.removeTitle': 'Remove {name}?',
-  'files.removeHint': 'The file can no longer be downloaded. The nodes store it until the alert is erased or pruned.',
+  'files.removeHint':
+    'The file can no longer be downloaded. The nodes store it until the alert is erased or pruned.',
   'related.publish': 'Publish a related alert',
   'related.unavailable': {
     one: '{count} linked alert is not available to you.',
@@ -673,23 +784,27 @@ export const MESSAGES = {
   'handover.atLeastMore': 'and at least {count} more',
   'handover.feeds': {
     one: 'Feeds: {count} active alert was imported or updated in this shift.',
-    other: 'Feeds: {count} active alerts were imported or updated in this shift.',
+    other:
+      'Feeds: {count} active alerts were imported or updated in this shift.',
   },
   'handover.notes': 'Notes',
-  'handover.notesHint': 'The notes are printed with this page. They are stored only in this tab.',
+  'handover.notesHint':
+    'The notes are printed with this page. They are stored only in this tab.',
   'handover.failed': 'Could not update the handover. {reason}',
 
   // Contacts and shifts
   'contacts.title': 'Our contacts',
   'contacts.found': 'Contacts of other members',
-  'contacts.none': 'Your member has no contacts. Add at least the number of your duty desk.',
+  'contacts.none':
+    'Your member has no contacts. Add at least the number of your duty desk.',
   'contacts.more': '{count} more. Use the search to find them.',
   'contacts.shifts': { one: '{count} shift', other: '{count} shifts' },
   'contacts.unverified': {
     one: '{count} of our contacts needs verification.',
     other: '{count} of our contacts need verification.',
   },
-  'contacts.verifyHint': 'Check that its details are still correct, then choose “Verified”.',
+  'contacts.verifyHint':
+    'Check that its details are still correct, then choose “Verified”.',
   'contacts.verify': 'Verified',
   'contacts.add': 'Add contact',
   'contacts.edit': 'Edit contact',
@@ -697,7 +812,8 @@ export const MESSAGES = {
   'contacts.saved': 'Contact saved: {name}',
   'contacts.removeTitle': 'Remove {name} from the roster?',
   'contacts.removed': 'Contact removed: {name}',
-  'contacts.stale': 'Another user has changed this contact. Go back, review the changes and try again.',
+  'contacts.stale':
+    'Another user has changed this contact. Go back, review the changes and try again.',
   'contacts.name': 'Name',
   'contacts.role': 'Role',
   'contacts.noRole': 'None',
@@ -720,12 +836,19 @@ export const MESSAGES = {
   'contacts.exportShifts': 'Download shifts (iCalendar)',
   'contacts.import': 'Import vCard',
   'contacts.file': 'File',
-  'contacts.fileTooLarge': 'The file is {size}, and the limit is {limit}. Split it.',
+  'contacts.fileTooLarge':
+    'The file is {size}, and the limit is {limit}. Split it.',
   'contacts.noCards': 'The file has no usable contacts.',
   'contacts.known': 'Already in the roster',
   'contacts.importHint': 'A card that has a stricter label keeps it.',
-  'contacts.importSubmit': { one: 'Add {count} contact', other: 'Add {count} contacts' },
-  'contacts.imported': { one: 'Added {done} of {count} contact.', other: 'Added {done} of {count} contacts.' },
+  'contacts.importSubmit': {
+    one: 'Add {count} contact',
+    other: 'Add {count} contacts',
+  },
+  'contacts.imported': {
+    one: 'Added {done} of {count} contact.',
+    other: 'Added {done} of {count} contacts.',
+  },
 
   // Affected areas
   'areas.outline': 'Outline of {name}',
@@ -735,8 +858,14 @@ export const MESSAGES = {
 
   // Inbox
   'inbox.title': 'Inbox',
-  'inbox.waiting': { one: '{count} draft is waiting for review', other: '{count} drafts are waiting for review' },
-  'inbox.waitingFrom': { one: '{count} draft from {name}', other: '{count} drafts from {name}' },
+  'inbox.waiting': {
+    one: '{count} draft is waiting for review',
+    other: '{count} drafts are waiting for review',
+  },
+  'inbox.waitingFrom': {
+    one: '{count} draft from {name}',
+    other: '{count} drafts from {name}',
+  },
   'inbox.empty': 'No drafts are waiting for review',
   'inbox.showAll': 'Show all submitters',
   'inbox.forbidden': 'You need the Contributor role to review drafts.',
@@ -754,11 +883,14 @@ export const MESSAGES = {
     'This draft is restricted or has no label. Select its recipients, or TLP:CLEAR or TLP:GREEN as the missing label.',
   'inbox.release': 'Release',
   'inbox.released': 'Draft released.',
-  'inbox.releasedInPart': 'Draft released. These fields kept their values: {fields}.',
+  'inbox.releasedInPart':
+    'Draft released. These fields kept their values: {fields}.',
   'inbox.reject': 'Reject',
-  'inbox.rejectTitle': 'Reason for rejecting the draft (the submitter can read it):',
+  'inbox.rejectTitle':
+    'Reason for rejecting the draft (the submitter can read it):',
   'inbox.rejected': 'Draft rejected.',
-  'inbox.replaced': 'This draft is no longer waiting. It was replaced by a newer version, or someone has reviewed it.',
+  'inbox.replaced':
+    'This draft is no longer waiting. It was replaced by a newer version, or someone has reviewed it.',
 
   // Sinks and sources
   'integrations.title': 'Sinks and sources',
@@ -804,9 +936,11 @@ export const MESSAGES = {
   'help.drill': 'Go to drill controls',
   'help.search': 'Search',
   'help.theme': 'Change theme',
-  'help.enableShortcuts': 'Enable single-key shortcuts (turn off for speech input)',
+  'help.enableShortcuts':
+    'Enable single-key shortcuts (turn off for speech input)',
   'help.legend': 'Legend',
-  'help.shapes': 'Circles show delivery status. Squares show the status reported by the member.',
+  'help.shapes':
+    'Circles show delivery status. Squares show the status reported by the member.',
   'help.unreachable': 'Unreachable (last known status)',
   'help.select': 'Select a row for an action',
   'help.comment': 'Write a comment',
@@ -977,11 +1111,14 @@ export const MESSAGES = {
   'agreement.agree': 'Agrees',
   'agreement.strongly-agree': 'Strongly agrees',
 
-  'tlpDescription.clear': 'Recipients may share this without restriction, including in public.',
-  'tlpDescription.green': 'Recipients may share this within their community, but not in public.',
+  'tlpDescription.clear':
+    'Recipients may share this without restriction, including in public.',
+  'tlpDescription.green':
+    'Recipients may share this within their community, but not in public.',
   'tlpDescription.amber':
     'Recipients may share this within their organisation and with its clients, on a need-to-know basis.',
-  'tlpDescription.amber+strict': 'Recipients may share this within their organisation only.',
+  'tlpDescription.amber+strict':
+    'Recipients may share this within their organisation only.',
   'tlpDescription.red': 'For the recipients only. No further sharing.',
 
   'phoneUsage.voice': 'Phone',

@@ -31,7 +31,8 @@ export const MESSAGES = {
   'app.clearance': 'Допуск: {tlp}',
   'app.themeTooltip': 'Тема: автоматична, темна або світла',
   'app.signOut': 'Вийти',
-  'app.unexpectedError': 'Сталася неочікувана помилка. Перезавантажте сторінку.',
+  'app.unexpectedError':
+    'Сталася неочікувана помилка. Перезавантажте сторінку.',
   'app.otherLanguage': 'English',
   'app.unreviewed': 'Переклад очікує на перевірку носієм мови.',
 
@@ -41,7 +42,8 @@ export const MESSAGES = {
   'login.submit': 'Увійти',
   'login.sso': 'Увійти через єдиний вхід (SSO)',
   'login.ssoRefused': 'Постачальник ідентифікації відхилив вхід ({error}).',
-  'login.signOutFailed': 'Вузол не відповів, тому ваш сеанс може залишатися відкритим.',
+  'login.signOutFailed':
+    'Вузол не відповів, тому ваш сеанс може залишатися відкритим.',
   'login.help':
     'Браузер не зберігає токен. Вийдіть, перш ніж залишити робоче місце. Щоб увійти без токена, виконайте {command}.',
   'login.invalidToken': 'Недійсний токен.',
@@ -53,13 +55,17 @@ export const MESSAGES = {
   'error.http': 'Запит завершився помилкою HTTP {status}.',
   'error.noResponse': 'Вузол не відповідає.',
   'error.offline': '{node} не відповідає. Зараз нічого не можна надіслати.',
-  'error.audienceForbidden': 'Ваш токен не дає права писати всім отримувачам цього оповіщення.',
-  'error.readOnlyToken': 'Ваш токен лише для читання. Щоб публікувати чи відповідати, потрібна роль «Автор».',
-  'error.readOnlyNode': '{node} працює лише на читання. До відновлення користуйтеся іншим вузлом свого майданчика.',
+  'error.audienceForbidden':
+    'Ваш токен не дає права писати всім отримувачам цього оповіщення.',
+  'error.readOnlyToken':
+    'Ваш токен лише для читання. Щоб публікувати чи відповідати, потрібна роль «Автор».',
+  'error.readOnlyNode':
+    '{node} працює лише на читання. До відновлення користуйтеся іншим вузлом свого майданчика.',
   'error.readOnlyNodeWithReason':
     '{node} працює лише на читання: {reason}. До відновлення користуйтеся іншим вузлом свого майданчика.',
   'error.streamTimeout': 'час очікування потоку подій вичерпано',
-  'error.observer': 'Ваша організація є спостерігачем і не може відповідати на оповіщення.',
+  'error.observer':
+    'Ваша організація є спостерігачем і не може відповідати на оповіщення.',
 
   // Times and durations
   'time.dayAndTime': '{day} {time}',
@@ -105,12 +111,17 @@ export const MESSAGES = {
   },
   'statusBar.moreAlerts': 'ще {count}',
   'statusBar.escalate': 'Прострочено, зателефонуйте: <b>{contact}</b>',
-  'statusBar.escalateToBackup': 'Прострочено: зателефонуйте <b>резервному черговому</b>',
-  'statusBar.drill': '<b>ТРЕНУВАННЯ</b> Від’єднано від {members} до {time}: {reason}',
-  'statusBar.drillAll': '<b>ТРЕНУВАННЯ</b> Від’єднано від усіх учасників до {time}: {reason}',
+  'statusBar.escalateToBackup':
+    'Прострочено: зателефонуйте <b>резервному черговому</b>',
+  'statusBar.drill':
+    '<b>ТРЕНУВАННЯ</b> Від’єднано від {members} до {time}: {reason}',
+  'statusBar.drillAll':
+    '<b>ТРЕНУВАННЯ</b> Від’єднано від усіх учасників до {time}: {reason}',
   'statusBar.noUpdates': '<b>Немає оновлень</b> від {node}: {reason}',
-  'statusBar.readOnly': '<b>Лише читання.</b> На цьому вузлі не можна публікувати.',
-  'statusBar.readOnlyWithReason': '<b>Лише читання:</b> {reason}. На цьому вузлі не можна публікувати.',
+  'statusBar.readOnly':
+    '<b>Лише читання.</b> На цьому вузлі не можна публікувати.',
+  'statusBar.readOnlyWithReason':
+    '<b>Лише читання:</b> {reason}. На цьому вузлі не можна публікувати.',
   'statusBar.isolated': '<b>{node} ізольовано.</b>',
   'statusBar.isolatedSince': '<b>{node} ізольовано</b> з {time}.',
   'statusBar.isolatedAdvice':
@@ -119,7 +130,8 @@ export const MESSAGES = {
     one: 'Недоступний <b>{count} учасник</b>: {members}. Телефони є в розділі «Чергові».',
     few: 'Недоступні <b>{count} учасники</b>: {members}. Телефони є в розділі «Чергові».',
     many: 'Недоступні <b>{count} учасників</b>: {members}. Телефони є в розділі «Чергові».',
-    other: 'Недоступні <b>{count} учасники</b>: {members}. Телефони є в розділі «Чергові».',
+    other:
+      'Недоступні <b>{count} учасники</b>: {members}. Телефони є в розділі «Чергові».',
   },
   'statusBar.unreachableSince': '<b>{member}</b> недоступний з {time}',
   'statusBar.neverSeen': '<b>{member}</b> недоступний (зв’язку ще не було)',
@@ -139,7 +151,8 @@ export const MESSAGES = {
     one: 'Синхронізація з <b>{member}</b>: ще {count} запис, близько {duration}',
     few: 'Синхронізація з <b>{member}</b>: ще {count} записи, близько {duration}',
     many: 'Синхронізація з <b>{member}</b>: ще {count} записів, близько {duration}',
-    other: 'Синхронізація з <b>{member}</b>: ще {count} записи, близько {duration}',
+    other:
+      'Синхронізація з <b>{member}</b>: ще {count} записи, близько {duration}',
   },
   'statusBar.offline':
     '<b>{node} не відповідає</b> з {time}. Дані на сторінці могли застаріти. Відновлюємо з’єднання… Скористайтеся іншим вузлом або друкованим списком контактів.',
@@ -154,7 +167,8 @@ export const MESSAGES = {
   'alarms.quietEnd': 'Кінець тихих годин',
   'alarms.hint':
     'Оповіщення критичного й високого рівнів є екстреними. Щоб отримувати сигнали, не закривайте цю сторінку.',
-  'alarms.blocked': 'Сповіщення заблоковано. Дозвольте їх для цього сайту в налаштуваннях браузера.',
+  'alarms.blocked':
+    'Сповіщення заблоковано. Дозвольте їх для цього сайту в налаштуваннях браузера.',
   'alarms.notify': 'Сповіщати про все, що потребує уваги',
   'notification.offlineTitle': 'З’єднання з {node} втрачено',
   'notification.offlineBody': 'Ця консоль не отримує оповіщень.',
@@ -169,7 +183,8 @@ export const MESSAGES = {
   'board.noMatches': 'Жодне оповіщення не відповідає фільтрам.',
   'board.clearFilters': 'Скинути фільтри',
   'board.empty': 'Тут немає оповіщень.',
-  'board.upToDate': 'Актуально станом на {time}, крім оповіщень від недоступних учасників.',
+  'board.upToDate':
+    'Актуально станом на {time}, крім оповіщень від недоступних учасників.',
   'board.newAlerts': 'Нових: {count}',
   'board.newBadge': 'нове',
   'board.announce': 'Нове оповіщення від {member} ({severity}): {title}.',
@@ -190,7 +205,8 @@ export const MESSAGES = {
   'board.viewEnded': 'Завершені',
   'board.failed': 'Не вдалося завантажити оповіщення. {reason}',
   'board.scanned': 'Збіги серед оповіщень {first}–{last} із {total}',
-  'board.moreExercises': 'Є ще навчальні оповіщення. Щоб побачити всі, виберіть фільтр «Лише навчання».',
+  'board.moreExercises':
+    'Є ще навчальні оповіщення. Щоб побачити всі, виберіть фільтр «Лише навчання».',
   'board.duplicates': {
     one: 'Ще {count} оповіщення про те саме',
     few: 'Ще {count} оповіщення про те саме',
@@ -212,7 +228,12 @@ export const MESSAGES = {
     many: '{count} коментарів',
     other: '{count} коментарі',
   },
-  'tag.attachments': { one: '{count} файл', few: '{count} файли', many: '{count} файлів', other: '{count} файли' },
+  'tag.attachments': {
+    one: '{count} файл',
+    few: '{count} файли',
+    many: '{count} файлів',
+    other: '{count} файли',
+  },
   'filter.label': 'Фільтри',
   'filter.unacknowledged': 'Не підтверджено',
   'filter.response': 'Відповідь',
@@ -226,7 +247,8 @@ export const MESSAGES = {
   'alert.title': 'Оповіщення',
   'alert.restrictedTitle': 'Оповіщення {code}',
   'alert.loading': 'Завантаження оповіщення…',
-  'alert.notFound': 'Оповіщення не знайдено. Його немає на цьому вузлі, або ви не маєте права його читати.',
+  'alert.notFound':
+    'Оповіщення не знайдено. Його немає на цьому вузлі, або ви не маєте права його читати.',
   'alert.backToBoard': 'Назад до панелі',
   'alert.exerciseSeverity': '{severity} (навчання)',
   'alert.exerciseBanner':
@@ -243,7 +265,8 @@ export const MESSAGES = {
   'alert.assign': 'Призначити мені',
   'alert.reassign': 'Перепризначити мені',
   'alert.unassign': 'Зняти призначення',
-  'alert.assignTooltip': 'Показати колегам, що цим оповіщенням займається {name}',
+  'alert.assignTooltip':
+    'Показати колегам, що цим оповіщенням займається {name}',
   'alert.assignedToYou': 'Призначено вам з {time}',
   'alert.assignedTo': 'Виконавець з {time}: {name}',
   'alert.edit': 'Редагувати',
@@ -252,16 +275,23 @@ export const MESSAGES = {
   'alert.withdraw': 'Відкликати оповіщення',
   'alert.keepActive': 'Залишити активним',
   'alert.print': 'Друк',
-  'alert.editForbidden': 'Редагувати це оповіщення можуть лише {members}. Щоб відповісти, натисніть «a».',
+  'alert.editForbidden':
+    'Редагувати це оповіщення можуть лише {members}. Щоб відповісти, натисніть «a».',
   'alert.inactive': 'Більше не активне: {status}',
   'alert.viewNewer': 'Переглянути новішу версію',
   'alert.newerUnavailable': 'Вам не надано новішої активної версії.',
-  'alert.severityRaised': 'Після вашої відповіді рівень підвищено (раніше: {severity}).',
-  'alert.endedByRemoval': 'Оповіщення завершилося, бо {member} виключено з федерації.',
-  'alert.ownerRemoved': '{member} виключено з федерації. Це оповіщення ведуть інші редактори.',
-  'alert.ownerObserver': '{member} тепер є спостерігачем і не може оновлювати це оповіщення.',
-  'alert.forked': 'Вузол видавця надіслав суперечливі версії. Перевірте це оповіщення телефоном.',
-  'alert.newerFormat': 'Частину оповіщення не можна показати. Потрібна новіша версія Ватри.',
+  'alert.severityRaised':
+    'Після вашої відповіді рівень підвищено (раніше: {severity}).',
+  'alert.endedByRemoval':
+    'Оповіщення завершилося, бо {member} виключено з федерації.',
+  'alert.ownerRemoved':
+    '{member} виключено з федерації. Це оповіщення ведуть інші редактори.',
+  'alert.ownerObserver':
+    '{member} тепер є спостерігачем і не може оновлювати це оповіщення.',
+  'alert.forked':
+    'Вузол видавця надіслав суперечливі версії. Перевірте це оповіщення телефоном.',
+  'alert.newerFormat':
+    'Частину оповіщення не можна показати. Потрібна новіша версія Ватри.',
   'alert.statusConflict':
     'Це оповіщення одночасно завершили й відредагували. Воно лишається активним, доки редактор не розв’яже конфлікт.',
   'alert.formerRecipients': 'Попередню версію вже доставлено: {members}.',
@@ -276,8 +306,10 @@ export const MESSAGES = {
   'end.withdrawTitle': 'Відкликати оповіщення (надіслано помилково):',
   'end.withdrawSubmit': 'Відкликати оповіщення',
   'end.withdrawn': 'Оповіщення відкликано: {title}',
-  'end.hint': 'Зміну буде надіслано всім отримувачам. Недоступні учасники отримають її після відновлення зв’язку.',
-  'end.stale': 'Інший користувач змінив це оповіщення. Поверніться, перегляньте зміни та спробуйте знову.',
+  'end.hint':
+    'Зміну буде надіслано всім отримувачам. Недоступні учасники отримають її після відновлення зв’язку.',
+  'end.stale':
+    'Інший користувач змінив це оповіщення. Поверніться, перегляньте зміни та спробуйте знову.',
 
   // Responses
   'response.title': 'Відповісти від імені {member}',
@@ -285,8 +317,10 @@ export const MESSAGES = {
   'response.acknowledgedBy': 'Підтверджено: {time}, {name}',
   'response.previouslyAcknowledged': 'Підтверджено: {time}, {name}.',
   'response.outdated': 'Після вашої останньої відповіді рівень підвищено.',
-  'response.hint': 'Вашу відповідь буде підписано й надіслано всім отримувачам. Щоб закрити, натисніть {key}.',
-  'response.changed': 'Не підтверджено: оповіщення щойно змінилося. Прочитайте його ще раз.',
+  'response.hint':
+    'Вашу відповідь буде підписано й надіслано всім отримувачам. Щоб закрити, натисніть {key}.',
+  'response.changed':
+    'Не підтверджено: оповіщення щойно змінилося. Прочитайте його ще раз.',
   'response.acknowledged': 'Оповіщення підтверджено: {title}',
   'response.statusSet': 'Встановлено стан «{status}»: {title}',
   'response.addDetails': 'Додати подробиці',
@@ -317,13 +351,16 @@ export const MESSAGES = {
     many: 'Конфлікти у {count} полях',
     other: 'Конфлікти у {count} полях',
   },
-  'conflicts.chooseHint': 'Ці значення записано одночасно. Виберіть, яке залишити. Решта збережеться в історії.',
-  'conflicts.readOnlyHint': 'Ці значення записано одночасно. Розв’язати конфлікт можуть лише {members}.',
+  'conflicts.chooseHint':
+    'Ці значення записано одночасно. Виберіть, яке залишити. Решта збережеться в історії.',
+  'conflicts.readOnlyHint':
+    'Ці значення записано одночасно. Розв’язати конфлікт можуть лише {members}.',
   'conflicts.use': 'Використати це значення',
   'conflicts.useLabel': 'Використати це значення для поля «{field}»: {value}',
   'conflicts.current': 'Показано зараз',
   'conflicts.resolved': 'Конфлікт розв’язано: {field}',
-  'conflicts.stale': 'Інший користувач змінив це оповіщення. Перегляньте зміни та виберіть знову.',
+  'conflicts.stale':
+    'Інший користувач змінив це оповіщення. Перегляньте зміни та виберіть знову.',
 
   // Alert sidebar
   'delivery.title': 'Доставка',
@@ -338,7 +375,8 @@ export const MESSAGES = {
   'delivery.call': 'Не доставлено: {member}. Зателефонуйте:',
   'delivery.noPhone': 'Не доставлено: {member}. Номера телефону немає.',
   'delivery.dutyDesk': 'Чергова служба',
-  'delivery.cannotDecrypt': 'Не можуть прочитати: {members}. Доставку призупинено або бракує ключа шифрування.',
+  'delivery.cannotDecrypt':
+    'Не можуть прочитати: {members}. Доставку призупинено або бракує ключа шифрування.',
   'delivery.relays': 'Передають у зашифрованому вигляді: {members}.',
   'history.title': 'Історія',
   'history.label': 'Історія, від найновішого',
@@ -400,7 +438,8 @@ export const MESSAGES = {
     many: '{count} значень не для виявлення.',
     other: '{count} значення не для виявлення.',
   },
-  'indicators.copyFailed': 'Не вдалося скопіювати в буфер обміну. Експортуйте індикатори.',
+  'indicators.copyFailed':
+    'Не вдалося скопіювати в буфер обміну. Експортуйте індикатори.',
   'indicators.exportList': 'Експорт списку',
   'indicators.exportCsv': 'Експорт CSV',
   'sighting.report': 'Повідомити про виявлення',
@@ -411,9 +450,11 @@ export const MESSAGES = {
   'sighting.replace': 'Замінити «{kind}» ({time})',
   'sighting.positive': '{member}: {kind} ×{count}',
   'sighting.negative': '{member}: {kind}',
-  'paste.placeholder': 'Вставте звіт, лист або список. Знайдені значення можна переглянути перед додаванням.',
+  'paste.placeholder':
+    'Вставте звіт, лист або список. Знайдені значення можна переглянути перед додаванням.',
   'paste.preview': 'Переглянути індикатори',
-  'paste.hint': 'Виберіть значення, які слід додати. Якщо значення не можна блокувати, позначте його як контекст.',
+  'paste.hint':
+    'Виберіть значення, які слід додати. Якщо значення не можна блокувати, позначте його як контекст.',
   'paste.nothing': 'У тексті не знайдено дійсних індикаторів.',
   'paste.found': 'Знайдені індикатори',
   'paste.add': 'Додати',
@@ -439,7 +480,8 @@ export const MESSAGES = {
     other: 'Буде додано {count} індикатори.',
   },
   'paste.remove': 'Видалити',
-  'paste.unconfirmed': 'Перегляньте й додайте вставлені індикатори або відкиньте текст.',
+  'paste.unconfirmed':
+    'Перегляньте й додайте вставлені індикатори або відкиньте текст.',
 
   // Search
   'search.searching': 'Пошук…',
@@ -452,8 +494,10 @@ export const MESSAGES = {
   'search.noMatches': 'Жодне оповіщення не відповідає запиту та фільтрам.',
   'search.ended': 'Більше не активні',
   'search.failed': 'Пошук не вдався. {reason}',
-  'search.behind': 'Пошуковий індекс відстає, тому деяких оповіщень може бракувати. Повторюємо…',
-  'search.partial': 'Збігів більше, ніж показано. Уточніть запит, щоб їх побачити.',
+  'search.behind':
+    'Пошуковий індекс відстає, тому деяких оповіщень може бракувати. Повторюємо…',
+  'search.partial':
+    'Збігів більше, ніж показано. Уточніть запит, щоб їх побачити.',
   'search.lookup': 'Відомі значення',
   'search.known': {
     one: 'Відомо {known} із {count} значення.',
@@ -520,8 +564,10 @@ export const MESSAGES = {
   'form.sending': 'Надсилання…',
   'form.published': 'Оповіщення опубліковано. Доставку розпочато.',
   'form.updated': 'Оповіщення оновлено. Доставку розпочато.',
-  'form.noResponse': 'Вузол не відповідає, і оповіщення могло не зберегтися. Надішліть його ще раз: дубліката не буде.',
-  'form.editForbidden': 'Змінювати це оповіщення можуть лише його редактори. Ви можете додати відповідь.',
+  'form.noResponse':
+    'Вузол не відповідає, і оповіщення могло не зберегтися. Надішліть його ще раз: дубліката не буде.',
+  'form.editForbidden':
+    'Змінювати це оповіщення можуть лише його редактори. Ви можете додати відповідь.',
   'form.stale': 'Оповіщення змінилося, поки ви його редагували.',
   'form.showChanges': 'Показати зміни',
   'form.reviewChanges': 'Перегляньте зміни й надішліть ще раз.',
@@ -543,7 +589,8 @@ export const MESSAGES = {
     many: '<b>{selected}</b> з {count} інших учасників',
     other: '<b>{selected}</b> з {count} інших учасників',
   },
-  'recipients.selectTlp': 'Виберіть мітку TLP, щоб визначити, як можна поширювати оповіщення.',
+  'recipients.selectTlp':
+    'Виберіть мітку TLP, щоб визначити, як можна поширювати оповіщення.',
   'recipients.readableBy': 'Можуть читати: {members}',
   'recipients.othersRelay': 'Інші учасники передають його зашифрованим.',
   'recipients.immediate': 'Негайно',
@@ -553,14 +600,19 @@ export const MESSAGES = {
   'recipients.confirm':
     'Надіслати це оповіщення {tlp} таким отримувачам: <b>{members}</b>? Повернути його буде неможливо.',
   'recipients.confirmSubmit': 'Надіслати оповіщення',
-  'recipients.missingKey': 'Оповіщення збережено, але його не можуть розшифрувати: {members}. Повідомте їх телефоном.',
+  'recipients.missingKey':
+    'Оповіщення збережено, але його не можуть розшифрувати: {members}. Повідомте їх телефоном.',
   'readdress.title': 'Зміна отримувачів',
   'readdress.or': 'Або',
   'readdress.federation': 'Усі учасники, без шифрування',
-  'readdress.federationSummary': 'Можуть читати всі учасники. Потрібна мітка TLP:CLEAR або TLP:GREEN.',
-  'readdress.alreadyDelivered': '<b>Уже доставлено: {members}.</b> У них залишиться поточна версія.',
-  'readdress.operatorHint': 'Щоб знизити мітку або додати отримувачів, потрібна роль «Оператор».',
-  'readdress.leftOut': 'Оповіщення замінено. У новій версії немає того, що інші учасники записали в полях: {fields}.',
+  'readdress.federationSummary':
+    'Можуть читати всі учасники. Потрібна мітка TLP:CLEAR або TLP:GREEN.',
+  'readdress.alreadyDelivered':
+    '<b>Уже доставлено: {members}.</b> У них залишиться поточна версія.',
+  'readdress.operatorHint':
+    'Щоб знизити мітку або додати отримувачів, потрібна роль «Оператор».',
+  'readdress.leftOut':
+    'Оповіщення замінено. У новій версії немає того, що інші учасники записали в полях: {fields}.',
   'readdress.submit': 'Замінити оповіщення',
   'readdress.done': 'Оповіщення замінено. Доставку розпочато.',
 
@@ -589,8 +641,10 @@ export const MESSAGES = {
   'mesh.eta': 'ще {duration}',
   'mesh.problems': 'Проблеми',
   'mesh.noProblems': 'Проблем не виявлено.',
-  'mesh.remediesHidden': 'Щоб бачити рекомендовані дії, потрібна роль «Оператор».',
-  'map.label': 'Мапа учасників за затримкою від цього вузла. Таблиця містить ті самі дані.',
+  'mesh.remediesHidden':
+    'Щоб бачити рекомендовані дії, потрібна роль «Оператор».',
+  'map.label':
+    'Мапа учасників за затримкою від цього вузла. Таблиця містить ті самі дані.',
   'map.direct': 'Пряме',
   'map.metered': 'Лімітне',
   'map.relayed': 'Через посередника',
@@ -599,11 +653,22 @@ export const MESSAGES = {
   'drill.title': 'Тренування: від’єднати цей вузол',
   'drill.members': 'Учасники, від яких від’єднатися',
   'drill.duration': 'Тривалість',
-  'drill.minutes': { one: '{count} хвилина', few: '{count} хвилини', many: '{count} хвилин', other: '{count} хвилини' },
-  'drill.hours': { one: '{count} година', few: '{count} години', many: '{count} годин', other: '{count} години' },
+  'drill.minutes': {
+    one: '{count} хвилина',
+    few: '{count} хвилини',
+    many: '{count} хвилин',
+    other: '{count} хвилини',
+  },
+  'drill.hours': {
+    one: '{count} година',
+    few: '{count} години',
+    many: '{count} годин',
+    other: '{count} години',
+  },
   'drill.reasonPlaceholder': 'Причина (буде в рядку стану)',
   'drill.start': 'Почати тренування',
-  'drill.hint': 'Під час тренування можна публікувати. Воно завершиться автоматично.',
+  'drill.hint':
+    'Під час тренування можна публікувати. Воно завершиться автоматично.',
   'drill.membersRequired': 'Виберіть принаймні одного учасника.',
   'drill.started': {
     one: 'Від’єднано від {count} учасника',
@@ -613,8 +678,10 @@ export const MESSAGES = {
   },
   'drill.forbidden': 'Щоб почати тренування, потрібна роль «Оператор».',
   'drill.running': 'Триває тренування',
-  'drill.status': 'Від’єднано від {members} до {time}. Ініціатор {name}: {reason}',
-  'drill.statusAll': 'Від’єднано від усіх учасників до {time}. Ініціатор {name}: {reason}',
+  'drill.status':
+    'Від’єднано від {members} до {time}. Ініціатор {name}: {reason}',
+  'drill.statusAll':
+    'Від’єднано від усіх учасників до {time}. Ініціатор {name}: {reason}',
   'drill.end': 'Завершити тренування',
   'drill.ended': 'Тренування завершено. Синхронізацію розпочато.',
 
@@ -675,7 +742,8 @@ export const MESSAGES = {
   'attention.title': 'Потребує уваги',
   'attention.empty': 'Ніщо не потребує уваги.',
   'attention.failed': 'Не вдалося оновити цей список. {reason}',
-  'attention.truncated': 'Пунктів більше, ніж показує вузол. Решта з’явиться, коли ви опрацюєте ці.',
+  'attention.truncated':
+    'Пунктів більше, ніж показує вузол. Решта з’явиться, коли ви опрацюєте ці.',
   'attention.count': {
     one: '{count} пункт потребує уваги',
     few: '{count} пункти потребують уваги',
@@ -689,7 +757,8 @@ export const MESSAGES = {
     other: 'Показати більше (ще {count} оповіщення)',
   },
   'attention.new': 'Нове оповіщення від {member} ({severity})',
-  'attention.newButEnded': 'Нове оповіщення від {member}, вже не активне: {status}',
+  'attention.newButEnded':
+    'Нове оповіщення від {member}, вже не активне: {status}',
   'attention.severityRaised': 'Рівень підвищено: {previous} → {severity}',
   'attention.instructionChanged': 'Вказівки змінено',
   'attention.reopened': 'Активне попри завершення',
@@ -720,7 +789,8 @@ export const MESSAGES = {
   'selection.clearAttention': 'Позначити опрацьованими',
   'selection.withdraw': 'Відкликати',
   'selection.resolveTitle': 'Завершити ці оповіщення, бо ситуацію вичерпано?',
-  'selection.withdrawTitle': 'Відкликати ці оповіщення, бо їх надіслано помилково?',
+  'selection.withdrawTitle':
+    'Відкликати ці оповіщення, бо їх надіслано помилково?',
   'selection.done': {
     one: '{action}: виконано для {done} з {count} оповіщення.',
     few: '{action}: виконано для {done} з {count} оповіщень.',
@@ -729,7 +799,8 @@ export const MESSAGES = {
   },
   'selection.failures': 'Помилки',
   'selection.failed': 'Не вдалося для {code}. {reason}',
-  'selection.stale': 'Оповіщення змінилося. Перегляньте його та спробуйте знову.',
+  'selection.stale':
+    'Оповіщення змінилося. Перегляньте його та спробуйте знову.',
 
   // Comments, attachments, related alerts and translations
   'comments.write': 'Написати коментар',
@@ -739,7 +810,8 @@ export const MESSAGES = {
   'comments.to': 'для {member}',
   'comments.reply': 'Відповісти',
   'comments.send': 'Коментувати',
-  'comments.hint': 'Його побачать усі читачі оповіщення. Змінити його згодом не можна.',
+  'comments.hint':
+    'Його побачать усі читачі оповіщення. Змінити його згодом не можна.',
   'comments.required': 'Введіть коментар.',
   'comments.sent': 'Коментар додано',
   'comments.earlier': 'Показати давніші коментарі ({count})',
@@ -750,8 +822,10 @@ export const MESSAGES = {
   'files.hash': 'SHA-256 {hash}',
   'files.warning': 'Файли не перевіряються на шкідливе ПЗ.',
   'files.empty': 'Файл {name} порожній.',
-  'files.tooLarge': 'Розмір {name} становить {size}, а дозволено {limit}. Стисніть або розділіть файл.',
-  'files.tooMany': 'Найбільша кількість файлів в оповіщенні: {limit}. Об’єднайте файли в архів.',
+  'files.tooLarge':
+    'Розмір {name} становить {size}, а дозволено {limit}. Стисніть або розділіть файл.',
+  'files.tooMany':
+    'Найбільша кількість файлів в оповіщенні: {limit}. Об’єднайте файли в архів.',
   'files.failed': 'Не вдалося додати {name}. {reason}',
   'files.uploading': 'Надсилання: {percent}%',
   'files.receiving': 'Отримання: {percent}%',
@@ -773,9 +847,11 @@ export const MESSAGES = {
   'translation.sourceLanguage': 'Мова оригіналу',
   'translation.save': 'Зберегти як актуальний',
   'translation.showOutdated': 'Показати застарілий переклад',
-  'translation.outdated': 'Переклад ({language}) застарів, тому показано оригінал. Не покладайтеся на переклад.',
+  'translation.outdated':
+    'Переклад ({language}) застарів, тому показано оригінал. Не покладайтеся на переклад.',
   'translation.outdatedTitle': '{title} (переклад застарів)',
-  'translation.review': 'Після перекладу оригінал змінився. Виправте переклад або збережіть, щоб підтвердити його.',
+  'translation.review':
+    'Після перекладу оригінал змінився. Виправте переклад або збережіть, щоб підтвердити його.',
 
   // Handover
   'handover.title': 'Передача зміни',
@@ -793,16 +869,19 @@ export const MESSAGES = {
     one: 'Стрічки: за зміну імпортовано або оновлено {count} активне оповіщення.',
     few: 'Стрічки: за зміну імпортовано або оновлено {count} активні оповіщення.',
     many: 'Стрічки: за зміну імпортовано або оновлено {count} активних оповіщень.',
-    other: 'Стрічки: за зміну імпортовано або оновлено {count} активні оповіщення.',
+    other:
+      'Стрічки: за зміну імпортовано або оновлено {count} активні оповіщення.',
   },
   'handover.notes': 'Нотатки',
-  'handover.notesHint': 'Нотатки друкуються разом зі сторінкою. Вони зберігаються лише в цій вкладці.',
+  'handover.notesHint':
+    'Нотатки друкуються разом зі сторінкою. Вони зберігаються лише в цій вкладці.',
   'handover.failed': 'Не вдалося оновити звіт. {reason}',
 
   // Contacts and shifts
   'contacts.title': 'Наші контакти',
   'contacts.found': 'Контакти інших учасників',
-  'contacts.none': 'У вашої організації немає контактів. Додайте принаймні номер чергової служби.',
+  'contacts.none':
+    'У вашої організації немає контактів. Додайте принаймні номер чергової служби.',
   'contacts.more': 'Ще {count}. Скористайтеся пошуком.',
   'contacts.shifts': {
     one: '{count} чергування',
@@ -816,7 +895,8 @@ export const MESSAGES = {
     many: '{count} наших контактів потребують перевірки.',
     other: '{count} наші контакти потребують перевірки.',
   },
-  'contacts.verifyHint': 'Переконайтеся, що дані досі правильні, і натисніть «Перевірено».',
+  'contacts.verifyHint':
+    'Переконайтеся, що дані досі правильні, і натисніть «Перевірено».',
   'contacts.verify': 'Перевірено',
   'contacts.add': 'Додати контакт',
   'contacts.edit': 'Редагування контакту',
@@ -824,7 +904,8 @@ export const MESSAGES = {
   'contacts.saved': 'Контакт збережено: {name}',
   'contacts.removeTitle': 'Видалити контакт «{name}»?',
   'contacts.removed': 'Контакт видалено: {name}',
-  'contacts.stale': 'Інший користувач змінив цей контакт. Поверніться, перегляньте зміни та спробуйте знову.',
+  'contacts.stale':
+    'Інший користувач змінив цей контакт. Поверніться, перегляньте зміни та спробуйте знову.',
   'contacts.name': 'Ім’я або назва',
   'contacts.role': 'Роль',
   'contacts.noRole': 'Немає',
@@ -847,7 +928,8 @@ export const MESSAGES = {
   'contacts.exportShifts': 'Завантажити графік (iCalendar)',
   'contacts.import': 'Імпорт vCard',
   'contacts.file': 'Файл',
-  'contacts.fileTooLarge': 'Розмір файлу становить {size}, а дозволено {limit}. Розділіть його.',
+  'contacts.fileTooLarge':
+    'Розмір файлу становить {size}, а дозволено {limit}. Розділіть його.',
   'contacts.noCards': 'У файлі немає придатних контактів.',
   'contacts.known': 'Уже є в списку',
   'contacts.importHint': 'Картка із суворішою міткою зберігає її.',
@@ -892,20 +974,24 @@ export const MESSAGES = {
   'inbox.updates': '<b>Публікація оновить</b> {alert}',
   'inbox.cancels': '<b>Публікація відкличе</b> {alert}',
   'inbox.withdraws': 'Відправник відкликав {ids}.',
-  'inbox.leftOut': 'Надіслані об’єкти, що не входять до жодної чернетки: {types}',
+  'inbox.leftOut':
+    'Надіслані об’єкти, що не входять до жодної чернетки: {types}',
   'inbox.unlabelled': 'Мітка, якщо її немає',
   'inbox.unlabelledHint':
     'Чернетку без мітки показано як TLP:GREEN, але їй потрібна мітка або отримувачі. Наявна мітка зберігається.',
-  'inbox.needsAudience': 'Доступ до цієї чернетки обмежено. Виберіть отримувачів.',
+  'inbox.needsAudience':
+    'Доступ до цієї чернетки обмежено. Виберіть отримувачів.',
   'inbox.needsAudienceOrLabel':
     'Ця чернетка має обмежений доступ або не має мітки. Виберіть отримувачів або вкажіть відсутню мітку TLP:CLEAR чи TLP:GREEN.',
   'inbox.release': 'Опублікувати',
   'inbox.released': 'Чернетку опубліковано.',
-  'inbox.releasedInPart': 'Чернетку опубліковано. Ці поля зберегли свої значення: {fields}.',
+  'inbox.releasedInPart':
+    'Чернетку опубліковано. Ці поля зберегли свої значення: {fields}.',
   'inbox.reject': 'Відхилити',
   'inbox.rejectTitle': 'Причина відхилення чернетки (її побачить відправник):',
   'inbox.rejected': 'Чернетку відхилено.',
-  'inbox.replaced': 'Ця чернетка більше не очікує. Її замінено новішою версією або вже перевірено.',
+  'inbox.replaced':
+    'Ця чернетка більше не очікує. Її замінено новішою версією або вже перевірено.',
 
   // Sinks and sources
   'integrations.title': 'Приймачі та джерела',
@@ -951,9 +1037,11 @@ export const MESSAGES = {
   'help.drill': 'Перейти до тренування',
   'help.search': 'Пошук',
   'help.theme': 'Змінити тему',
-  'help.enableShortcuts': 'Увімкнути одноклавішні команди (вимкніть для голосового введення)',
+  'help.enableShortcuts':
+    'Увімкнути одноклавішні команди (вимкніть для голосового введення)',
   'help.legend': 'Умовні позначення',
-  'help.shapes': 'Кола показують стан доставки. Квадрати показують стан, про який повідомив учасник.',
+  'help.shapes':
+    'Кола показують стан доставки. Квадрати показують стан, про який повідомив учасник.',
   'help.unreachable': 'Недоступний (останній відомий стан)',
   'help.select': 'Вибрати рядок для дії',
   'help.comment': 'Написати коментар',
@@ -1124,11 +1212,14 @@ export const MESSAGES = {
   'agreement.agree': 'Погоджується',
   'agreement.strongly-agree': 'Цілком погоджується',
 
-  'tlpDescription.clear': 'Отримувачі можуть поширювати це без обмежень, зокрема публічно.',
-  'tlpDescription.green': 'Отримувачі можуть поширювати це у своїй спільноті, але не публічно.',
+  'tlpDescription.clear':
+    'Отримувачі можуть поширювати це без обмежень, зокрема публічно.',
+  'tlpDescription.green':
+    'Отримувачі можуть поширювати це у своїй спільноті, але не публічно.',
   'tlpDescription.amber':
     'Отримувачі можуть поширювати це у своїй організації та серед її клієнтів за службовою потребою.',
-  'tlpDescription.amber+strict': 'Отримувачі можуть поширювати це лише у своїй організації.',
+  'tlpDescription.amber+strict':
+    'Отримувачі можуть поширювати це лише у своїй організації.',
   'tlpDescription.red': 'Лише для отримувачів. Подальше поширення заборонено.',
 
   'phoneUsage.voice': 'Телефон',

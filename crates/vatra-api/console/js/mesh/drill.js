@@ -28,7 +28,8 @@ async function changeLinks(writing, successMessage) {
   await refreshStatus();
 }
 
-const heal = () => changeLinks(request('POST', '/links/heal'), t('drill.ended'));
+const heal = () =>
+  changeLinks(request('POST', '/links/heal'), t('drill.ended'));
 
 /** @param {Event & { target: HTMLFormElement }} event */
 function start(event) {
@@ -36,8 +37,15 @@ function start(event) {
   const data = new FormData(event.target);
   const selected = data.getAll('member').map(String);
   if (!selected.length) return toast(t('drill.membersRequired'));
-  const body = { members: selected, seconds: Number(data.get('seconds')), reason: String(data.get('reason')) };
-  changeLinks(request('POST', '/links/cut', { body }), t('drill.started', { count: selected.length }));
+  const body = {
+    members: selected,
+    seconds: Number(data.get('seconds')),
+    reason: String(data.get('reason')),
+  };
+  changeLinks(
+    request('POST', '/links/cut', { body }),
+    t('drill.started', { count: selected.length }),
+  );
 }
 
 /** Creates the controls. Call `render()` when the status changes. The form is built once, to preserve its input. */
@@ -51,7 +59,13 @@ export function drillControls() {
     h(
       'div',
       { class: 'checkboxes', role: 'group', 'aria-label': t('drill.members') },
-      others.map(member => h('label', h('input', { type: 'checkbox', name: 'member', value: member }), member)),
+      others.map(member =>
+        h(
+          'label',
+          h('input', { type: 'checkbox', name: 'member', value: member }),
+          member,
+        ),
+      ),
     ),
     h(
       'p',
@@ -77,7 +91,10 @@ export function drillControls() {
     const [cut] = state.status.cuts;
     form.hidden = Boolean(cut) || !hasRole('operator');
     if (!cut) {
-      return patch(running, !hasRole('operator') && h('p', { class: 'hint' }, t('drill.forbidden')));
+      return patch(
+        running,
+        !hasRole('operator') && h('p', { class: 'hint' }, t('drill.forbidden')),
+      );
     }
     const { members, by: name, reason } = cut;
     const time = formatTime(cut.until);
@@ -87,10 +104,16 @@ export function drillControls() {
       h(
         'p',
         members.length
-          ? t('drill.status', { members: formatList(members), time, name, reason })
+          ? t('drill.status', {
+              members: formatList(members),
+              time,
+              name,
+              reason,
+            })
           : t('drill.statusAll', { time, name, reason }),
       ),
-      hasRole('operator') && h('button', { class: 'primary', onclick: heal }, t('drill.end')),
+      hasRole('operator') &&
+        h('button', { class: 'primary', onclick: heal }, t('drill.end')),
     );
   }
 

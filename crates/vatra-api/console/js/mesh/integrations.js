@@ -17,7 +17,11 @@ const DEAD_LETTERS_MAX = 5;
  * @param {string} name
  * @param {Child} value
  */
-const detail = (name, value) => (Array.isArray(value) ? value.length > 0 : value) && [h('dt', name), h('dd', value)];
+const detail = (name, value) =>
+  (Array.isArray(value) ? value.length > 0 : value) && [
+    h('dt', name),
+    h('dd', value),
+  ];
 
 /**
  * Renders the state of a sink or source. `healthy` is the text for one that is neither paused nor failing.
@@ -27,10 +31,14 @@ const detail = (name, value) => (Array.isArray(value) ? value.length > 0 : value
 function condition({ paused, failing, node }, healthy) {
   const trouble =
     (paused && t('integrations.paused')) ||
-    (failing && t('integrations.failing', { time: formatTime(failing.since) })) ||
+    (failing &&
+      t('integrations.failing', { time: formatTime(failing.since) })) ||
     (!node && t('integrations.noNode'));
   return [
-    detail(t('field.status'), trouble ? h('b', { class: 'stale' }, trouble) : healthy),
+    detail(
+      t('field.status'),
+      trouble ? h('b', { class: 'stale' }, trouble) : healthy,
+    ),
     detail(t('common.reason'), paused ?? failing?.reason),
     detail(t('integrations.node'), node ?? '–'),
   ];
@@ -46,15 +54,28 @@ function sinkItem({ name, sink, paused, behind }) {
     h('h3', name, ' ', h('small', `${sink.kind} · ${sink.receiver}`)),
     h(
       'dl',
-      condition({ paused, failing: sink.failing, node: sink.delivered_by }, t('integrations.healthy')),
-      detail(t('integrations.behind'), typeof behind === 'number' && formatNumber(behind)),
+      condition(
+        { paused, failing: sink.failing, node: sink.delivered_by },
+        t('integrations.healthy'),
+      ),
+      detail(
+        t('integrations.behind'),
+        typeof behind === 'number' && formatNumber(behind),
+      ),
       letters.length > 0 &&
         detail(t('integrations.deadLetters'), [
           h('b', { class: 'stale' }, formatNumber(letters.length)),
           letters
             .slice(0, DEAD_LETTERS_MAX)
             .map(([id, { since, reason }]) =>
-              h('p', h('code', id.slice(0, 8)), ' ', h('bdi', reason), ' ', h('small', formatTime(since))),
+              h(
+                'p',
+                h('code', id.slice(0, 8)),
+                ' ',
+                h('bdi', reason),
+                ' ',
+                h('small', formatTime(since)),
+              ),
             ),
         ]),
     ),
@@ -66,7 +87,14 @@ function sinkItem({ name, sink, paused, behind }) {
  * @param {(name: string) => void} onPoll
  */
 function sourceItem(source, onPoll) {
-  const { name, paused, failing, pending, problems, last_poll: counts } = source;
+  const {
+    name,
+    paused,
+    failing,
+    pending,
+    problems,
+    last_poll: counts,
+  } = source;
   return h(
     'li',
     { 'data-source': name, 'data-label': problems.length > 0 && source.tlp },
@@ -78,7 +106,10 @@ function sourceItem(source, onPoll) {
         pending ? t('integrations.polling') : t('integrations.healthy'),
       ),
       detail(t('integrations.lastSuccess'), formatTime(source.last_success)),
-      detail(t('integrations.nextPoll'), pending ? t('integrations.polling') : formatTime(source.next_poll)),
+      detail(
+        t('integrations.nextPoll'),
+        pending ? t('integrations.polling') : formatTime(source.next_poll),
+      ),
       detail(
         t('integrations.lastPoll'),
         source.last_success &&
@@ -106,7 +137,11 @@ function sourceItem(source, onPoll) {
     ),
     h(
       'button',
-      { 'aria-label': `${t('integrations.poll')}: ${name}`, disabled: Boolean(paused), onclick: () => onPoll(name) },
+      {
+        'aria-label': `${t('integrations.poll')}: ${name}`,
+        disabled: Boolean(paused),
+        onclick: () => onPoll(name),
+      },
       t('integrations.poll'),
     ),
   );
@@ -117,7 +152,13 @@ function sourceItem(source, onPoll) {
  * @param {Child[]} items
  */
 const section = (title, items) =>
-  h('section', h('h2', title), items.length ? h('ul', items) : h('p', { class: 'hint' }, t('integrations.none')));
+  h(
+    'section',
+    h('h2', title),
+    items.length
+      ? h('ul', items)
+      : h('p', { class: 'hint' }, t('integrations.none')),
+  );
 
 /**
  * @param {HTMLElement} main
@@ -127,8 +168,20 @@ export function openIntegrations(main) {
   let isClosed = false;
   /** The names of the sources whose poll was requested here and has not ended. */
   const requested = new Set();
-  const [content, problem] = [h('div', h('p', { class: 'hint' }, t('common.loading'))), errorLine()];
-  setChildren(main, h('div', { class: 'page integrations' }, h('h1', t('integrations.title')), problem, content));
+  const [content, problem] = [
+    h('div', h('p', { class: 'hint' }, t('common.loading'))),
+    errorLine(),
+  ];
+  setChildren(
+    main,
+    h(
+      'div',
+      { class: 'page integrations' },
+      h('h1', t('integrations.title')),
+      problem,
+      content,
+    ),
+  );
 
   async function load() {
     if (isClosed || state.offlineSince) return;
@@ -137,25 +190,44 @@ export function openIntegrations(main) {
       return patch(
         content,
         h('p', { class: 'hint' }, t('integrations.forbidden')),
-        h('div', { class: 'issues' }, issues.length ? h('ol', issues.map(issueItem)) : h('p', t('mesh.noProblems'))),
+        h(
+          'div',
+          { class: 'issues' },
+          issues.length
+            ? h('ol', issues.map(issueItem))
+            : h('p', t('mesh.noProblems')),
+        ),
       );
     }
     // A response to an earlier request says nothing about a poll that starts meanwhile.
     const awaited = [...requested];
-    const result = await Promise.all([request('GET', '/subscriptions'), request('GET', '/sources')]).catch(messageOf);
+    const result = await Promise.all([
+      request('GET', '/subscriptions'),
+      request('GET', '/sources'),
+    ]).catch(messageOf);
     if (typeof result === 'string') return patch(problem, result);
-    const [subscriptions, sources] = [result[0].data.items, result[1].data.items];
+    const [subscriptions, sources] = [
+      result[0].data.items,
+      result[1].data.items,
+    ];
     for (const name of awaited) {
       const source = sources.find(item => item.name === name);
       if (source?.pending && source.polled_by) continue;
       requested.delete(name);
       const hasSucceeded = source && !source.pending && !source.failing;
-      toast(hasSucceeded ? t('integrations.polled', { name }) : t('integrations.pollFailed', { name }));
+      toast(
+        hasSucceeded
+          ? t('integrations.polled', { name })
+          : t('integrations.pollFailed', { name }),
+      );
     }
     patch(problem);
     patch(
       content,
-      section(t('integrations.sinks'), subscriptions.filter(item => item.sink).map(sinkItem)),
+      section(
+        t('integrations.sinks'),
+        subscriptions.filter(item => item.sink).map(sinkItem),
+      ),
       section(
         t('integrations.sources'),
         sources.map(source => sourceItem(source, poll)),

@@ -34,7 +34,11 @@ function summary() {
       t('mesh.charter', { epoch: state.charter.epoch }),
     ),
     h('span', t('mesh.store', { state: label('storeState', store.state) })),
-    h('span', { title: t('mesh.digestTooltip') }, rich('mesh.digest', { digest: h('code', digest.slice(0, 8)) })),
+    h(
+      'span',
+      { title: t('mesh.digestTooltip') },
+      rich('mesh.digest', { digest: h('code', digest.slice(0, 8)) }),
+    ),
     h('a', { class: 'link', href: '#/integrations' }, t('integrations.title')),
   );
 }
@@ -44,7 +48,9 @@ function linkLabel(peer) {
   if (peer.isUp) return t('mesh.connected');
   if (peer.isUnreachable) return t('member.unreachable');
   if (!peer.relays.length) return t('mesh.relayed');
-  return t('mesh.relayedVia', { members: formatList(peer.relays.map(relay => relay.id)) });
+  return t('mesh.relayedVia', {
+    members: formatList(peer.relays.map(relay => relay.id)),
+  });
 }
 
 /**
@@ -53,32 +59,67 @@ function linkLabel(peer) {
  * @param {number | null} [eta]
  */
 function backlog(entries, eta) {
-  if (!entries) return h('span', { class: 'none' }, entries === 0 ? '0' : t('mesh.unknown'));
+  if (!entries)
+    return h(
+      'span',
+      { class: 'none' },
+      entries === 0 ? '0' : t('mesh.unknown'),
+    );
   return [
     h('b', formatNumber(entries)),
-    h('small', ' ', eta ? t('mesh.eta', { duration: formatSeconds(eta) }) : t('mesh.queued')),
+    h(
+      'small',
+      ' ',
+      eta ? t('mesh.eta', { duration: formatSeconds(eta) }) : t('mesh.queued'),
+    ),
   ];
 }
 
 /** @param {Peer} peer */
 function peerRow(peer) {
   const { isUnreachable: isOff, rtt, behind } = peer;
-  const milliseconds = rtt === null ? null : rtt < 10 ? Math.round(rtt * 10) / 10 : Math.round(rtt);
+  const milliseconds =
+    rtt === null
+      ? null
+      : rtt < 10
+        ? Math.round(rtt * 10) / 10
+        : Math.round(rtt);
   const cost = peer.cost ? label('linkCost', peer.cost) : '–';
   return h(
     'tr',
     { 'data-peer': peer.id, class: isOff && 'off' },
-    h('th', { scope: 'row' }, h('b', peer.label), peer.name !== peer.label && peer.name),
+    h(
+      'th',
+      { scope: 'row' },
+      h('b', peer.label),
+      peer.name !== peer.label && peer.name,
+    ),
     h(
       'td',
       { class: isOff && 'strong', title: peer.reason },
-      peer.isCut ? t('mesh.duringDrill', { state: linkLabel(peer) }) : linkLabel(peer),
+      peer.isCut
+        ? t('mesh.duringDrill', { state: linkLabel(peer) })
+        : linkLabel(peer),
     ),
-    h('td', peer.transports.map(transport => label('transport', transport)).join(', ') || '–'),
-    h('td', { class: 'number-cell' }, milliseconds === null ? '–' : t('duration.milliseconds', { milliseconds })),
+    h(
+      'td',
+      peer.transports
+        .map(transport => label('transport', transport))
+        .join(', ') || '–',
+    ),
+    h(
+      'td',
+      { class: 'number-cell' },
+      milliseconds === null
+        ? '–'
+        : t('duration.milliseconds', { milliseconds }),
+    ),
     h('td', peer.cost === 'metered' ? h('b', cost) : cost),
     h('td', formatTime(peer.since)),
-    h('td', isOff ? backlog(null) : backlog(behind.entries, behind.eta_seconds)),
+    h(
+      'td',
+      isOff ? backlog(null) : backlog(behind.entries, behind.eta_seconds),
+    ),
     h('td', isOff ? backlog(peer.lacks || null) : backlog(peer.lacks)),
   );
 }
@@ -87,7 +128,8 @@ function peerRow(peer) {
 function table(peers) {
   // List unreachable peers first, then relayed or lagging ones.
   /** @param {Peer} peer */
-  const rank = peer => (peer.isUnreachable ? 0 : !peer.isUp || peer.behind.entries ? 1 : 2);
+  const rank = peer =>
+    peer.isUnreachable ? 0 : !peer.isUp || peer.behind.entries ? 1 : 2;
   return h(
     'table',
     { class: 'members' },
@@ -95,7 +137,9 @@ function table(peers) {
       'thead',
       h(
         'tr',
-        COLUMNS.map(([name, kind]) => h('th', { scope: 'col', class: kind }, name)),
+        COLUMNS.map(([name, kind]) =>
+          h('th', { scope: 'col', class: kind }, name),
+        ),
       ),
     ),
     h('tbody', [...peers].sort((a, b) => rank(a) - rank(b)).map(peerRow)),
@@ -103,14 +147,19 @@ function table(peers) {
 }
 
 /** @param {string} text */
-const sentence = text => inlineCode(text.replace(/^./, letter => letter.toUpperCase()));
+const sentence = text =>
+  inlineCode(text.replace(/^./, letter => letter.toUpperCase()));
 
 /** @param {Api<'Issue'> & Partial<Pick<Api<'Finding'>, 'remedy'>>} finding */
 export const issueItem = ({ severity, message, since, remedy }) =>
   h(
     'li',
     { class: severity },
-    h('p', h('b', sentence(message)), since && h('small', ' ', formatAgo(since))),
+    h(
+      'p',
+      h('b', sentence(message)),
+      since && h('small', ' ', formatAgo(since)),
+    ),
     remedy && h('p', sentence(remedy)),
   );
 
@@ -120,7 +169,9 @@ function issues(findings) {
     'section',
     { class: 'issues' },
     h('h2', t('mesh.problems')),
-    findings.length ? h('ol', findings.map(issueItem)) : h('p', t('mesh.noProblems')),
+    findings.length
+      ? h('ol', findings.map(issueItem))
+      : h('p', t('mesh.noProblems')),
     !hasRole('operator') && h('p', { class: 'hint' }, t('mesh.remediesHidden')),
   );
 }
@@ -134,19 +185,33 @@ export function openMesh(main) {
   const report = h('div');
   const drill = drillControls();
   let isClosed = false;
-  const left = h('div', h('h1', { class: 'sr' }, t('mesh.title')), map, radarLegend(), drill.element);
+  const left = h(
+    'div',
+    h('h1', { class: 'sr' }, t('mesh.title')),
+    map,
+    radarLegend(),
+    drill.element,
+  );
   const page = h('div', { class: 'mesh' }, left, report);
   setChildren(main, page);
 
   async function load() {
     drill.render();
-    const requests = Promise.all([request('GET', '/mesh'), hasRole('operator') && request('GET', '/doctor')]);
+    const requests = Promise.all([
+      request('GET', '/mesh'),
+      hasRole('operator') && request('GET', '/doctor'),
+    ]);
     // On failure, keep the previous data. The status bar reports that the node is offline.
     const [mesh, doctor] = await requests.catch(() => []);
     if (isClosed || !mesh) return;
     const topology = peersOf(mesh.data);
     patch(map, radar(topology));
-    patch(report, summary(), table(topology.peers), issues(doctor ? doctor.data.findings : state.status.issues));
+    patch(
+      report,
+      summary(),
+      table(topology.peers),
+      issues(doctor ? doctor.data.findings : state.status.issues),
+    );
   }
 
   /**
@@ -156,14 +221,20 @@ export function openMesh(main) {
   function highlight(id) {
     map.firstElementChild?.classList.toggle('lit', id !== undefined);
     for (const item of page.querySelectorAll('[data-peer], [data-ends]')) {
-      const ids = (item.getAttribute('data-peer') ?? item.getAttribute('data-ends') ?? '').split(' ');
+      const ids = (
+        item.getAttribute('data-peer') ??
+        item.getAttribute('data-ends') ??
+        ''
+      ).split(' ');
       item.classList.toggle(
         'on',
         ids.some(other => other === id),
       );
     }
   }
-  page.addEventListener('pointerover', event => highlight(closestTo(event, '[data-peer]')?.dataset.peer));
+  page.addEventListener('pointerover', event =>
+    highlight(closestTo(event, '[data-peer]')?.dataset.peer),
+  );
 
   load();
   return {
@@ -175,7 +246,9 @@ export function openMesh(main) {
     keys: {
       d: () =>
         /** @type {HTMLElement | null} */ (
-          page.querySelector('form.drill:not([hidden]) input, section.drill button')
+          page.querySelector(
+            'form.drill:not([hidden]) input, section.drill button',
+          )
         )?.focus(),
     },
     close: () => {

@@ -1,6 +1,12 @@
 // The model behind the mesh view. A peer here is another member, or another node of our own member.
 
-import state, { connectionOf, isObserver, nameOf, otherMembers, ownMember } from '../lib/state.js';
+import state, {
+  connectionOf,
+  isObserver,
+  nameOf,
+  otherMembers,
+  ownMember,
+} from '../lib/state.js';
 
 /** The round-trip time used to position a peer whose real value is unknown. */
 const DEFAULT_RTT_MS = 100;
@@ -38,15 +44,20 @@ export function peersOf(mesh) {
   }));
   /** @type {Peer[]} */
   const peers = [...siblings, ...others].map(peer => {
-    const up = state.status.links.filter(link => link.state === 'up' && peer.keys.includes(link.node));
+    const up = state.status.links.filter(
+      link => link.state === 'up' && peer.keys.includes(link.node),
+    );
     const rtt = minimum(up.map(link => link.rtt_ms));
     const ownLink = mesh.links.find(
-      ({ from, to }) => (from === self && peer.keys.includes(to)) || (to === self && peer.keys.includes(from)),
+      ({ from, to }) =>
+        (from === self && peer.keys.includes(to)) ||
+        (to === self && peer.keys.includes(from)),
     );
     return {
       ...peer,
       isCut: state.status.cuts.some(
-        ({ members: cut }) => cut.includes(peer.id) || (!cut.length && peer.label !== ownMember()),
+        ({ members: cut }) =>
+          cut.includes(peer.id) || (!cut.length && peer.label !== ownMember()),
       ),
       isUp: up.length > 0,
       isUnreachable: peer.reachability === 'unreachable',
@@ -55,10 +66,16 @@ export function peersOf(mesh) {
       relays: [],
       distance: rtt ?? DEFAULT_RTT_MS,
       cost: ownLink?.cost ?? null,
-      lacks: minimum(mesh.nodes.filter(node => peer.keys.includes(node.key)).map(node => node.lacks)),
+      lacks: minimum(
+        mesh.nodes
+          .filter(node => peer.keys.includes(node.key))
+          .map(node => node.lacks),
+      ),
     };
   });
-  const peerOf = new Map(peers.flatMap(peer => peer.keys.map(nodeKey => [nodeKey, peer])));
+  const peerOf = new Map(
+    peers.flatMap(peer => peer.keys.map(nodeKey => [nodeKey, peer])),
+  );
 
   /**
    * @param {Peer} a
@@ -69,7 +86,8 @@ export function peersOf(mesh) {
   const remoteLinks = new Map();
   for (const link of mesh.links) {
     const [a, b] = [peerOf.get(link.from), peerOf.get(link.to)];
-    if (a && b && a !== b) remoteLinks.set(pair(a, b), { ...link, ends: [a, b] });
+    if (a && b && a !== b)
+      remoteLinks.set(pair(a, b), { ...link, ends: [a, b] });
   }
   /**
    * @param {Peer} a
@@ -84,7 +102,9 @@ export function peersOf(mesh) {
     for (const peer of rest) {
       peer.relays = reached.filter(relay => linkOf(peer, relay));
       if (peer.relays.length)
-        peer.distance = peer.relays[0].distance + (linkOf(peer, peer.relays[0])?.rtt_ms ?? DEFAULT_RTT_MS);
+        peer.distance =
+          peer.relays[0].distance +
+          (linkOf(peer, peer.relays[0])?.rtt_ms ?? DEFAULT_RTT_MS);
     }
     reached = rest.filter(peer => peer.relays.length);
     rest = rest.filter(peer => !peer.relays.length);

@@ -51,7 +51,8 @@ const CAPITALS = {
  * Maps a round-trip time in milliseconds to a radius. The scale is logarithmic, with one ring per power of ten.
  * @param {number} rtt
  */
-const radius = rtt => 70 + (Math.log10(Math.min(1000, Math.max(1, rtt))) / 3) * 178;
+const radius = rtt =>
+  70 + (Math.log10(Math.min(1000, Math.max(1, rtt))) / 3) * 178;
 
 /**
  * Returns each peer's bearing from our capital in radians, spread out so that the labels do not overlap.
@@ -63,7 +64,13 @@ function bearings(peers) {
   const list = peers
     .map(({ id }, index) => {
       const [to, east] = CAPITALS[id] ?? [lat - 5, lon + index];
-      return { id, at: (Math.atan2((east - lon) * Math.cos(lat * rad), to - lat) / rad + 360) % 360 };
+      return {
+        id,
+        at:
+          (Math.atan2((east - lon) * Math.cos(lat * rad), to - lat) / rad +
+            360) %
+          360,
+      };
     })
     .sort((a, b) => a.at - b.at);
   const gap = Math.min(GAP, 350 / list.length);
@@ -86,8 +93,14 @@ function bearings(peers) {
  */
 function widestGap(angles) {
   const sorted = [...angles].sort((a, b) => a - b);
-  const gaps = sorted.map((at, index) => [(sorted[index + 1] ?? sorted[0] + 2 * Math.PI) - at, at]);
-  const [gap, at] = gaps.reduce((best, item) => (item[0] > best[0] ? item : best), [0, Math.PI / 2]);
+  const gaps = sorted.map((at, index) => [
+    (sorted[index + 1] ?? sorted[0] + 2 * Math.PI) - at,
+    at,
+  ]);
+  const [gap, at] = gaps.reduce(
+    (best, item) => (item[0] > best[0] ? item : best),
+    [0, Math.PI / 2],
+  );
   return at + gap / 2;
 }
 
@@ -96,9 +109,17 @@ const formatRtt = milliseconds => t('duration.milliseconds', { milliseconds });
 
 /** @param {Peer} peer */
 function captionText(peer) {
-  if (peer.isUnreachable) return peer.since ? t('member.since', { time: formatTime(peer.since) }) : t('mesh.neverSeen');
-  if (peer.isUp) return peer.rtt === null ? t('mesh.connected') : formatRtt(Math.round(peer.rtt));
-  return peer.relays.length ? t('mesh.relayedVia', { members: peer.relays[0].id }) : t('mesh.relayed');
+  if (peer.isUnreachable)
+    return peer.since
+      ? t('member.since', { time: formatTime(peer.since) })
+      : t('mesh.neverSeen');
+  if (peer.isUp)
+    return peer.rtt === null
+      ? t('mesh.connected')
+      : formatRtt(Math.round(peer.rtt));
+  return peer.relays.length
+    ? t('mesh.relayedVia', { members: peer.relays[0].id })
+    : t('mesh.relayed');
 }
 
 /** @param {ReturnType<typeof import('./peers.js').peersOf>} topology */
@@ -111,9 +132,15 @@ export function radar({ peers, remoteLinks }) {
    * @param {number} angle
    * @param {number} r
    */
-  const polar = (angle, r) => [CENTRE + r * Math.sin(angle), CENTRE - r * Math.cos(angle)];
+  const polar = (angle, r) => [
+    CENTRE + r * Math.sin(angle),
+    CENTRE - r * Math.cos(angle),
+  ];
   /** @param {Peer | null} peer */
-  const position = peer => (peer ? polar(required(angles.get(peer.id)), distance(peer)) : [CENTRE, CENTRE]);
+  const position = peer =>
+    peer
+      ? polar(required(angles.get(peer.id)), distance(peer))
+      : [CENTRE, CENTRE];
 
   /**
    * @param {Peer | null} a
@@ -141,7 +168,9 @@ export function radar({ peers, remoteLinks }) {
     const [x, y] = [Math.sin(angle), -Math.cos(angle)];
     const anchor = Math.abs(x) < 0.35 ? 'middle' : x > 0 ? 'start' : 'end';
     const isOuter = distance(peer) > radius(400);
-    const at = isOuter ? { y: 30, class: 'note' } : { x: x * 23, y: y * 28 + 4, 'text-anchor': anchor, class: 'note' };
+    const at = isOuter
+      ? { y: 30, class: 'note' }
+      : { x: x * 23, y: y * 28 + 4, 'text-anchor': anchor, class: 'note' };
     return svg(
       'text',
       at,
@@ -175,8 +204,14 @@ export function radar({ peers, remoteLinks }) {
    */
   function unreachableArc(peer) {
     const angle = required(angles.get(peer.id));
-    const [[x1, y1], [x2, y2]] = [polar(angle - 0.17, RIM), polar(angle + 0.17, RIM)];
-    return svg('path', { class: 'beyond', d: `M${x1} ${y1}A${RIM} ${RIM} 0 0 1 ${x2} ${y2}` });
+    const [[x1, y1], [x2, y2]] = [
+      polar(angle - 0.17, RIM),
+      polar(angle + 0.17, RIM),
+    ];
+    return svg('path', {
+      class: 'beyond',
+      d: `M${x1} ${y1}A${RIM} ${RIM} 0 0 1 ${x2} ${y2}`,
+    });
   }
 
   const free = widestGap(angles.values());
@@ -192,7 +227,10 @@ export function radar({ peers, remoteLinks }) {
       ),
     ];
   };
-  const rotated = { patternUnits: 'userSpaceOnUse', patternTransform: 'rotate(45)' };
+  const rotated = {
+    patternUnits: 'userSpaceOnUse',
+    patternTransform: 'rotate(45)',
+  };
   const hatch = svg(
     'pattern',
     { id: 'hatch', width: 6, height: 6, ...rotated },
@@ -207,11 +245,18 @@ export function radar({ peers, remoteLinks }) {
   );
   return svg(
     'svg',
-    { viewBox: `0 0 ${SIZE} ${SIZE}`, class: 'radar', role: 'img', 'aria-label': t('map.label') },
+    {
+      viewBox: `0 0 ${SIZE} ${SIZE}`,
+      class: 'radar',
+      role: 'img',
+      'aria-label': t('map.label'),
+    },
     svg('defs', hatch),
     peers.filter(peer => peer.isUnreachable).map(unreachableArc),
     RINGS.map(scale),
-    remoteLinks.map(link => line(...link.ends, 'far', link.ends.map(peer => peer.id).join(' '))),
+    remoteLinks.map(link =>
+      line(...link.ends, 'far', link.ends.map(peer => peer.id).join(' ')),
+    ),
     peers.map(directLink),
     peers.map(node),
     self,

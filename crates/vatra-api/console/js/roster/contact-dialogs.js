@@ -5,11 +5,20 @@ import { h, patch, separated, setChildren } from '../lib/dom.js';
 import { NetworkError, messageOf, request } from '../lib/api.js';
 import { errorLine, openDialog, submit } from '../lib/dialog.js';
 import { newKey } from '../alert/draft.js';
-import { CONTACT_ROLES, PHONE_USAGES, SHIFT_DUTIES, strictestTlp } from '../lib/enums.js';
+import {
+  CONTACT_ROLES,
+  PHONE_USAGES,
+  SHIFT_DUTIES,
+  strictestTlp,
+} from '../lib/enums.js';
 import { controls } from '../lib/fields.js';
 import { formatBytes, label, rich, t } from '../lib/i18n.js';
 import { restriction, sealedBadge, tlpBadge } from '../lib/icons.js';
-import { allowedTlpLevels, audienceOptions, needsAudience } from '../alert/recipients.js';
+import {
+  allowedTlpLevels,
+  audienceOptions,
+  needsAudience,
+} from '../alert/recipients.js';
 import { HOUR_MS, localTime, now } from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
@@ -32,7 +41,9 @@ const isSame = (a, b) => JSON.stringify(a) === JSON.stringify(b);
  */
 export function setChanges(before, after, keyOf) {
   const add = after.filter(item => !before.some(old => isSame(old, item)));
-  const remove = before.map(keyOf).filter(key => !after.some(item => keyOf(item) === key));
+  const remove = before
+    .map(keyOf)
+    .filter(key => !after.some(item => keyOf(item) === key));
   return add.length || remove.length ? { add, remove } : undefined;
 }
 
@@ -57,7 +68,11 @@ function repeated(caption, addLabel, items, create, cells) {
       'p',
       { class: 'buttons' },
       cells(item),
-      h('button', { type: 'button', class: 'quiet', onclick: remove }, t('common.remove')),
+      h(
+        'button',
+        { type: 'button', class: 'quiet', onclick: remove },
+        t('common.remove'),
+      ),
     );
     return element;
   };
@@ -69,7 +84,12 @@ function repeated(caption, addLabel, items, create, cells) {
     element.querySelector('input')?.focus();
   };
   const button = h('button', { type: 'button', onclick: add }, addLabel);
-  const rows = h('div', { class: 'repeated', role: 'group', 'aria-label': caption }, items.map(row), button);
+  const rows = h(
+    'div',
+    { class: 'repeated', role: 'group', 'aria-label': caption },
+    items.map(row),
+    button,
+  );
   return h('div', { class: 'line' }, h('span', caption), rows);
 }
 
@@ -83,7 +103,12 @@ const input = (caption, props, onInput) =>
   h(
     'label',
     h('small', caption),
-    h('input', { required: true, autocomplete: 'off', oninput: event => onInput(event.target.value), ...props }),
+    h('input', {
+      required: true,
+      autocomplete: 'off',
+      oninput: event => onInput(event.target.value),
+      ...props,
+    }),
   );
 
 /**
@@ -97,14 +122,25 @@ const input = (caption, props, onInput) =>
 const menu = (caption, options, value, labelOf, onChange) =>
   h(
     'select',
-    { 'aria-label': caption, onchange: event => onChange(options[event.target.selectedIndex]) },
-    options.map(option => h('option', { value: option, selected: option === value }, labelOf(option))),
+    {
+      'aria-label': caption,
+      onchange: event => onChange(options[event.target.selectedIndex]),
+    },
+    options.map(option =>
+      h(
+        'option',
+        { value: option, selected: option === value },
+        labelOf(option),
+      ),
+    ),
   );
 
 /** @param {Api<'Phone'>} phone */
 const phoneCells = phone => [
-  input(t('contacts.number'), { type: 'tel', value: phone.number, placeholder: '+380 44 555 0100' }, number =>
-    Object.assign(phone, { number: number.trim() }),
+  input(
+    t('contacts.number'),
+    { type: 'tel', value: phone.number, placeholder: '+380 44 555 0100' },
+    number => Object.assign(phone, { number: number.trim() }),
   ),
   menu(
     t('contacts.phoneType'),
@@ -117,8 +153,10 @@ const phoneCells = phone => [
 
 /** @param {Api<'Email'>} email */
 const emailCells = email =>
-  input(t('contacts.address'), { inputmode: 'email', value: email.address }, address =>
-    Object.assign(email, { address: address.trim() }),
+  input(
+    t('contacts.address'),
+    { inputmode: 'email', value: email.address },
+    address => Object.assign(email, { address: address.trim() }),
   );
 
 /**
@@ -130,18 +168,33 @@ const emailCells = email =>
 function shiftCells(shift, zone, previews) {
   const local = h('small', { class: 'local' });
   const preview = () => {
-    const [from, to] = [shift.from, shift.to].map(time => localTime(zone(), Date.parse(time)));
-    patch(local, from && to && t('contacts.localShift', { from: from.time, to: to.time, zone: zone() }));
+    const [from, to] = [shift.from, shift.to].map(time =>
+      localTime(zone(), Date.parse(time)),
+    );
+    patch(
+      local,
+      from &&
+        to &&
+        t('contacts.localShift', {
+          from: from.time,
+          to: to.time,
+          zone: zone(),
+        }),
+    );
   };
   /**
    * @param {'from' | 'to'} field
    * @param {string} caption
    */
   const time = (field, caption) =>
-    input(caption, { type: 'datetime-local', name: field, value: shift[field].slice(0, 16) }, value => {
-      shift[field] = `${value}:00Z`;
-      preview();
-    });
+    input(
+      caption,
+      { type: 'datetime-local', name: field, value: shift[field].slice(0, 16) },
+      value => {
+        shift[field] = `${value}:00Z`;
+        preview();
+      },
+    );
   /** @param {string} text */
   const setPerson = text => {
     // A reference to a contact lets other members see the numbers of the person on shift.
@@ -152,7 +205,11 @@ function shiftCells(shift, zone, previews) {
   previews.push(preview);
   preview();
   return [
-    input(t('contacts.person'), { name: 'person', list: 'people', value: person }, setPerson),
+    input(
+      t('contacts.person'),
+      { name: 'person', list: 'people', value: person },
+      setPerson,
+    ),
     time('from', t('contacts.from')),
     time('to', t('contacts.to')),
     menu(
@@ -172,9 +229,12 @@ function shiftCells(shift, zone, previews) {
  * @returns {Api<'Shift'>}
  */
 function nextShift(shifts) {
-  const [lastFrom, lastTo] = [shifts.at(-1)?.from, shifts.at(-1)?.to].map(time => Date.parse(time ?? ''));
+  const [lastFrom, lastTo] = [shifts.at(-1)?.from, shifts.at(-1)?.to].map(
+    time => Date.parse(time ?? ''),
+  );
   const start = lastTo > now() ? lastTo : Math.floor(now() / HOUR_MS) * HOUR_MS;
-  const end = start + (lastTo > lastFrom ? lastTo - lastFrom : DEFAULT_SHIFT_MS);
+  const end =
+    start + (lastTo > lastFrom ? lastTo - lastFrom : DEFAULT_SHIFT_MS);
   return {
     id: newKey().slice(0, 16),
     person: '',
@@ -190,7 +250,12 @@ function nextShift(shifts) {
  */
 const formEnd = (problem, button, onBack) => [
   problem,
-  h('p', { class: 'buttons' }, button, h('button', { type: 'button', onclick: onBack }, t('common.back'))),
+  h(
+    'p',
+    { class: 'buttons' },
+    button,
+    h('button', { type: 'button', onclick: onBack }, t('common.back')),
+  ),
 ];
 
 /**
@@ -203,14 +268,21 @@ export function openContactDialog(contact, etag) {
     name: contact?.name ?? '',
     role: /** @type {Api<'ContactRole'> | ''} */ (contact?.role ?? ''),
     team: contact?.team ?? '',
-    tz: contact ? (contact.tz ?? '') : Intl.DateTimeFormat().resolvedOptions().timeZone,
+    tz: contact
+      ? (contact.tz ?? '')
+      : Intl.DateTimeFormat().resolvedOptions().timeZone,
     languages: contact?.languages ?? [],
     tlp: contact?.tlp ?? 'green',
     audience: /** @type {string[]} */ ([]),
   };
   const values = structuredClone(base);
-  const [phones, emails] = [structuredClone(contact?.phones ?? []), structuredClone(contact?.emails ?? [])];
-  const shifts = structuredClone(contact?.shifts ?? []).sort((a, b) => Date.parse(a.from) - Date.parse(b.from));
+  const [phones, emails] = [
+    structuredClone(contact?.phones ?? []),
+    structuredClone(contact?.emails ?? []),
+  ];
+  const shifts = structuredClone(contact?.shifts ?? []).sort(
+    (a, b) => Date.parse(a.from) - Date.parse(b.from),
+  );
   /** @type {(() => void)[]} */
   const previews = [];
   /** The last attempt to create the contact. A retry of the same body has the same idempotency key. */
@@ -220,7 +292,12 @@ export function openContactDialog(contact, etag) {
     audience.hidden = !needsAudience(values.tlp);
     for (const preview of previews) preview();
   });
-  const audience = checkboxes('audience', t('field.audience'), audienceOptions(), String);
+  const audience = checkboxes(
+    'audience',
+    t('field.audience'),
+    audienceOptions(),
+    String,
+  );
   audience.hidden = true;
   // The audience of a stored contact cannot change, so one without an audience cannot become restricted.
   const levels = allowedTlpLevels(contact?.tlp ?? null).filter(
@@ -229,28 +306,53 @@ export function openContactDialog(contact, etag) {
 
   function create() {
     const { name, role, team, tz, languages, tlp } = values;
-    if (needsAudience(tlp) && !values.audience.length) throw new Error(t('form.recipientsRequired'));
+    if (needsAudience(tlp) && !values.audience.length)
+      throw new Error(t('form.recipientsRequired'));
     /** @type {Api<'ContactDraft'>} */
     const body = {
-      ...{ name, role: role || undefined, team: team || undefined, tz: tz || undefined, languages, tlp },
-      ...{ audience: needsAudience(tlp) ? values.audience : undefined, phones, emails, shifts },
+      ...{
+        name,
+        role: role || undefined,
+        team: team || undefined,
+        tz: tz || undefined,
+        languages,
+        tlp,
+      },
+      ...{
+        audience: needsAudience(tlp) ? values.audience : undefined,
+        phones,
+        emails,
+        shifts,
+      },
     };
-    if (attempt.json !== JSON.stringify(body)) attempt = { json: JSON.stringify(body), key: newKey() };
-    return request('POST', '/contacts', { body, headers: { 'Idempotency-Key': attempt.key } });
+    if (attempt.json !== JSON.stringify(body))
+      attempt = { json: JSON.stringify(body), key: newKey() };
+    return request('POST', '/contacts', {
+      body,
+      headers: { 'Idempotency-Key': attempt.key },
+    });
   }
 
   /** @param {Contact} contact */
   function update(contact) {
-    const changed = Object.entries(values).filter(([field, value]) => !isSame(value, Reflect.get(base, field)));
+    const changed = Object.entries(values).filter(
+      ([field, value]) => !isSame(value, Reflect.get(base, field)),
+    );
     /** @type {Api<'ContactPatch'>} */
     const body = {
-      ...Object.fromEntries(changed.map(([field, value]) => [field, value === '' ? null : value])),
+      ...Object.fromEntries(
+        changed.map(([field, value]) => [field, value === '' ? null : value]),
+      ),
       phones: isSame(phones, contact.phones ?? []) ? undefined : phones,
       emails: isSame(emails, contact.emails ?? []) ? undefined : emails,
       shifts: setChanges(contact.shifts ?? [], shifts, shift => shift.id),
     };
     if (isSame(body, {})) throw new Error(t('form.noChanges'));
-    return request('PATCH', '/contacts/{id}', { id: contact.id, body, headers: { 'If-Match': etag } });
+    return request('PATCH', '/contacts/{id}', {
+      id: contact.id,
+      body,
+      headers: { 'If-Match': etag },
+    });
   }
 
   /** @param {Event} event */
@@ -278,7 +380,11 @@ export function openContactDialog(contact, etag) {
     h(
       'form',
       { class: 'fields', onsubmit },
-      h('h2', { id: 'contact-title' }, contact ? t('contacts.edit') : t('contacts.add')),
+      h(
+        'h2',
+        { id: 'contact-title' },
+        contact ? t('contacts.edit') : t('contacts.add'),
+      ),
       text('name', t('contacts.name'), { required: true, maxlength: 256 }),
       radios('role', t('contacts.role'), [...CONTACT_ROLES, ''], role =>
         role ? label('contactRole', role) : t('contacts.noRole'),
@@ -286,8 +392,20 @@ export function openContactDialog(contact, etag) {
       text('team', t('contacts.team'), { maxlength: 256 }),
       text('tz', t('contacts.timeZone'), { list: 'zones' }),
       list('languages', t('roster.languages'), t('form.languageExample')),
-      repeated(t('contacts.phones'), t('contacts.addPhone'), phones, () => ({ number: '' }), phoneCells),
-      repeated(t('roster.email'), t('contacts.addEmail'), emails, () => ({ address: '' }), emailCells),
+      repeated(
+        t('contacts.phones'),
+        t('contacts.addPhone'),
+        phones,
+        () => ({ number: '' }),
+        phoneCells,
+      ),
+      repeated(
+        t('roster.email'),
+        t('contacts.addEmail'),
+        emails,
+        () => ({ address: '' }),
+        emailCells,
+      ),
       repeated(
         t('contacts.shiftList'),
         t('contacts.addShift'),
@@ -297,14 +415,24 @@ export function openContactDialog(contact, etag) {
       ),
       radios('tlp', t('field.tlp'), levels, tlpBadge),
       contact
-        ? contact.audience && h('p', rich('recipients.readableBy', { members: sealedBadge(contact.audience) }))
+        ? contact.audience &&
+            h(
+              'p',
+              rich('recipients.readableBy', {
+                members: sealedBadge(contact.audience),
+              }),
+            )
         : audience,
       suggestions('zones', Intl.supportedValuesOf('timeZone')),
       suggestions(
         'people',
         ownContacts().map(item => item.name),
       ),
-      formEnd(problem, h('button', { class: 'primary' }, t('contacts.save')), () => dialog.close()),
+      formEnd(
+        problem,
+        h('button', { class: 'primary' }, t('contacts.save')),
+        () => dialog.close(),
+      ),
     ),
   );
 }
@@ -315,16 +443,27 @@ export function openImportDialog() {
   let cards = [];
   /** @type {{ tlp: Tlp, audience: string[] }} */
   const values = { tlp: 'green', audience: [] };
-  const [preview, warnings, problem] = [h('ul', { class: 'cards' }), h('div', { class: 'notice' }), errorLine()];
+  const [preview, warnings, problem] = [
+    h('ul', { class: 'cards' }),
+    h('div', { class: 'notice' }),
+    errorLine(),
+  ];
   const button = h('button', { class: 'primary' });
   const { radios, checkboxes } = controls(values, renderControls);
-  const audience = checkboxes('audience', t('field.audience'), audienceOptions(), String);
+  const audience = checkboxes(
+    'audience',
+    t('field.audience'),
+    audienceOptions(),
+    String,
+  );
   const selected = () => cards.filter(card => card.isSelected);
   /** @param {Api<'ContactDraft'>} draft */
   const labelOf = draft => strictestTlp([draft.tlp, values.tlp]) ?? values.tlp;
 
   function renderControls() {
-    audience.hidden = !needsAudience(values.tlp) && !selected().some(card => needsAudience(labelOf(card.draft)));
+    audience.hidden =
+      !needsAudience(values.tlp) &&
+      !selected().some(card => needsAudience(labelOf(card.draft)));
     button.disabled = !selected().length;
     patch(button, t('contacts.importSubmit', { count: selected().length }));
   }
@@ -339,7 +478,10 @@ export function openImportDialog() {
       card.isSelected = !card.isSelected;
       renderControls();
     };
-    const channels = [...phones.map(phone => phone.number), ...emails.map(email => email.address)];
+    const channels = [
+      ...phones.map(phone => phone.number),
+      ...emails.map(email => email.address),
+    ];
     return h(
       'li',
       h(
@@ -352,7 +494,8 @@ export function openImportDialog() {
           h('b', h('bdi', name)),
           ' ',
           h('small', separated(' · ', label('contactRole', role), ...channels)),
-          isKnown(name) && h('span', { class: 'tag warn' }, t('contacts.known')),
+          isKnown(name) &&
+            h('span', { class: 'tag warn' }, t('contacts.known')),
         ),
       ),
       card.error && h('p', { class: 'problem' }, card.error),
@@ -371,11 +514,21 @@ export function openImportDialog() {
     render();
     if (!file) return;
     try {
-      const [size, limit] = [formatBytes(file.size), formatBytes(VCARD_BYTES_MAX)];
-      if (file.size > VCARD_BYTES_MAX) throw new Error(t('contacts.fileTooLarge', { size, limit }));
-      const { data } = await request('POST', '/contacts/extract', { body: { text: await file.text() } });
+      const [size, limit] = [
+        formatBytes(file.size),
+        formatBytes(VCARD_BYTES_MAX),
+      ];
+      if (file.size > VCARD_BYTES_MAX)
+        throw new Error(t('contacts.fileTooLarge', { size, limit }));
+      const { data } = await request('POST', '/contacts/extract', {
+        body: { text: await file.text() },
+      });
       const drafts = /** @type {Api<'ContactDraft'>[]} */ (data.contacts);
-      cards = drafts.map(draft => ({ draft, key: newKey(), isSelected: !isKnown(draft.name) }));
+      cards = drafts.map(draft => ({
+        draft,
+        key: newKey(),
+        isSelected: !isKnown(draft.name),
+      }));
       setChildren(
         warnings,
         data.warnings.map(warning => h('p', t('paste.warning', { warning }))),
@@ -388,13 +541,21 @@ export function openImportDialog() {
   }
 
   async function addSelected() {
-    if (!audience.hidden && !values.audience.length) throw new Error(t('form.recipientsRequired'));
+    if (!audience.hidden && !values.audience.length)
+      throw new Error(t('form.recipientsRequired'));
     const chosen = selected();
     for (const card of chosen) {
       const tlp = labelOf(card.draft);
-      const body = { ...card.draft, tlp, audience: needsAudience(tlp) ? values.audience : undefined };
+      const body = {
+        ...card.draft,
+        tlp,
+        audience: needsAudience(tlp) ? values.audience : undefined,
+      };
       try {
-        await request('POST', '/contacts', { body, headers: { 'Idempotency-Key': card.key } });
+        await request('POST', '/contacts', {
+          body,
+          headers: { 'Idempotency-Key': card.key },
+        });
         cards = cards.filter(other => other !== card);
       } catch (error) {
         card.error = messageOf(error);
@@ -402,7 +563,10 @@ export function openImportDialog() {
       }
     }
     render();
-    const summary = t('contacts.imported', { done: chosen.length - selected().length, count: chosen.length });
+    const summary = t('contacts.imported', {
+      done: chosen.length - selected().length,
+      count: chosen.length,
+    });
     if (selected().length) throw new Error(summary);
     toast(summary);
   }
@@ -423,7 +587,12 @@ export function openImportDialog() {
       'form',
       { class: 'fields', onsubmit },
       h('h2', { id: 'import-title' }, t('contacts.import')),
-      h('label', { class: 'line' }, h('span', t('contacts.file')), h('div', file)),
+      h(
+        'label',
+        { class: 'line' },
+        h('span', t('contacts.file')),
+        h('div', file),
+      ),
       warnings,
       preview,
       radios('tlp', t('field.tlp'), allowedTlpLevels(null), tlpBadge),

@@ -1,6 +1,11 @@
 // The lists of contacts below the roster: our own with their actions, and those of other members that match a search.
 
-import state, { needsVerification, ownContacts, ownMember, readOnlyReason } from '../lib/state.js';
+import state, {
+  needsVerification,
+  ownContacts,
+  ownMember,
+  readOnlyReason,
+} from '../lib/state.js';
 import { h, separated } from '../lib/dom.js';
 import { isStaleWrite, messageOf, request } from '../lib/api.js';
 import { openContactDialog, openImportDialog } from './contact-dialogs.js';
@@ -20,10 +25,26 @@ const LISTED_MAX = 100;
  * @param {Contact} contact
  * @param {string} query In lower case.
  */
-export function matchesContact({ name, owner, role, team, phones = [], shifts = [] }, query) {
+export function matchesContact(
+  { name, owner, role, team, phones = [], shifts = [] },
+  query,
+) {
   const numbers = phones.map(phone => phone.number);
-  const names = shifts.map(shift => shift.person).filter(person => !state.contacts.has(person));
-  const text = [name, owner, role, label('contactRole', role), team, numbers, names].flat().join(' ').toLowerCase();
+  const names = shifts
+    .map(shift => shift.person)
+    .filter(person => !state.contacts.has(person));
+  const text = [
+    name,
+    owner,
+    role,
+    label('contactRole', role),
+    team,
+    numbers,
+    names,
+  ]
+    .flat()
+    .join(' ')
+    .toLowerCase();
   return query.split(/\s+/).every(word => text.includes(word));
 }
 
@@ -31,7 +52,9 @@ export function matchesContact({ name, owner, role, team, phones = [], shifts = 
 export function verificationLabel({ last_verified: verifiedAt }) {
   if (!verifiedAt) return t('roster.neverVerified');
   const count = Math.floor((now() - Date.parse(verifiedAt)) / DAY_MS);
-  return count < 1 ? t('roster.verifiedToday') : t('roster.verifiedDaysAgo', { count });
+  return count < 1
+    ? t('roster.verifiedToday')
+    : t('roster.verifiedDaysAgo', { count });
 }
 
 /**
@@ -43,7 +66,8 @@ export function verificationLabel({ last_verified: verifiedAt }) {
 async function change({ id, version }, write, successMessage) {
   try {
     const { data, etag } = await request('GET', '/contacts/{id}', { id });
-    if (data.version.join() !== version.join()) return toast(t('contacts.stale'));
+    if (data.version.join() !== version.join())
+      return toast(t('contacts.stale'));
     await write({ 'If-Match': etag });
     toast(successMessage);
   } catch (error) {
@@ -68,8 +92,18 @@ function actions(contact) {
       error => toast(messageOf(error)),
     );
   const remove = async () => {
-    if (await confirmAction(t('contacts.removeTitle', { name }), t('common.remove'), h('p', t('end.hint'))))
-      change(contact, headers => request('DELETE', '/contacts/{id}', { id, headers }), t('contacts.removed', { name }));
+    if (
+      await confirmAction(
+        t('contacts.removeTitle', { name }),
+        t('common.remove'),
+        h('p', t('end.hint')),
+      )
+    )
+      change(
+        contact,
+        headers => request('DELETE', '/contacts/{id}', { id, headers }),
+        t('contacts.removed', { name }),
+      );
   };
   /**
    * @param {string} text
@@ -77,8 +111,20 @@ function actions(contact) {
    */
   const button = (text, onclick) =>
     // `patch` keeps the listener of an equal button, so the attributes must identify the version.
-    h('button', { 'aria-label': `${text}: ${name}`, 'data-version': version.join(), onclick }, text);
-  return [button(t('contacts.verify'), verify), button(t('alert.edit'), edit), button(t('common.remove'), remove)];
+    h(
+      'button',
+      {
+        'aria-label': `${text}: ${name}`,
+        'data-version': version.join(),
+        onclick,
+      },
+      text,
+    );
+  return [
+    button(t('contacts.verify'), verify),
+    button(t('alert.edit'), edit),
+    button(t('common.remove'), remove),
+  ];
 }
 
 /** @param {Contact} contact */
@@ -118,7 +164,11 @@ function row(contact) {
       ),
     ),
     h('p', h('small', { class: isDue && 'stale' }, verificationLabel(contact))),
-    h('p', { class: 'buttons' }, isOwn && !readOnlyReason() && actions(contact)),
+    h(
+      'p',
+      { class: 'buttons' },
+      isOwn && !readOnlyReason() && actions(contact),
+    ),
   );
 }
 
@@ -126,7 +176,11 @@ function row(contact) {
 const list = contacts => [
   h('ul', contacts.slice(0, LISTED_MAX).map(row)),
   contacts.length > LISTED_MAX &&
-    h('p', { class: 'hint' }, t('contacts.more', { count: contacts.length - LISTED_MAX })),
+    h(
+      'p',
+      { class: 'hint' },
+      t('contacts.more', { count: contacts.length - LISTED_MAX }),
+    ),
 ];
 
 /**
@@ -134,20 +188,28 @@ const list = contacts => [
  * @param {string} query In lower case.
  */
 export function contactLists(query) {
-  const own = ownContacts().sort((a, b) => Number(needsVerification(b)) - Number(needsVerification(a)));
+  const own = ownContacts().sort(
+    (a, b) => Number(needsVerification(b)) - Number(needsVerification(a)),
+  );
   const count = own.filter(needsVerification).length;
   const found = [...state.contacts.values()].filter(
-    contact => query && contact.owner !== ownMember() && matchesContact(contact, query),
+    contact =>
+      query && contact.owner !== ownMember() && matchesContact(contact, query),
   );
   /**
    * @param {string} text
    * @param {string} name
    */
-  const exportButton = (text, name) => h('button', { onclick: () => download(`/feeds/${name}`, name) }, text);
+  const exportButton = (text, name) =>
+    h('button', { onclick: () => download(`/feeds/${name}`, name) }, text);
   return h(
     'div',
     { class: 'contacts' },
-    h('div', found.length > 0 && h('section', h('h2', t('contacts.found')), list(found))),
+    h(
+      'div',
+      found.length > 0 &&
+        h('section', h('h2', t('contacts.found')), list(found)),
+    ),
     h(
       'section',
       h(
@@ -155,7 +217,11 @@ export function contactLists(query) {
         { class: 'buttons' },
         h('h2', t('contacts.title')),
         !readOnlyReason() && [
-          h('button', { onclick: () => openContactDialog(null, null) }, t('contacts.add')),
+          h(
+            'button',
+            { onclick: () => openContactDialog(null, null) },
+            t('contacts.add'),
+          ),
           h('button', { onclick: openImportDialog }, t('contacts.import')),
         ],
         h('span', { class: 'grow' }),
@@ -165,7 +231,13 @@ export function contactLists(query) {
       h(
         'div',
         count > 0 &&
-          h('p', { class: 'notice' }, h('b', t('contacts.unverified', { count })), ' ', t('contacts.verifyHint')),
+          h(
+            'p',
+            { class: 'notice' },
+            h('b', t('contacts.unverified', { count })),
+            ' ',
+            t('contacts.verifyHint'),
+          ),
         !own.length && h('p', { class: 'hint' }, t('contacts.none')),
       ),
       list(own.filter(contact => matchesContact(contact, query))),

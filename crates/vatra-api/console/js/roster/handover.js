@@ -59,7 +59,14 @@ const row = ({ code, owner, severity, tlp, title }, id, note, detail) =>
       { class: 'entry' },
       h('code', code),
       h('span', severityIcon(severity), ' ', label('severity', severity)),
-      h('a', { href: `#/alert/${id}` }, h('b', owner), ' ', restriction({ tlp }), h('bdi', title)),
+      h(
+        'a',
+        { href: `#/alert/${id}` },
+        h('b', owner),
+        ' ',
+        restriction({ tlp }),
+        h('bdi', title),
+      ),
       h('span', note),
     ),
     detail && h('p', { class: 'detail' }, detail),
@@ -78,38 +85,77 @@ function section(title, total, rows, isTruncated = false) {
     h('h2', title, h('i', formatNumber(total), isTruncated && '+')),
     h('ul', rows),
     count > 0 &&
-      h('p', { class: 'hint' }, isTruncated ? t('handover.atLeastMore', { count }) : t('handover.more', { count })),
+      h(
+        'p',
+        { class: 'hint' },
+        isTruncated
+          ? t('handover.atLeastMore', { count })
+          : t('handover.more', { count }),
+      ),
   );
 }
 
 /** @param {Api<'DutyReport'>} report */
 function alertSections(report) {
   // New alerts are also in the lists below, so they must not displace a question or a cancellation.
-  const items = report.attention.items.toSorted((a, b) => Number(a.kind === 'new') - Number(b.kind === 'new'));
+  const items = report.attention.items.toSorted(
+    (a, b) => Number(a.kind === 'new') - Number(b.kind === 'new'),
+  );
   /** @param {Api<'DutyAlert'>} alert */
   const received = ({ received_at: at, claim }) =>
-    separated(' · ', formatTime(at), claim && t('tag.assigned', { name: claim.by }));
+    separated(
+      ' · ',
+      formatTime(at),
+      claim && t('tag.assigned', { name: claim.by }),
+    );
   /** @param {Api<'DutyAlert'>} alert */
   const missing = alert =>
-    separated(' · ', alert.status !== 'active' && label('alertStatus', alert.status), alert.missing.join(' '));
+    separated(
+      ' · ',
+      alert.status !== 'active' && label('alertStatus', alert.status),
+      alert.missing.join(' '),
+    );
   /** @param {Api<'DutyAlert'>[]} alerts */
   const withoutFeeds = alerts => alerts.filter(alert => alert.class !== 'bulk');
   const { inbox = [] } = report.attention;
   const lists = [
-    { title: t('handover.awaiting'), alerts: report.unanswered, note: received },
-    { title: t('handover.changed'), alerts: report.changed_since_answer, note: received },
-    { title: t('handover.undelivered'), alerts: withoutFeeds(report.not_reached), note: missing },
-    { title: t('handover.new'), alerts: withoutFeeds(report.new), note: received },
+    {
+      title: t('handover.awaiting'),
+      alerts: report.unanswered,
+      note: received,
+    },
+    {
+      title: t('handover.changed'),
+      alerts: report.changed_since_answer,
+      note: received,
+    },
+    {
+      title: t('handover.undelivered'),
+      alerts: withoutFeeds(report.not_reached),
+      note: missing,
+    },
+    {
+      title: t('handover.new'),
+      alerts: withoutFeeds(report.new),
+      note: received,
+    },
   ];
   const [itemCount, ...counts] = allocateRows(
-    [items.map(item => (itemDetail(item) ? ITEM_LINES : 1)), ...lists.map(({ alerts }) => alerts.map(() => 1))],
+    [
+      items.map(item => (itemDetail(item) ? ITEM_LINES : 1)),
+      ...lists.map(({ alerts }) => alerts.map(() => 1)),
+    ],
     LINES_MAX - (inbox.length ? INBOX_LINES : 0),
   );
   return [
     section(
       t('attention.title'),
       items.length,
-      items.slice(0, itemCount).map(item => row(item, item.alert, h('b', headline(item)), itemDetail(item))),
+      items
+        .slice(0, itemCount)
+        .map(item =>
+          row(item, item.alert, h('b', headline(item)), itemDetail(item)),
+        ),
       report.attention.truncated,
     ),
     inbox.length > 0 &&
@@ -118,15 +164,23 @@ function alertSections(report) {
         { class: 'waiting' },
         separated(
           ' · ',
-          h('a', { href: '#/inbox' }, h('b', t('inbox.waiting', { count: draftCount(inbox) }))),
-          ...inbox.map(({ by, drafts }) => h('bdi', `${by} (${formatNumber(drafts)})`)),
+          h(
+            'a',
+            { href: '#/inbox' },
+            h('b', t('inbox.waiting', { count: draftCount(inbox) })),
+          ),
+          ...inbox.map(({ by, drafts }) =>
+            h('bdi', `${by} (${formatNumber(drafts)})`),
+          ),
         ),
       ),
     lists.map(({ title, alerts, note }, index) =>
       section(
         title,
         alerts.length,
-        alerts.slice(0, counts[index]).map(alert => row(alert, alert.id, note(alert))),
+        alerts
+          .slice(0, counts[index])
+          .map(alert => row(alert, alert.id, note(alert))),
         alerts.length >= REPORT_ALERTS_MAX,
       ),
     ),
@@ -143,13 +197,21 @@ function onCallSection(contacts) {
       h('b', { title: nameOf(member) }, member),
       separated(
         ' · ',
-        phones.length ? phoneLink(phones[0].number, 'link') : t('member.noPhone'),
+        phones.length
+          ? phoneLink(phones[0].number, 'link')
+          : t('member.noPhone'),
         unreachable && h('b', t('member.unreachable')),
         (person ?? name) && [restriction({ tlp }), h('bdi', person ?? name)],
       ),
     );
-  const listed = contacts.toSorted((a, b) => Number(b.unreachable) - Number(a.unreachable)).slice(0, MEMBERS_MAX);
-  return h('div', { class: 'on-call' }, section(t('handover.onCall'), contacts.length, listed.map(entry)));
+  const listed = contacts
+    .toSorted((a, b) => Number(b.unreachable) - Number(a.unreachable))
+    .slice(0, MEMBERS_MAX);
+  return h(
+    'div',
+    { class: 'on-call' },
+    section(t('handover.onCall'), contacts.length, listed.map(entry)),
+  );
 }
 
 /**
@@ -158,7 +220,9 @@ function onCallSection(contacts) {
  * @returns {View}
  */
 export function openHandover(main, { parameters }) {
-  const hours = SHIFT_HOURS.find(value => `${value}h` === parameters.get('since')) ?? DEFAULT_HOURS;
+  const hours =
+    SHIFT_HOURS.find(value => `${value}h` === parameters.get('since')) ??
+    DEFAULT_HOURS;
   let isClosed = false;
   let hasFailed = false;
   const period = h('p', { class: 'period' });
@@ -167,7 +231,12 @@ export function openHandover(main, { parameters }) {
   const printedNotes = h('p', { class: 'printed-notes' });
   const notes = h(
     'textarea',
-    { rows: 5, maxlength: NOTES_CHARS_MAX, 'aria-labelledby': 'notes-title', oninput: saveNotes },
+    {
+      rows: 5,
+      maxlength: NOTES_CHARS_MAX,
+      'aria-labelledby': 'notes-title',
+      oninput: saveNotes,
+    },
     /** @type {string | null} */ (loadItem('handover')),
   );
   const shift = h(
@@ -178,13 +247,29 @@ export function openHandover(main, { parameters }) {
         location.hash = `#/handover?since=${event.target.value}h`;
       },
     },
-    SHIFT_HOURS.map(value => h('option', { value, selected: value === hours }, t('drill.hours', { count: value }))),
+    SHIFT_HOURS.map(value =>
+      h(
+        'option',
+        { value, selected: value === hours },
+        t('drill.hours', { count: value }),
+      ),
+    ),
   );
-  const print = h('button', { onclick: () => window.print() }, t('alert.print'));
+  const print = h(
+    'button',
+    { onclick: () => window.print() },
+    t('alert.print'),
+  );
   const page = h(
     'div',
     { class: 'handover', 'data-label': 'green' },
-    h('div', { class: 'top' }, h('h1', t('handover.heading')), period, h('p', { class: 'buttons' }, shift, print)),
+    h(
+      'div',
+      { class: 'top' },
+      h('h1', t('handover.heading')),
+      period,
+      h('p', { class: 'buttons' }, shift, print),
+    ),
     problem,
     content,
     h(
@@ -202,7 +287,10 @@ export function openHandover(main, { parameters }) {
     saveItem('handover', notes.value);
     // Further lines are joined, so that the notes cannot add a page.
     const lines = notes.value.split('\n').filter(line => line.trim());
-    printedNotes.textContent = [...lines.splice(0, NOTES_LINES_MAX - 1), lines.join(' / ')].join('\n');
+    printedNotes.textContent = [
+      ...lines.splice(0, NOTES_LINES_MAX - 1),
+      lines.join(' / '),
+    ].join('\n');
   }
 
   async function load() {
@@ -214,13 +302,27 @@ export function openHandover(main, { parameters }) {
         request('GET', '/board', { query: { since, class: 'bulk', limit: 1 } }),
       ]);
       hasFailed = false;
-      const [from, to] = [formatDateTime(report.since), formatDateTime(report.at)];
-      patch(period, t('handover.period', { node: state.status.name, from, to }));
+      const [from, to] = [
+        formatDateTime(report.since),
+        formatDateTime(report.at),
+      ];
+      patch(
+        period,
+        t('handover.period', { node: state.status.name, from, to }),
+      );
       patch(problem);
       patch(
         content,
         alertSections(report),
-        h('p', { class: 'feeds' }, h('a', { href: '#/board?view=feeds' }, t('handover.feeds', { count: feeds.total }))),
+        h(
+          'p',
+          { class: 'feeds' },
+          h(
+            'a',
+            { href: '#/board?view=feeds' },
+            t('handover.feeds', { count: feeds.total }),
+          ),
+        ),
         onCallSection(report.on_call),
       );
     } catch (error) {
@@ -236,8 +338,23 @@ export function openHandover(main, { parameters }) {
   return {
     title: t('handover.title'),
     tab: '#/handover',
-    update: ({ alerts, attention, isClaims, isContacts, isReach, isStatus }) => {
-      if (alerts.size || attention || isClaims || isContacts || isReach || (isStatus && hasFailed)) refresh();
+    update: ({
+      alerts,
+      attention,
+      isClaims,
+      isContacts,
+      isReach,
+      isStatus,
+    }) => {
+      if (
+        alerts.size ||
+        attention ||
+        isClaims ||
+        isContacts ||
+        isReach ||
+        (isStatus && hasFailed)
+      )
+        refresh();
     },
     tick: refresh,
     close: () => {

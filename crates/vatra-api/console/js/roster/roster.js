@@ -18,7 +18,13 @@ import { label, rich, t } from '../lib/i18n.js';
 import { outdatedTag, restriction } from '../lib/icons.js';
 import { languageName } from '../lib/language.js';
 import { dialString, firstGap, phoneLink } from '../lib/phones.js';
-import { DAY_MS, formatDateTime, formatTime, localTime, now } from '../lib/time.js';
+import {
+  DAY_MS,
+  formatDateTime,
+  formatTime,
+  localTime,
+  now,
+} from '../lib/time.js';
 import { toast } from '../lib/toast.js';
 
 /** A gap in on-call coverage is shown if it starts within this time. */
@@ -53,7 +59,15 @@ async function copyNumber(number) {
 function localTimeCell({ tz }) {
   const local = localTime(tz);
   if (!local) return '–';
-  return [h('b', local.time), h('small', local.isNight ? t('roster.night', { offset: local.offset }) : local.offset)];
+  return [
+    h('b', local.time),
+    h(
+      'small',
+      local.isNight
+        ? t('roster.night', { offset: local.offset })
+        : local.offset,
+    ),
+  ];
 }
 
 /**
@@ -62,12 +76,22 @@ function localTimeCell({ tz }) {
  * @param {Contact} contact
  */
 function gapNotice({ owner }) {
-  const shifts = [...state.contacts.values()].filter(item => item.owner === owner).flatMap(item => item.shifts ?? []);
+  const shifts = [...state.contacts.values()]
+    .filter(item => item.owner === owner)
+    .flatMap(item => item.shifts ?? []);
   const start = now();
-  const gap = shifts.length > 0 && firstGap(shifts, start, start + GAP_NOTICE_MS);
+  const gap =
+    shifts.length > 0 && firstGap(shifts, start, start + GAP_NOTICE_MS);
   if (!gap) return null;
-  const [from, to] = [gap.from === start ? t('time.now') : formatTime(gap.from), formatTime(gap.to)];
-  return h('small', { class: 'stale gap' }, gap.to ? t('roster.gap', { from, to }) : t('roster.openGap', { from }));
+  const [from, to] = [
+    gap.from === start ? t('time.now') : formatTime(gap.from),
+    formatTime(gap.to),
+  ];
+  return h(
+    'small',
+    { class: 'stale gap' },
+    gap.to ? t('roster.gap', { from, to }) : t('roster.openGap', { from }),
+  );
 }
 
 /**
@@ -79,7 +103,12 @@ function shiftCell(contact, { people: [first, second] }) {
   const time = formatTime(first.to);
   return [
     h('b', first.name),
-    h('small', second ? t('roster.shiftWithBackup', { time, name: second.name }) : t('roster.shift', { time })),
+    h(
+      'small',
+      second
+        ? t('roster.shiftWithBackup', { time, name: second.name })
+        : t('roster.shift', { time }),
+    ),
   ];
 }
 
@@ -112,8 +141,11 @@ function channelsCell(contact, { phones }) {
    * @param {Child} address
    * @param {boolean} [isOnline]
    */
-  const channel = (name, address, isOnline) => h('p', { class: isOnline && 'online' }, h('small', name), address);
-  const chats = [...(contact.chat ?? [])].sort((a, b) => Number(b.service === 'radio') - Number(a.service === 'radio'));
+  const channel = (name, address, isOnline) =>
+    h('p', { class: isOnline && 'online' }, h('small', name), address);
+  const chats = [...(contact.chat ?? [])].sort(
+    (a, b) => Number(b.service === 'radio') - Number(a.service === 'radio'),
+  );
   return [
     phones.slice(1).map(({ person, usage, number }) => {
       const kind = label('phoneUsage', usage ?? 'voice');
@@ -122,8 +154,16 @@ function channelsCell(contact, { phones }) {
         usage === 'fax' ? number : phoneLink(number),
       );
     }),
-    chats.map(chat => channel(label('chatService', chat.service), chat.address, chat.service !== 'radio')),
-    (contact.emails ?? []).slice(0, 1).map(email => channel(t('roster.email'), email.address, true)),
+    chats.map(chat =>
+      channel(
+        label('chatService', chat.service),
+        chat.address,
+        chat.service !== 'radio',
+      ),
+    ),
+    (contact.emails ?? [])
+      .slice(0, 1)
+      .map(email => channel(t('roster.email'), email.address, true)),
   ];
 }
 
@@ -135,8 +175,15 @@ function verifiedCell(member, contact) {
   return [
     isUnreachable(member)
       ? h('b', { class: 'hatch since' }, unreachableLabel(member))
-      : h('span', member === ownMember() ? t('roster.ownSite') : t('roster.reachable')),
-    h('small', { class: needsVerification(contact) && 'stale' }, verificationLabel(contact)),
+      : h(
+          'span',
+          member === ownMember() ? t('roster.ownSite') : t('roster.reachable'),
+        ),
+    h(
+      'small',
+      { class: needsVerification(contact) && 'stale' },
+      verificationLabel(contact),
+    ),
   ];
 }
 
@@ -148,12 +195,27 @@ function row(member) {
   const codes = callsTo(member).map(item => item.code);
   return h(
     'tr',
-    { 'data-member': member, 'data-label': duty.tlp, class: isUnreachable(member) && 'off', tabindex: -1 },
-    h('th', { scope: 'row' }, h('b', member), h('span', nameOf(member) !== member && nameOf(member), h('small', team))),
+    {
+      'data-member': member,
+      'data-label': duty.tlp,
+      class: isUnreachable(member) && 'off',
+      tabindex: -1,
+    },
+    h(
+      'th',
+      { scope: 'row' },
+      h('b', member),
+      h('span', nameOf(member) !== member && nameOf(member), h('small', team)),
+    ),
     contact
       ? [
           h('td', { class: 'local-time' }, localTimeCell(contact)),
-          h('td', restriction(duty), shiftCell(contact, duty), gapNotice(contact)),
+          h(
+            'td',
+            restriction(duty),
+            shiftCell(contact, duty),
+            gapNotice(contact),
+          ),
           h('td', { class: 'phone' }, phoneCell(member, duty)),
           h('td', { class: 'channels' }, channelsCell(contact, duty)),
           h('td', (contact.languages ?? []).map(languageName).join(', ')),
@@ -167,7 +229,8 @@ function row(member) {
       separated(
         ' ',
         ...codes.slice(0, LISTED_ALERTS_MAX),
-        codes.length > LISTED_ALERTS_MAX && t('sheet.moreAlerts', { count: codes.length - LISTED_ALERTS_MAX }),
+        codes.length > LISTED_ALERTS_MAX &&
+          t('sheet.moreAlerts', { count: codes.length - LISTED_ALERTS_MAX }),
       ),
     ),
   );
@@ -191,14 +254,20 @@ function callout(code) {
     { class: 'callnow hatch-edge', 'data-label': tlp },
     h(
       'div',
-      h('h2', number ? t('roster.call', { member }) : t('roster.contact', { member })),
+      h(
+        'h2',
+        number ? t('roster.call', { member }) : t('roster.contact', { member }),
+      ),
       h('p', unreachableLabel(code)),
       h('p', advice),
     ),
     h('p', { class: 'big' }, number && phoneLink(number)),
     h(
       'div',
-      h('h3', alerts.length ? t('roster.undelivered') : t('roster.allDelivered')),
+      h(
+        'h3',
+        alerts.length ? t('roster.undelivered') : t('roster.allDelivered'),
+      ),
       h(
         'ol',
         alerts
@@ -209,13 +278,24 @@ function callout(code) {
               { 'data-label': alert.tlp },
               h('code', alert.code),
               restriction(alert),
-              alert.status !== 'active' && [h('b', label('alertStatus', alert.status)), ' '],
-              h('a', { href: `#/alert/${alert.alert}` }, h('bdi', itemText(alert).title)),
+              alert.status !== 'active' && [
+                h('b', label('alertStatus', alert.status)),
+                ' ',
+              ],
+              h(
+                'a',
+                { href: `#/alert/${alert.alert}` },
+                h('bdi', itemText(alert).title),
+              ),
               outdatedTag(itemText(alert)),
             ),
           ),
       ),
-      alerts.length > LISTED_ALERTS_MAX && h('p', t('roster.moreAlerts', { count: alerts.length - LISTED_ALERTS_MAX })),
+      alerts.length > LISTED_ALERTS_MAX &&
+        h(
+          'p',
+          t('roster.moreAlerts', { count: alerts.length - LISTED_ALERTS_MAX }),
+        ),
     ),
   );
 }
@@ -227,7 +307,14 @@ function sheetHeader() {
     'header',
     { class: 'sheet' },
     h('b', t('sheet.title')),
-    h('p', t('sheet.printed', { node: state.status.name, time, epoch: state.charter.epoch })),
+    h(
+      'p',
+      t('sheet.printed', {
+        node: state.status.name,
+        time,
+        epoch: state.charter.epoch,
+      }),
+    ),
     h('p', { class: 'copy-number' }, t('sheet.copyNumber')),
   );
 }
@@ -245,11 +332,16 @@ export function openRoster(main) {
   /** @param {string} member */
   const matches = member =>
     `${member} ${fullNameOf(member)}`.toLowerCase().includes(query) ||
-    [...state.contacts.values()].some(contact => contact.owner === member && matchesContact(contact, query));
+    [...state.contacts.values()].some(
+      contact => contact.owner === member && matchesContact(contact, query),
+    );
 
   function render() {
     const unreachable = otherMembers().filter(isUnreachable);
-    const toCall = unreachable.filter(member => unreachable.length <= CALLOUTS_MAX || callsTo(member).length > 0);
+    const toCall = unreachable.filter(
+      member =>
+        unreachable.length <= CALLOUTS_MAX || callsTo(member).length > 0,
+    );
     const shown = members().filter(matches);
     patch(
       page,
@@ -263,29 +355,46 @@ export function openRoster(main) {
           h(
             'tr',
             COLUMNS.map(name => h('th', { scope: 'col' }, name)),
-            PRINT_COLUMNS.map(name => h('th', { scope: 'col', class: 'log' }, name)),
+            PRINT_COLUMNS.map(name =>
+              h('th', { scope: 'col', class: 'log' }, name),
+            ),
           ),
         ),
         h(
           'tbody',
-          shown.length ? shown.map(row) : h('tr', h('td', { colspan: COLUMNS.length }, t('roster.noMatches'))),
+          shown.length
+            ? shown.map(row)
+            : h(
+                'tr',
+                h('td', { colspan: COLUMNS.length }, t('roster.noMatches')),
+              ),
         ),
       ),
       h(
         'p',
         { class: 'foot' },
         h('button', { onclick: () => window.print() }, t('roster.print')),
-        h('span', rich('roster.shortcuts', { move: [kbd('j'), kbd('k')], copy: kbd('c') })),
+        h(
+          'span',
+          rich('roster.shortcuts', {
+            move: [kbd('j'), kbd('k')],
+            copy: kbd('c'),
+          }),
+        ),
       ),
       contactLists(query),
     );
   }
 
-  const rows = () => [...page.querySelectorAll('tr')].filter(item => item.dataset.member);
+  const rows = () =>
+    [...page.querySelectorAll('tr')].filter(item => item.dataset.member);
   /** @param {number} offset */
   function move(offset) {
     const hasFocus = document.activeElement?.matches('tr');
-    selected = Math.max(0, Math.min(rows().length - 1, selected + (hasFocus ? offset : 0)));
+    selected = Math.max(
+      0,
+      Math.min(rows().length - 1, selected + (hasFocus ? offset : 0)),
+    );
     rows()[selected]?.focus();
   }
 
@@ -301,7 +410,8 @@ export function openRoster(main) {
     keys: {
       j: () => move(1),
       k: () => move(-1),
-      c: () => copyNumber(onDuty(rows()[selected]?.dataset.member ?? '').number),
+      c: () =>
+        copyNumber(onDuty(rows()[selected]?.dataset.member ?? '').number),
     },
     update: changes => {
       if (changes.isContacts || changes.isStatus || changes.attention) render();
