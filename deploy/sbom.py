@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Lists the crates linked into the `vatra` binary, using Cargo.lock and the crates' manifests.
 
-    deploy/sbom.py sbom VERSION     print a CycloneDX 1.6 JSON SBOM, timestamped with SOURCE_DATE_EPOCH
-    deploy/sbom.py licences         print the third-party crates and their licence texts
+deploy/sbom.py sbom VERSION     print a CycloneDX 1.6 JSON SBOM, timestamped with SOURCE_DATE_EPOCH
+deploy/sbom.py licences         print the third-party crates and their licence texts
 """
 
 import json
@@ -17,22 +17,45 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 def run(*command):
-    return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
+    return subprocess.run(
+        command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True
+    ).stdout
 
 
 def linked_crates():
     """Returns the linked crates by ID, and the dependencies of each. Excludes build and test dependencies."""
     host = re.search(r"^host: (.+)$", run("rustc", "-vV"), re.M)[1]
-    tree = run("cargo", "tree", "--locked", "--package=vatra", "--edges=normal,no-proc-macro", "--prefix=none")
+    tree = run(
+        "cargo",
+        "tree",
+        "--locked",
+        "--package=vatra",
+        "--edges=normal,no-proc-macro",
+        "--prefix=none",
+    )
     linked = {tuple(line.split()[:2]) for line in tree.splitlines() if line}
-    metadata = json.loads(run("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={host}"))
-    crates = {crate["id"]: crate for crate in metadata["packages"] if (crate["name"], "v" + crate["version"]) in linked}
+    metadata = json.loads(
+        run(
+            "cargo",
+            "metadata",
+            "--locked",
+            "--format-version=1",
+            f"--filter-platform={host}",
+        )
+    )
+    crates = {
+        crate["id"]: crate
+        for crate in metadata["packages"]
+        if (crate["name"], "v" + crate["version"]) in linked
+    }
     uses = {
         node["id"]: [used["pkg"] for used in node["deps"] if used["pkg"] in crates]
         for node in metadata["resolve"]["nodes"]
         if node["id"] in crates
     }
-    return dict(sorted(crates.items(), key=lambda item: (item[1]["name"], item[1]["version"]))), uses
+    return dict(
+        sorted(crates.items(), key=lambda item: (item[1]["name"], item[1]["version"]))
+    ), uses
 
 
 def expression(crate):
@@ -43,9 +66,13 @@ def expression(crate):
 def sbom(version):
     crates, uses = linked_crates()
     lock = (ROOT / "Cargo.lock").read_text()
-    locked = re.findall(r'name = "(.+)"\nversion = "(.+)"\nsource = .+\nchecksum = "(.+)"', lock)
+    locked = re.findall(
+        r'name = "(.+)"\nversion = "(.+)"\nsource = .+\nchecksum = "(.+)"', lock
+    )
     sums = {(name, number): checksum for name, number, checksum in locked}
-    reference = {key: f"{crate['name']}@{crate['version']}" for key, crate in crates.items()}
+    reference = {
+        key: f"{crate['name']}@{crate['version']}" for key, crate in crates.items()
+    }
     program = next(key for key, crate in crates.items() if crate["name"] == "vatra")
 
     def component(key, crate):
@@ -64,18 +91,28 @@ def sbom(version):
     rust = re.search(r"^release: (.+)$", run("rustc", "-vV"), re.M)[1]
     standard = {"type": "library", "bom-ref": "std", "name": "std", "version": rust}
     standard["licenses"] = [{"expression": "MIT OR Apache-2.0"}]
-    timestamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(int(os.environ["SOURCE_DATE_EPOCH"])))
+    timestamp = time.strftime(
+        "%Y-%m-%dT%H:%M:%SZ", time.gmtime(int(os.environ["SOURCE_DATE_EPOCH"]))
+    )
     return {
         "bomFormat": "CycloneDX",
         "specVersion": "1.6",
         "version": 1,
         "metadata": {
             "timestamp": timestamp,
-            "component": component(program, crates[program]) | {"type": "application", "version": version},
+            "component": component(program, crates[program])
+            | {"type": "application", "version": version},
         },
-        "components": [component(key, crate) for key, crate in crates.items() if key != program] + [standard],
+        "components": [
+            component(key, crate) for key, crate in crates.items() if key != program
+        ]
+        + [standard],
         "dependencies": [
-            {"ref": reference[key], "dependsOn": sorted(reference[used] for used in uses[key])} for key in crates
+            {
+                "ref": reference[key],
+                "dependsOn": sorted(reference[used] for used in uses[key]),
+            }
+            for key in crates
         ],
     }
 
@@ -91,7 +128,12 @@ def licences():
         print(f"{crate['name']} {crate['version']}: {expression(crate)}")
         # Licences of vendored C sources are one directory down.
         for file in sorted([*home.glob("*"), *home.glob("*/*")]):
-            if re.match(r"(licen[cs]e|copying|copyright|notice|unlicense)", file.name, re.I) and file.is_file():
+            if (
+                re.match(
+                    r"(licen[cs]e|copying|copyright|notice|unlicense)", file.name, re.I
+                )
+                and file.is_file()
+            ):
                 text = file.read_text(errors="replace").strip()
                 texts.setdefault(text, []).append(crate["name"])
     for text, names in texts.items():

@@ -35,8 +35,17 @@ NATS_WINDOW = 500
 def alert(number, severity="severe", **fields):
     """Returns an alert of about 700 bytes of JSON. The text varies with `number`."""
     words = " ".join(f"{word}-{number * 7919 % (word + 97)}" for word in range(120))
-    return json.dumps({"title": title(number), "severity": severity, "kind": "outage", "sectors": ["energy"],
-                       "tlp": "green", "body": words[:540]} | fields).encode()
+    return json.dumps(
+        {
+            "title": title(number),
+            "severity": severity,
+            "kind": "outage",
+            "sectors": ["energy"],
+            "tlp": "green",
+            "body": words[:540],
+        }
+        | fields
+    ).encode()
 
 
 def title(number):
@@ -46,8 +55,11 @@ def title(number):
 @functools.lru_cache(maxsize=8)
 def alert_batches(numbers, size, **fields):
     """Returns JSON alerts for a bulk import in batches of `size`. One alert in a hundred is severe."""
-    texts = [alert(number, "minor" if number % 100 else "severe", **fields) for number in numbers]
-    return [texts[first:first + size] for first in range(0, len(texts), size)]
+    texts = [
+        alert(number, "minor" if number % 100 else "severe", **fields)
+        for number in numbers
+    ]
+    return [texts[first : first + size] for first in range(0, len(texts), size)]
 
 
 def free_ports(count):
@@ -75,7 +87,9 @@ def until(description, condition, seconds=WAIT_SECONDS, interval=0.02):
 
 
 def run(*command):
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    process = subprocess.Popen(
+        command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
     atexit.register(kill, process)
     return process
 
@@ -128,9 +142,22 @@ class HttpClient:
 class Vatra:
     def __init__(self, binary, home, sites=SITES):
         self.binary, self.sites, self.port = binary, sites, free_ports(2 * len(sites))
-        subprocess.run([binary, "lab", "new", "--members", ",".join(sites), "--dir", f"{home}/lab",
-                        "--base-port", str(self.port)], check=True, stdout=subprocess.DEVNULL,
-                       stderr=subprocess.DEVNULL)
+        subprocess.run(
+            [
+                binary,
+                "lab",
+                "new",
+                "--members",
+                ",".join(sites),
+                "--dir",
+                f"{home}/lab",
+                "--base-port",
+                str(self.port),
+            ],
+            check=True,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         self.nodes = [f"{home}/lab/{site.lower()}-1" for site in sites]
         self.processes = [self.start(index) for index in range(len(sites))]
         self.clients = [self.connect(index) for index in range(len(sites))]
@@ -147,14 +174,20 @@ class Vatra:
         def is_up():
             nonlocal client
             try:
-                client = client or HttpClient(self.port + 2 * index + 1, self.token(index))
+                client = client or HttpClient(
+                    self.port + 2 * index + 1, self.token(index)
+                )
             except OSError:
                 return False
             members = client.request("GET", "/api/v1/status")["members"]
             # A large mesh does not link every pair of nodes.
-            accepted = ["linked"] if len(self.sites) <= len(SITES) else ["linked", "relayed"]
+            accepted = (
+                ["linked"] if len(self.sites) <= len(SITES) else ["linked", "relayed"]
+            )
             # Builds before version 0.1.0 call the field "standing".
-            states = [member.get("reachability") or member["standing"] for member in members]
+            states = [
+                member.get("reachability") or member["standing"] for member in members
+            ]
             return sum(state in accepted for state in states) == len(self.sites) - 1
 
         until("all nodes are linked", is_up)
@@ -165,11 +198,19 @@ class Vatra:
 
     def prepare_bulk(self, index, numbers, **fields):
         """Returns a function that imports the given alerts at site `index`."""
-        bodies = [b"\n".join(group) for group in alert_batches(numbers, BULK_REQUEST, **fields)]
-        headers = {"Authorization": f"Bearer {self.token(index)}", "Content-Type": "application/x-ndjson"}
+        bodies = [
+            b"\n".join(group)
+            for group in alert_batches(numbers, BULK_REQUEST, **fields)
+        ]
+        headers = {
+            "Authorization": f"Bearer {self.token(index)}",
+            "Content-Type": "application/x-ndjson",
+        }
 
         def send():
-            connection = http.client.HTTPConnection("127.0.0.1", self.port + 2 * index + 1, timeout=WAIT_SECONDS)
+            connection = http.client.HTTPConnection(
+                "127.0.0.1", self.port + 2 * index + 1, timeout=WAIT_SECONDS
+            )
             for body in bodies:
                 connection.request("POST", "/api/v1/alerts/bulk", body, headers)
                 connection.getresponse().read()
@@ -177,7 +218,9 @@ class Vatra:
         return send
 
     def stored_count(self, index):
-        return HttpClient(self.port + 2 * index + 1, self.token(index)).request("GET", "/api/v1/status")["alerts"]
+        return HttpClient(self.port + 2 * index + 1, self.token(index)).request(
+            "GET", "/api/v1/status"
+        )["alerts"]
 
     def follow(self, arrived):
         client = self.connect(1)
@@ -187,7 +230,9 @@ class Vatra:
             for line in client.lines:
                 if line.startswith(b"data:"):
                     at = time.perf_counter()
-                    arrived.setdefault(json.loads(line[5:]).get("data", {}).get("title"), at)
+                    arrived.setdefault(
+                        json.loads(line[5:]).get("data", {}).get("title"), at
+                    )
 
         threading.Thread(target=read, daemon=True).start()
 
@@ -199,7 +244,10 @@ class NatsClient:
         self.socket, self.lines = connect(port)
         # Leaf nodes forward subjects, so each client needs a unique reply subject.
         self.inbox = b"answers.%d" % id(self)
-        self.socket.sendall(b'CONNECT {"verbose":false,"headers":true,"no_responders":true}\r\nSUB %s 1\r\n' % self.inbox)
+        self.socket.sendall(
+            b'CONNECT {"verbose":false,"headers":true,"no_responders":true}\r\nSUB %s 1\r\n'
+            % self.inbox
+        )
 
     def send(self, subject, payload, reply_to=b""):
         head = b"PUB " + subject.encode() + b" " + reply_to
@@ -211,7 +259,7 @@ class NatsClient:
             if line.startswith((b"MSG ", b"HMSG ")):
                 sizes = line.split()
                 payload = self.lines.read(int(sizes[-1]) + 2)[:-2]
-                return payload[int(sizes[-2]):] if line.startswith(b"H") else payload
+                return payload[int(sizes[-2]) :] if line.startswith(b"H") else payload
             if line.startswith(b"PING"):
                 self.socket.sendall(b"PONG\r\n")
             elif not line or line.startswith(b"-ERR"):
@@ -228,20 +276,31 @@ class Nats:
         hub = f"127.0.0.1:{self.port + len(SITES)}"
         self.processes = []
         for index, site in enumerate(SITES):
-            leaf = f'listen: "{hub}"' if index == 0 else f'remotes: [ {{ url: "nats://{hub}" }} ]'
+            leaf = (
+                f'listen: "{hub}"'
+                if index == 0
+                else f'remotes: [ {{ url: "nats://{hub}" }} ]'
+            )
             config = pathlib.Path(home, f"{site}.conf")
             config.write_text(
                 f'server_name: {site}\nlisten: "127.0.0.1:{self.port + index}"\nleafnodes {{ {leaf} }}\n'
-                f'jetstream {{ domain: {site}, store_dir: "{home}/{site}", sync_interval: "{sync}" }}\n')
+                f'jetstream {{ domain: {site}, store_dir: "{home}/{site}", sync_interval: "{sync}" }}\n'
+            )
             self.processes.append(run(binary, "-c", config))
         self.clients = [self.connect(index) for index in range(len(SITES))]
         for site, client in zip(SITES, self.clients):
             self.create_stream(client, {"name": "own", "subjects": [f"alerts.{site}"]})
         for client in self.clients:
-            until("the sites reach each other", lambda: all(client.request(f"$JS.{site}.API.INFO") for site in SITES))
+            until(
+                "the sites reach each other",
+                lambda: all(client.request(f"$JS.{site}.API.INFO") for site in SITES),
+            )
         for site, client in zip(SITES, self.clients):
             others = [other for other in SITES if other != site]
-            sources = [{"name": "own", "external": {"api": f"$JS.{other}.API", "deliver": ""}} for other in others]
+            sources = [
+                {"name": "own", "external": {"api": f"$JS.{other}.API", "deliver": ""}}
+                for other in others
+            ]
             self.create_stream(client, {"name": "others", "sources": sources})
         self.publisher = self.clients[0]
 
@@ -260,9 +319,20 @@ class Nats:
         return client
 
     def create_stream(self, client, stream):
-        fixed = {"storage": "file", "retention": "limits", "discard": "old", "max_consumers": -1, "max_msgs": -1,
-                 "max_bytes": -1, "max_age": 0, "num_replicas": 1}
-        response = client.request(f"$JS.API.STREAM.CREATE.{stream['name']}", json.dumps(fixed | stream).encode())
+        fixed = {
+            "storage": "file",
+            "retention": "limits",
+            "discard": "old",
+            "max_consumers": -1,
+            "max_msgs": -1,
+            "max_bytes": -1,
+            "max_age": 0,
+            "num_replicas": 1,
+        }
+        response = client.request(
+            f"$JS.API.STREAM.CREATE.{stream['name']}",
+            json.dumps(fixed | stream).encode(),
+        )
         if "error" in response:
             raise SystemExit(f"NATS: {response['error']}")
 
@@ -275,8 +345,13 @@ class Nats:
         """Returns a function that imports the given alerts at site `index`."""
         client = NatsClient(self.port + index)
         head = b"PUB alerts.%s %s " % (SITES[index].encode(), client.inbox)
-        groups = [(len(group), b"".join(b"%s%d\r\n%s\r\n" % (head, len(text), text) for text in group))
-                  for group in alert_batches(numbers, NATS_WINDOW)]
+        groups = [
+            (
+                len(group),
+                b"".join(b"%s%d\r\n%s\r\n" % (head, len(text), text) for text in group),
+            )
+            for group in alert_batches(numbers, NATS_WINDOW)
+        ]
 
         def send():
             unacknowledged = 0
@@ -290,12 +365,19 @@ class Nats:
         return send
 
     def stored_count(self, index):
-        streams = (self.clients[index].request(f"$JS.API.STREAM.INFO.{name}") for name in ("own", "others"))
+        streams = (
+            self.clients[index].request(f"$JS.API.STREAM.INFO.{name}")
+            for name in ("own", "others")
+        )
         return sum(stream["state"]["messages"] for stream in streams)
 
     def follow(self, arrived):
         client = NatsClient(self.port + 1)
-        consumer = {"deliver_subject": "arrivals", "deliver_policy": "new", "ack_policy": "none"}
+        consumer = {
+            "deliver_subject": "arrivals",
+            "deliver_policy": "new",
+            "ack_policy": "none",
+        }
         payload = json.dumps({"stream_name": "others", "config": consumer}).encode()
         response = client.request("$JS.API.CONSUMER.CREATE.others", payload)
         if "error" in response:
@@ -333,23 +415,36 @@ def measure(system, alerts):
     cpu = sum(map(cpu_seconds, system.processes)) - cpu
     delivered = [arrived[key] - begin for key, begin in sent.items()]
     return {
-        ("publish to acknowledgement, p50", "ms"): statistics.median(ack_latencies) * 1e3,
-        ("publish to delivery at another site, p50", "ms"): statistics.median(delivered) * 1e3,
-        ("publish to delivery at another site, p99", "ms"): statistics.quantiles(delivered, n=100)[98] * 1e3,
+        ("publish to acknowledgement, p50", "ms"): statistics.median(ack_latencies)
+        * 1e3,
+        ("publish to delivery at another site, p50", "ms"): statistics.median(delivered)
+        * 1e3,
+        ("publish to delivery at another site, p99", "ms"): statistics.quantiles(
+            delivered, n=100
+        )[98]
+        * 1e3,
         ("CPU time per alert, all sites", "ms"): cpu / alerts * 1e3,
     }
 
 
 def measure_bulk(system, alerts, **fields):
     sites = range(len(SITES))
-    senders = [system.prepare_bulk(index, range(index, alerts, len(SITES)), **fields) for index in sites]
+    senders = [
+        system.prepare_bulk(index, range(index, alerts, len(SITES)), **fields)
+        for index in sites
+    ]
     begin = time.perf_counter()
     with concurrent.futures.ThreadPoolExecutor(len(SITES)) as threads:
         for sent in [threads.submit(send) for send in senders]:
             sent.result()
-    until("every site stores all alerts", lambda: all(system.stored_count(index) == alerts for index in sites))
+    until(
+        "every site stores all alerts",
+        lambda: all(system.stored_count(index) == alerts for index in sites),
+    )
     return {
-        ("throughput, stored at all three sites", "k/s"): alerts / (time.perf_counter() - begin) / 1e3,
+        ("throughput, stored at all three sites", "k/s"): alerts
+        / (time.perf_counter() - begin)
+        / 1e3,
         ("peak memory per site", "MB"): max(map(peak_bytes, system.processes)) / 1e6,
     }
 
@@ -379,32 +474,60 @@ def compare(title, runs, measurements):
     print(f"\nMedians of {runs} runs, {title}")
     print(f"{'':48}{first:>7}{second:>11}{'ratio':>12}   range of ratios")
     for figure in results[second][0]:
-        theirs, ours = ([run[figure] for run in results[name]] for name in (first, second))
+        theirs, ours = (
+            [run[figure] for run in results[name]] for name in (first, second)
+        )
         ratios = [one / other for one, other in zip(ours, theirs)]
-        (label, unit), theirs, ours = figure, statistics.median(theirs), statistics.median(ours)
-        print(f"{label:48}{theirs:7.2f} {unit:3}{ours:7.2f} {unit:3}{ours / theirs:7.2f}x   {min(ratios):.2f} to {max(ratios):.2f}")
+        (label, unit), theirs, ours = (
+            figure,
+            statistics.median(theirs),
+            statistics.median(ours),
+        )
+        print(
+            f"{label:48}{theirs:7.2f} {unit:3}{ours:7.2f} {unit:3}{ours / theirs:7.2f}x   {min(ratios):.2f} to {max(ratios):.2f}"
+        )
     print(flush=True)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--vatra", required=True, help="path to a release build of vatra")
+    parser.add_argument(
+        "--vatra", required=True, help="path to a release build of vatra"
+    )
     parser.add_argument("--nats", required=True, help="path to nats-server")
     parser.add_argument("--runs", type=int, default=3, help="number of runs per system")
-    parser.add_argument("--alerts", type=int, default=1_000, help="alerts per latency run; 0 skips the latency benchmark")
-    parser.add_argument("--bulk", type=int, default=100_000, help="alerts per bulk import; 0 skips the bulk benchmark")
+    parser.add_argument(
+        "--alerts",
+        type=int,
+        default=1_000,
+        help="alerts per latency run; 0 skips the latency benchmark",
+    )
+    parser.add_argument(
+        "--bulk",
+        type=int,
+        default=100_000,
+        help="alerts per bulk import; 0 skips the bulk benchmark",
+    )
     args = parser.parse_args()
 
     def both(measure, sync):
-        return {"NATS": on_fresh(lambda home: Nats(args.nats, home, sync), measure),
-                "Vatra": on_fresh(lambda home: Vatra(args.vatra, home), measure)}
+        return {
+            "NATS": on_fresh(lambda home: Nats(args.nats, home, sync), measure),
+            "Vatra": on_fresh(lambda home: Vatra(args.vatra, home), measure),
+        }
 
     if args.alerts:
-        compare(f"{PER_SECOND} alerts/s of 700 bytes, each durable before it is acknowledged", args.runs,
-                both(lambda system: measure(system, args.alerts), sync="always"))
+        compare(
+            f"{PER_SECOND} alerts/s of 700 bytes, each durable before it is acknowledged",
+            args.runs,
+            both(lambda system: measure(system, args.alerts), sync="always"),
+        )
     if args.bulk:
-        compare(f"{args.bulk:,} alerts in bulk, NATS without fsync", args.runs,
-                both(lambda system: measure_bulk(system, args.bulk), sync="2m"))
+        compare(
+            f"{args.bulk:,} alerts in bulk, NATS without fsync",
+            args.runs,
+            both(lambda system: measure_bulk(system, args.bulk), sync="2m"),
+        )
 
 
 if __name__ == "__main__":

@@ -9,8 +9,13 @@ BEYOND_SCHEMAS = (
     "is before ",  # an end time before its start time
     "is not a known time zone",
     # Indicator values that are invalid for their type.
-    "is not an IP address or network", "is not a domain name", "is not a URL", "is not an e-mail address",
-    "is not a hash of", "is not a file name", "is not of the form",
+    "is not an IP address or network",
+    "is not a domain name",
+    "is not a URL",
+    "is not an e-mail address",
+    "is not a hash of",
+    "is not a file name",
+    "is not of the form",
     "is not a valid address, domain name, URL or hash",
     "must include UA",  # the owner must be one of the writers
     "must be 0 when kind is not-seen",
@@ -25,7 +30,8 @@ BEYOND_SCHEMAS = (
     "is not a member of this federation",  # the addressee of a comment
     "is not a complete vCard",
     "bytes that arrived have the hash",
-    "text is empty", "body is empty",  # white space only, or a file without content
+    "text is empty",
+    "body is empty",  # white space only, or a file without content
     "has been modified",  # If-Match
     "has changed since this event",
     "the maximum per change is",  # combined size of all fields

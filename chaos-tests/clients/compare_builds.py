@@ -14,7 +14,18 @@ import subprocess
 import tempfile
 import time
 
-from beside_nats import SITES, Vatra, alert, compare, cpu_seconds, kill, measure, measure_bulk, on_fresh, until
+from beside_nats import (
+    SITES,
+    Vatra,
+    alert,
+    compare,
+    cpu_seconds,
+    kill,
+    measure,
+    measure_bulk,
+    on_fresh,
+    until,
+)
 
 PUBLISHERS = 32
 PUBLISH_SECONDS = 4
@@ -35,7 +46,11 @@ def total_cpu(mesh):
 def driver_cpu(mesh):
     """Returns the CPU time of all driver threads, in seconds."""
     total = 0
-    for task in (task for process in mesh.processes for task in pathlib.Path(f"/proc/{process.pid}/task").iterdir()):
+    for task in (
+        task
+        for process in mesh.processes
+        for task in pathlib.Path(f"/proc/{process.pid}/task").iterdir()
+    ):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             if (task / "comm").read_text().startswith("vatra-driver"):
                 total += int((task / "schedstat").read_text().split()[0])
@@ -51,17 +66,24 @@ def bulk(binary, args):
         before = total_cpu(mesh), driver_cpu(mesh)
         figures = measure_bulk(mesh, args.bulk)
         cpu, driver = total_cpu(mesh) - before[0], driver_cpu(mesh) - before[1]
-        return figures | {("CPU time per alert, all sites", "us"): cpu / args.bulk * 1e6,
-                          ("driver threads' share of that time", "%"): driver / cpu * 100}
+        return figures | {
+            ("CPU time per alert, all sites", "us"): cpu / args.bulk * 1e6,
+            ("driver threads' share of that time", "%"): driver / cpu * 100,
+        }
 
     def sealed(mesh):
         return measure_bulk(mesh, args.bulk, audience=("@all",))
 
     def run_once():
-        plain, restricted = (on_fresh(functools.partial(Vatra, binary), run)() for run in (unsealed, sealed))
+        plain, restricted = (
+            on_fresh(functools.partial(Vatra, binary), run)()
+            for run in (unsealed, sealed)
+        )
         rate = next(iter(plain))
-        return plain | {("throughput, sealed", "k/s"): restricted[rate],
-                        ("throughput, sealed / unsealed", ""): restricted[rate] / plain[rate]}
+        return plain | {
+            ("throughput, sealed", "k/s"): restricted[rate],
+            ("throughput, sealed / unsealed", ""): restricted[rate] / plain[rate],
+        }
 
     return run_once
 
@@ -77,7 +99,9 @@ def catch_up(binary, args):
     # Indexing would compete with the measurement.
     imported = time.perf_counter()
     until("the source is idle", lambda: is_idle(mesh.processes[0]), LOAD_SECONDS)
-    print(f"{binary}: idle {time.perf_counter() - imported:.0f} s after the import, including search indexing")
+    print(
+        f"{binary}: idle {time.perf_counter() - imported:.0f} s after the import, including search indexing"
+    )
 
     def run_once():
         shutil.rmtree(mesh.nodes[1])
@@ -93,11 +117,20 @@ def catch_up(binary, args):
         kill(process)
 
         def rate(start, end):
-            first, last = (next(sample for sample in samples if sample[0] >= max(1, share * args.catch_up))
-                           for share in (start, end))
+            first, last = (
+                next(
+                    sample
+                    for sample in samples
+                    if sample[0] >= max(1, share * args.catch_up)
+                )
+                for share in (start, end)
+            )
             return (last[0] - first[0]) / (last[1] - first[1])
 
-        return {("throughput", "k/s"): rate(0, 1) / 1e3, ("last tenth / first tenth", ""): rate(0.9, 1) / rate(0, 0.1)}
+        return {
+            ("throughput", "k/s"): rate(0, 1) / 1e3,
+            ("last tenth / first tenth", ""): rate(0.9, 1) / rate(0, 0.1),
+        }
 
     return run_once
 
@@ -112,13 +145,31 @@ def is_idle(process):
 def publishers(binary, _args):
     def run(mesh):
         script = pathlib.Path(mesh.nodes[0], "publish.lua")
-        script.write_text(f'wrk.method = "POST"\nwrk.body = [=[{alert(1).decode()}]=]\n')
+        script.write_text(
+            f'wrk.method = "POST"\nwrk.body = [=[{alert(1).decode()}]=]\n'
+        )
         report = subprocess.check_output(
-            ["wrk", "-t1", f"-c{PUBLISHERS}", f"-d{PUBLISH_SECONDS}s", "-s", script, "-H", "Content-Type: application/json",
-             "-H", f"Authorization: Bearer {mesh.token(0)}", f"http://127.0.0.1:{mesh.port + 1}/api/v1/alerts"], text=True)
+            [
+                "wrk",
+                "-t1",
+                f"-c{PUBLISHERS}",
+                f"-d{PUBLISH_SECONDS}s",
+                "-s",
+                script,
+                "-H",
+                "Content-Type: application/json",
+                "-H",
+                f"Authorization: Bearer {mesh.token(0)}",
+                f"http://127.0.0.1:{mesh.port + 1}/api/v1/alerts",
+            ],
+            text=True,
+        )
         if "Non-2xx" in report:
             raise SystemExit(f"the node rejected requests:\n{report}")
-        return {("throughput", "k/s"): float(re.search(r"Requests/sec:\s*(\S+)", report)[1]) / 1e3}
+        return {
+            ("throughput", "k/s"): float(re.search(r"Requests/sec:\s*(\S+)", report)[1])
+            / 1e3
+        }
 
     return on_fresh(lambda home: Vatra(binary, home, SITES[:1]), run)
 
@@ -126,23 +177,43 @@ def publishers(binary, _args):
 def members(binary, _args):
     def cpu_per_alert(mesh):
         def publish(count):
-            begin, total = time.perf_counter(), status(mesh.clients[0])["alerts"] + count
+            begin, total = (
+                time.perf_counter(),
+                status(mesh.clients[0])["alerts"] + count,
+            )
             for number in range(count):
-                time.sleep(max(0, begin + number / MEMBERS_PER_SECOND - time.perf_counter()))
-                mesh.clients[number % len(SITES)].request("POST", "/api/v1/alerts", alert(number))
+                time.sleep(
+                    max(0, begin + number / MEMBERS_PER_SECOND - time.perf_counter())
+                )
+                mesh.clients[number % len(SITES)].request(
+                    "POST", "/api/v1/alerts", alert(number)
+                )
             time.sleep(1 / MEMBERS_PER_SECOND)
             cpu = total_cpu(mesh)
-            until("all alerts arrive", lambda: all(status(client)["alerts"] == total for client in mesh.clients))
+            until(
+                "all alerts arrive",
+                lambda: all(
+                    status(client)["alerts"] == total for client in mesh.clients
+                ),
+            )
             return cpu
 
         publish(SETTLE_SECONDS * MEMBERS_PER_SECOND)
         before = total_cpu(mesh)
-        return (publish(MEMBERS_ALERTS) - before) / MEMBERS_ALERTS / len(mesh.sites) * 1e3
+        return (
+            (publish(MEMBERS_ALERTS) - before) / MEMBERS_ALERTS / len(mesh.sites) * 1e3
+        )
 
     def run_once():
-        few, many = (on_fresh(functools.partial(Vatra, binary, sites=sites), cpu_per_alert)() for sites in (SITES, MEMBERS))
-        return {("CPU time per alert and node, 3 members", "ms"): few,
-                ("CPU time per alert and node, 36 members", "ms"): many, ("36 members / 3 members", ""): many / few}
+        few, many = (
+            on_fresh(functools.partial(Vatra, binary, sites=sites), cpu_per_alert)()
+            for sites in (SITES, MEMBERS)
+        )
+        return {
+            ("CPU time per alert and node, 3 members", "ms"): few,
+            ("CPU time per alert and node, 36 members", "ms"): many,
+            ("36 members / 3 members", ""): many / few,
+        }
 
     return run_once
 
@@ -150,45 +221,91 @@ def members(binary, _args):
 def heal(binary, _args):
     def run(mesh):
         isolated, begin = mesh.clients[0], time.perf_counter()
-        isolated.request("POST", "/api/v1/links/cut", b'{"members": "all", "seconds": 120, "reason": "benchmark"}')
-        until("the links are down", lambda: all(link["state"] != "up" for link in status(isolated)["links"]))
+        isolated.request(
+            "POST",
+            "/api/v1/links/cut",
+            b'{"members": "all", "seconds": 120, "reason": "benchmark"}',
+        )
+        until(
+            "the links are down",
+            lambda: all(link["state"] != "up" for link in status(isolated)["links"]),
+        )
         # Publish individually, so that each alert is a signed entry of its own.
         for number in range(2 * PARTITION_ALERTS):
             mesh.clients[number % 2].request("POST", "/api/v1/alerts", alert(number))
         time.sleep(max(0, begin + PARTITION_SECONDS - time.perf_counter()))
         begin = time.perf_counter()
         isolated.request("POST", "/api/v1/links/heal")
-        until("equal digests", lambda: len({status(client)["digest"] for client in mesh.clients}) == 1, interval=0.01)
-        return {("end of the partition to equal digests", "s"): time.perf_counter() - begin}
+        until(
+            "equal digests",
+            lambda: len({status(client)["digest"] for client in mesh.clients}) == 1,
+            interval=0.01,
+        )
+        return {
+            ("end of the partition to equal digests", "s"): time.perf_counter() - begin
+        }
 
     return on_fresh(functools.partial(Vatra, binary), run)
 
 
 def latency(binary, _args):
-    return on_fresh(functools.partial(Vatra, binary), lambda mesh: measure(mesh, LATENCY_ALERTS))
+    return on_fresh(
+        functools.partial(Vatra, binary), lambda mesh: measure(mesh, LATENCY_ALERTS)
+    )
 
 
 # Each scenario takes a binary and the options, and returns a function that makes one run and returns its figures.
-SCENARIOS = {"bulk": bulk, "catch-up": catch_up, "publishers": publishers, "members": members, "heal": heal,
-             "latency": latency}
+SCENARIOS = {
+    "bulk": bulk,
+    "catch-up": catch_up,
+    "publishers": publishers,
+    "members": members,
+    "heal": heal,
+    "latency": latency,
+}
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--base", required=True, help="path to the vatra binary to compare against")
-    parser.add_argument("--vatra", required=True, help="path to the current vatra binary")
+    parser.add_argument(
+        "--base", required=True, help="path to the vatra binary to compare against"
+    )
+    parser.add_argument(
+        "--vatra", required=True, help="path to the current vatra binary"
+    )
     parser.add_argument("--runs", type=int, default=5, help="number of runs per build")
-    parser.add_argument("--scenario", action="append", choices=SCENARIOS, help="scenario to run (default: all)")
-    parser.add_argument("--bulk", type=int, default=100_000, help="alerts per bulk import")
-    parser.add_argument("--catch-up", type=int, default=1_000_000, help="alerts that the empty node must fetch")
+    parser.add_argument(
+        "--scenario",
+        action="append",
+        choices=SCENARIOS,
+        help="scenario to run (default: all)",
+    )
+    parser.add_argument(
+        "--bulk", type=int, default=100_000, help="alerts per bulk import"
+    )
+    parser.add_argument(
+        "--catch-up",
+        type=int,
+        default=1_000_000,
+        help="alerts that the empty node must fetch",
+    )
     args = parser.parse_args()
     selected = args.scenario or list(SCENARIOS)
     if "publishers" in selected and not shutil.which("wrk"):
-        parser.error("the publishers scenario requires wrk; on Debian: apt-get install wrk")
+        parser.error(
+            "the publishers scenario requires wrk; on Debian: apt-get install wrk"
+        )
     for name in selected:
         with contextlib.ExitStack() as args.cleanup:
             builds = {"base": args.base, "current": args.vatra}
-            compare(name, args.runs, {build: SCENARIOS[name](binary, args) for build, binary in builds.items()})
+            compare(
+                name,
+                args.runs,
+                {
+                    build: SCENARIOS[name](binary, args)
+                    for build, binary in builds.items()
+                },
+            )
 
 
 if __name__ == "__main__":

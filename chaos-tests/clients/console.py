@@ -19,7 +19,10 @@ browser, desks = sys.argv[1:3], sys.argv[3:]
 
 def publish_and_acknowledge(ua, lt):
     lt.press("p")
-    lt.until("focus on the title field", lambda: lt.run("return document.activeElement.name") == "title")
+    lt.until(
+        "focus on the title field",
+        lambda: lt.run("return document.activeElement.name") == "title",
+    )
     lt.press("Gateways down <b>now</b>")
     for choice in ("[name=severity][value=extreme]", "[name=tlp][value=green]"):
         lt.run("document.querySelector(arguments[0]).click()", choice)
@@ -37,7 +40,9 @@ def publish_and_acknowledge(ua, lt):
     lt.find("h1", "Gateways down <b>now</b>")
 
     ua.find("tr[data-id] a", "Gateways down <b>now</b>")
-    ua.run("[...document.querySelectorAll('tr[data-id] a')].find(a => a.textContent.includes('Gateways')).focus()")
+    ua.run(
+        "[...document.querySelectorAll('tr[data-id] a')].find(a => a.textContent.includes('Gateways')).focus()"
+    )
     ua.press("a")
     ua.find("dialog[open]")
     ua.press(Keys.ENTER)
@@ -54,18 +59,24 @@ def new_alerts_are_deferred_while_a_row_is_selected(ua, lt):
 
 
 def drill_and_conflict(ua, lt):
-    shared = ua.publish("Signals halt trains", severity="moderate", writers=["UA", "LT"])
+    shared = ua.publish(
+        "Signals halt trains", severity="moderate", writers=["UA", "LT"]
+    )
     lt.go("#/board")
     lt.find(f'tr[data-id="{shared}"]')
     ua.go("#/mesh")
     ua.find("form.drill")
-    ua.run("document.querySelectorAll('form.drill input[type=checkbox]').forEach(box => box.click())")
+    ua.run(
+        "document.querySelectorAll('form.drill input[type=checkbox]').forEach(box => box.click())"
+    )
     ua.find("form.drill [name=reason]").send_keys("exercise", Keys.ENTER)
     ua.find("section.drill", "Drill in progress")
     ua.find("#status-bar", "is isolated")
 
     ua.call("PATCH", f"/alerts/{shared}", {"title": "Signals halt trains around Lviv"})
-    lt.call("PATCH", f"/alerts/{shared}", {"title": "Signals halt trains; sender found"})
+    lt.call(
+        "PATCH", f"/alerts/{shared}", {"title": "Signals halt trains; sender found"}
+    )
     alone = ua.publish("Published while alone")
     ua.go(f"#/alert/{alone}")
     ua.find(".call", "Not delivered to")
@@ -78,7 +89,10 @@ def drill_and_conflict(ua, lt):
     ua.check_accessibility("an alert with a conflict")
     ua.find('button[aria-label^="Use this value for Title"]').click()
     ua.gone(".conflicts")
-    lt.until("resolution of the conflict", lambda: not lt.call("GET", f"/alerts/{shared}").get("conflicts"))
+    lt.until(
+        "resolution of the conflict",
+        lambda: not lt.call("GET", f"/alerts/{shared}").get("conflicts"),
+    )
     return shared
 
 
@@ -104,7 +118,11 @@ def sealed_alert_shows_its_recipients(ua, lt):
 
     ua.go("#/publish")
     ua.find("[name=title]").send_keys("Insider at the dispatch centre")
-    choose("[name=severity][value=minor]", "[name=tlp][value=red]", "[name=sectors][value=energy]")
+    choose(
+        "[name=severity][value=minor]",
+        "[name=tlp][value=red]",
+        "[name=sectors][value=energy]",
+    )
     ua.find(".publish", "Select the recipients")
     choose("[name=audience][value=LT]")
     ua.find(".publish .sealed", "LT UA")
@@ -127,18 +145,31 @@ def sealed_alert_shows_its_recipients(ua, lt):
 
 
 def forbidden_label_changes_are_not_offered(ua, lt):
-    shared = lt.publish("Joint investigation", tlp="amber", audience=["UA"], writers=["UA", "LT"])
+    shared = lt.publish(
+        "Joint investigation", tlp="amber", audience=["UA"], writers=["UA", "LT"]
+    )
     entry = {"at": "2020-01-01T00:00:00Z", "author": "Minister", "text": "Approved"}
     lt.call("PATCH", f"/alerts/{shared}", {"timeline": [entry]})
-    lt.call("PUT", f"/alerts/{shared}/response", {"acknowledged": {"by": "Night shift"}})
+    lt.call(
+        "PUT", f"/alerts/{shared}/response", {"acknowledged": {"by": "Night shift"}}
+    )
     token = lt.call("GET", "/me")["name"]
-    ua.until("the alert", lambda: any(item["id"] == shared for item in ua.call("GET", "/alerts")["items"]))
+    ua.until(
+        "the alert",
+        lambda: any(
+            item["id"] == shared for item in ua.call("GET", "/alerts")["items"]
+        ),
+    )
     ua.go(f"#/alert/{shared}")
     ua.find(".history li", f"Minister: Approved (LT, token {token}) (stated time:")
     ua.find(".history li", f"(“Night shift”, LT, token {token})")
     ua.find(".actions a", "Edit")
-    assert "Change recipients" not in ua.find(".actions").text, "only the owner may readdress"
-    offered = "return [...document.querySelectorAll(arguments[0])].map(input => input.value)"
+    assert "Change recipients" not in ua.find(".actions").text, (
+        "only the owner may readdress"
+    )
+    offered = (
+        "return [...document.querySelectorAll(arguments[0])].map(input => input.value)"
+    )
     ua.go(f"#/alert/{shared}/update")
     ua.find("[name=title]")
     assert ua.run(offered, "[name=tlp]") == ["amber", "amber+strict", "red"]
@@ -151,14 +182,20 @@ def forbidden_label_changes_are_not_offered(ua, lt):
     lt.run(set_me, me | {"role": "contributor"})
     lt.find(".actions button", "Change recipients").click()
     lt.find("dialog[open]", "You need the Operator role")
-    assert lt.run(offered, "dialog [name=tlp], dialog [name=open]") == ["amber", "amber+strict", "red"]
+    assert lt.run(offered, "dialog [name=tlp], dialog [name=open]") == [
+        "amber",
+        "amber+strict",
+        "red",
+    ]
     lt.find("dialog button", "Back").click()
     lt.run(set_me, me | {"may_address": []})
     lt.go("#/board")
     lt.find("tr[data-id]")
     lt.go(f"#/alert/{shared}")
     lt.find(".history li", "Approved")
-    assert not any(action in lt.find(".actions").text for action in ("Edit", "Respond", "Resolve"))
+    assert not any(
+        action in lt.find(".actions").text for action in ("Edit", "Respond", "Resolve")
+    )
     lt.run(set_me, me)
 
 
@@ -189,7 +226,10 @@ def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
         for title, severity in zip(titles, ("minor", "severe")):
             lt.publish(title, severity=severity)
         # Notifications arrive in order, so the last one implies that all have been processed.
-        ua.until(f"notification of {titles[-1]}", lambda: titles[-1] in ua.run("return shown"))
+        ua.until(
+            f"notification of {titles[-1]}",
+            lambda: titles[-1] in ua.run("return shown"),
+        )
         return [title for title in titles if title in ua.run("return shown")]
 
     set_quiet_hours(-1, 1)
@@ -199,7 +239,10 @@ def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
     raised = lt.publish("Slow radio", severity="minor")
     ua.until("the first notification", lambda: "Slow radio" in ua.run("return shown"))
     lt.call("PATCH", f"/alerts/{raised}", {"severity": "extreme"})
-    ua.until("a second notification after the severity was raised", lambda: ua.run("return shown").count("Slow radio") == 2)
+    ua.until(
+        "a second notification after the severity was raised",
+        lambda: ua.run("return shown").count("Slow radio") == 2,
+    )
     ua.press(Keys.ESCAPE)
     ua.gone("dialog[open]")
 
@@ -262,25 +305,48 @@ def cross_origin_page_cannot_read_or_write(ua):
     assert ua.call("GET", "/alerts?limit=1")["total"] == before
     frame = ua.browser.find_element(By.TAG_NAME, "iframe")
     ua.browser.switch_to.frame(frame)
-    assert "Vatra" not in ua.run("return document.body.innerText"), "the console can be framed"
+    assert "Vatra" not in ua.run("return document.body.innerText"), (
+        "the console can be framed"
+    )
     server.shutdown()
 
 
 def exercise_alerts_are_kept_separate(ua, lt):
-    ua.call("POST", "/exercises", {"name": "lantern", "members": ["LT"], "until": "2100-01-01T00:00:00Z"})
+    ua.call(
+        "POST",
+        "/exercises",
+        {"name": "lantern", "members": ["LT"], "until": "2100-01-01T00:00:00Z"},
+    )
     lt.go("#/mesh")
-    lt.until("the exercise", lambda: lt.run("return import('/js/lib/state.js').then(state => state.exercises().length)"))
+    lt.until(
+        "the exercise",
+        lambda: lt.run(
+            "return import('/js/lib/state.js').then(state => state.exercises().length)"
+        ),
+    )
     lt.go("#/publish")
     lt.find("[name=title]").send_keys("Simulated blackout")
-    for choice in ("[name=exercise][value=LANTERN]", "[name=severity][value=extreme]", "[name=tlp][value=green]"):
+    for choice in (
+        "[name=exercise][value=LANTERN]",
+        "[name=severity][value=extreme]",
+        "[name=tlp][value=green]",
+    ):
         lt.run("document.querySelector(arguments[0]).click()", choice)
     lt.find(".checkboxes label", "Energy").click()
     lt.find("button.send", "Publish EXERCISE").click()
     lt.find(".alert .exercise-band", "Nothing on this page is real")
     lt.check_accessibility("an exercise alert")
     ua.go("#/board")
-    ua.until("its row", lambda: ua.press("n") or "EXERCISE Simulated" in ua.run("return document.body.textContent"))
-    assert not ua.run("return document.querySelector('tr.exercise ~ tr[data-id]:not(.exercise)')")
+    ua.until(
+        "its row",
+        lambda: (
+            ua.press("n")
+            or "EXERCISE Simulated" in ua.run("return document.body.textContent")
+        ),
+    )
+    assert not ua.run(
+        "return document.querySelector('tr.exercise ~ tr[data-id]:not(.exercise)')"
+    )
     # The list is fetched after the exercise alert has arrived, because it contains a later alert.
     lt.publish("Real blackout")
     assert "Simulated" not in ua.find(".attention", "Real blackout").text
@@ -303,11 +369,20 @@ def indicators_from_paste_to_search(ua, lt):
 
     ua.go("#/publish")
     ua.find("[name=title]").send_keys("Loader campaign")
-    for choice in ("[name=exercise][value='']", "[name=severity][value=minor]", "[name=tlp][value=green]", "[value=energy]"):
+    for choice in (
+        "[name=exercise][value='']",
+        "[name=severity][value=minor]",
+        "[name=tlp][value=green]",
+        "[value=energy]",
+    ):
         ua.run("document.querySelector(arguments[0]).click()", choice)
-    ua.find("[name=pasted]").send_keys("hxxps://bad[.]example/a 203.0.113[.]7 10.1.2.3\nok.example 203.0.113.999 CVE-2024-21762")
+    ua.find("[name=pasted]").send_keys(
+        "hxxps://bad[.]example/a 203.0.113[.]7 10.1.2.3\nok.example 203.0.113.999 CVE-2024-21762"
+    )
     ua.find(".side .hint", "pasted indicators")
-    assert not ua.find("button.send").is_enabled(), "unconfirmed text must not be dropped"
+    assert not ua.find("button.send").is_enabled(), (
+        "unconfirmed text must not be dropped"
+    )
     ua.find(".paste button", "Preview").click()
     ua.find(".review tr", "Line 2: 203.0.113.999")
     click(ua, '[aria-label="Add ok[.]example"]')
@@ -319,7 +394,11 @@ def indicators_from_paste_to_search(ua, lt):
     path = page.replace("#/alert/", "/alerts/")
     alert = ua.call("GET", path)
     flags = {item["value"]: item.get("to_ids", True) for item in alert["indicators"]}
-    assert flags == {"https://bad.example/a": True, "203.0.113.7": True, "10.1.2.3": False}, flags
+    assert flags == {
+        "https://bad.example/a": True,
+        "203.0.113.7": True,
+        "10.1.2.3": False,
+    }, flags
     assert alert["vulnerabilities"] == ["CVE-2024-21762"]
 
     # An edit adds to the indicators.
@@ -342,9 +421,19 @@ def indicators_from_paste_to_search(ua, lt):
     ua.check_accessibility("the indicator table")
 
     # The table loads every page, but renders only one.
-    ua.call("PATCH", path, {"indicators": {"add": [{"value": f"host{number}.example"} for number in range(1200)]}})
+    ua.call(
+        "PATCH",
+        path,
+        {
+            "indicators": {
+                "add": [{"value": f"host{number}.example"} for number in range(1200)]
+            }
+        },
+    )
     ua.find(".indicators .pager", "1–50 of 1,204")
-    assert ua.run("return document.querySelectorAll('.indicators tbody tr').length") == 50
+    assert (
+        ua.run("return document.querySelectorAll('.indicators tbody tr').length") == 50
+    )
     ua.find("[name=filter]").send_keys("113[.]7")
     ua.find(".indicators h2", "1 of 1,204")
     click(ua, '[aria-label="Search: 203[.]0[.]113[.]7"]')
@@ -366,21 +455,44 @@ def indicators_from_paste_to_search(ua, lt):
 
 def incident_on_a_phone(ua, lt):
     def contact(name, number, **fields):
-        return lt.call("POST", "/contacts", {"name": name, "tlp": "green", "phones": [{"number": number}], **fields})["id"]
+        return lt.call(
+            "POST",
+            "/contacts",
+            {"name": name, "tlp": "green", "phones": [{"number": number}], **fields},
+        )["id"]
 
     period = {"from": "2020-01-01T00:00:00Z", "to": "2099-01-01T00:00:00Z"}
     people = {"primary": "+370 555 0110", "backup": "+370 555 0111"}
-    shifts = [{"id": duty, "duty": duty, "person": contact(duty, number), **period} for duty, number in people.items()]
+    shifts = [
+        {"id": duty, "duty": duty, "person": contact(duty, number), **period}
+        for duty, number in people.items()
+    ]
     contact("Duty desk", "+370 555 0100", role="duty-officer", shifts=shifts)
-    body = "203.0.113[.]10\n203.0.113[.]11\n\n**Do not** open <img src=x>\n\n" + "QUJD" * 80
-    alert = lt.publish("Web shell", instruction="1. Block it.\n2. Report it.", body=body, onset="2021-08-03T00:00:00Z")
+    body = (
+        "203.0.113[.]10\n203.0.113[.]11\n\n**Do not** open <img src=x>\n\n"
+        + "QUJD" * 80
+    )
+    alert = lt.publish(
+        "Web shell",
+        instruction="1. Block it.\n2. Report it.",
+        body=body,
+        onset="2021-08-03T00:00:00Z",
+    )
 
     ua.resize(390, 844)
     ua.go("#/roster")
     numbers = "return [...document.querySelectorAll('[data-member=LT] a')].map(link => link.href)"
-    ua.until("three numbers in calling order", lambda: ua.run(numbers) == [f"tel:+370555{n}" for n in ("0110", "0100", "0111")])
+    ua.until(
+        "three numbers in calling order",
+        lambda: (
+            ua.run(numbers) == [f"tel:+370555{n}" for n in ("0110", "0100", "0111")]
+        ),
+    )
     ua.check_width("the roster")
-    ua.until("the alert", lambda: any(item["id"] == alert for item in ua.call("GET", "/alerts")["items"]))
+    ua.until(
+        "the alert",
+        lambda: any(item["id"] == alert for item in ua.call("GET", "/alerts")["items"]),
+    )
     ua.go("#/board")
     ua.find("tr[data-id]")
     ua.check_width("the board")
@@ -415,7 +527,12 @@ def shortcuts_ignore_a_hidden_row(ua):
 
 
 def areas_survive_an_edit(ua):
-    area = {"description": "Kharkiv", "codes": ["UA-63"], "polygons": ["50,36 50.4,36.5 49.8,37 50,36"], "circles": ["50,36.2 20"]}
+    area = {
+        "description": "Kharkiv",
+        "codes": ["UA-63"],
+        "polygons": ["50,36 50.4,36.5 49.8,37 50,36"],
+        "circles": ["50,36.2 20"],
+    }
     alert = ua.publish("Power cuts")
     ua.call("PATCH", f"/alerts/{alert}", {"areas": {"add": [area]}})
     ua.go(f"#/alert/{alert}/update")
@@ -433,12 +550,16 @@ def areas_survive_an_edit(ua):
 
 def drafts_are_reviewed_in_the_inbox(ua):
     ua.record_notifications()
-    ua.run("for (const end of ['from', 'to']) localStorage.setItem(`vatra.quiet-${end}`, '00:00')")
+    ua.run(
+        "for (const end of ['from', 'to']) localStorage.setItem(`vatra.quiet-${end}`, '00:00')"
+    )
     ua.submit(1, "Phishing domain")
     ua.submit(2, "Not our sector")
     ua.go("#/inbox")
     ua.find(".inbox", "2 drafts are waiting")
-    notifications = "return shown.filter(text => text.includes('waiting for review')).length"
+    notifications = (
+        "return shown.filter(text => text.includes('waiting for review')).length"
+    )
     ua.until("a notification", lambda: ua.run(notifications))
     ua.check_accessibility("the inbox")
     ua.go("#/handover")
@@ -459,9 +580,17 @@ def drafts_are_reviewed_in_the_inbox(ua):
     ua.click(".inbox .checkboxes label", "LT")
     ua.click(".inbox button", "Release")
     ua.find(".inbox", "1 draft is waiting")
-    released = next(item["alerts"][0] for item in ua.call("GET", "/inbox")["items"] if item["state"] == "released")
+    released = next(
+        item["alerts"][0]
+        for item in ua.call("GET", "/inbox")["items"]
+        if item["state"] == "released"
+    )
     alert = ua.call("GET", f"/alerts/{released}")
-    assert (alert["title"], alert["tlp"], sorted(alert["audience"])) == ("Phishing kit", "amber", ["LT", "UA"]), alert
+    assert (alert["title"], alert["tlp"], sorted(alert["audience"])) == (
+        "Phishing kit",
+        "amber",
+        ["LT", "UA"],
+    ), alert
 
     ua.click(".inbox a", "Not our sector")
     ua.click(".inbox button", "Reject")
@@ -469,7 +598,9 @@ def drafts_are_reviewed_in_the_inbox(ua):
     ua.find(".inbox", "No drafts are waiting")
     assert ua.run(notifications) == 1
 
-    update = ua.submit(1, "Phishing kit, second wave", modified="2026-01-16T06:00:00.000Z")
+    update = ua.submit(
+        1, "Phishing kit, second wave", modified="2026-01-16T06:00:00.000Z"
+    )
     ua.go(f"#/inbox/{update}")
     ua.find(".inbox .notice", "A release updates TLP:AMBER Phishing kit")
     ua.find(".inbox [name=audience][value=LT]:checked")
@@ -489,7 +620,11 @@ def failing_sinks_and_sources_are_shown(ua):
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Broken)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     url = f"http://127.0.0.1:{server.server_port}/"
-    ua.call("PUT", "/sources/catalogue", {"source": {"kind": "kev", "url": url, "tlp": "clear"}})
+    ua.call(
+        "PUT",
+        "/sources/catalogue",
+        {"source": {"kind": "kev", "url": url, "tlp": "clear"}},
+    )
     sink = {"kind": "syslog", "url": "tcp://127.0.0.1:1", "tlp": "green"}
     ua.call("PUT", "/subscriptions/siem", {"sink": sink, "from_start": True})
     ua.click("#status-bar a", "with sinks or sources")
@@ -506,8 +641,16 @@ def failing_sinks_and_sources_are_shown(ua):
 
 def every_view_is_accessible(ua):
     for theme in ("dark", "light"):
-        ua.command("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
-        for view, part in (("board", "tr[data-id]"), ("mesh", "form.drill"), ("roster", "h1"), ("publish", "[name=title]")):
+        ua.command(
+            "Emulation.setEmulatedMedia",
+            features=[{"name": "prefers-color-scheme", "value": theme}],
+        )
+        for view, part in (
+            ("board", "tr[data-id]"),
+            ("mesh", "form.drill"),
+            ("roster", "h1"),
+            ("publish", "[name=title]"),
+        ):
             ua.go(f"#/{view}")
             ua.find(part)
             ua.check_accessibility(f"{view} ({theme})")

@@ -19,7 +19,10 @@ from pathlib import Path
 
 DEFAULT_DIRECTORY = Path(__file__).resolve().parents[2] / "crates/vatra-api/console/js"
 # The CLDR plural categories of each catalogue's language.
-CATALOGUES = {"locales/en.js": {"one", "other"}, "locales/uk.js": {"one", "few", "many", "other"}}
+CATALOGUES = {
+    "locales/en.js": {"one", "other"},
+    "locales/uk.js": {"one", "few", "many", "other"},
+}
 # The label group for each list in enums.js.
 ENUM_GROUPS = {
     "ACTIONS": "action",
@@ -41,7 +44,18 @@ ENUM_GROUPS = {
     "URGENCIES": "urgency",
 }
 # Capitalised literals that are not translated: key names, HTTP headers and a browser API.
-UNTRANSLATED = {"Ctrl Enter", "Enter", "Esc", "Escape", "Slash", "Authorization", "Content-Type", "Idempotency-Key", "If-Match", "Notification"}
+UNTRANSLATED = {
+    "Ctrl Enter",
+    "Enter",
+    "Esc",
+    "Escape",
+    "Slash",
+    "Authorization",
+    "Content-Type",
+    "Idempotency-Key",
+    "If-Match",
+    "Notification",
+}
 
 # The formatter uses double quotes for a string that contains an apostrophe.
 STRING = r"""(?:'(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")"""
@@ -52,7 +66,12 @@ ENTRY = re.compile(rf"\s*({STRING}):\s+({STRING}|\{{(?:{FORM})+\}}),")
 def read_source(path):
     """Returns a file's text without comments, preserving line numbers."""
     pattern = rf"({STRING})|/\*.*?\*/|(?<!\S)//[^\n]*"
-    return re.sub(pattern, lambda m: m[1] or "\n" * m[0].count("\n"), path.read_text(encoding="utf-8"), flags=re.S)
+    return re.sub(
+        pattern,
+        lambda m: m[1] or "\n" * m[0].count("\n"),
+        path.read_text(encoding="utf-8"),
+        flags=re.S,
+    )
 
 
 def parse_catalogue(path, problems):
@@ -62,17 +81,24 @@ def parse_catalogue(path, problems):
     while position < len(body):
         entry = ENTRY.match(body, position)
         if not entry:
-            sys.exit(f"{path.name}: expected a plain message at: {body[position:].strip()[:60]}")
+            sys.exit(
+                f"{path.name}: expected a plain message at: {body[position:].strip()[:60]}"
+            )
         key, value, position = entry[1][1:-1], entry[2], entry.end()
         if key in catalogue:
             problems.append(f"{path.name}: duplicate key {key}")
-        catalogue[key] = dict(re.findall(FORM, value)) if value.startswith("{") else {None: value}
+        catalogue[key] = (
+            dict(re.findall(FORM, value)) if value.startswith("{") else {None: value}
+        )
     return catalogue
 
 
 def placeholders(forms):
     """Returns the set of placeholders of each form. Plural forms always take `count`."""
-    return [set(re.findall(r"\{(\w+)\}", text)) | ({"count"} if form else set()) for form, text in forms.items()]
+    return [
+        set(re.findall(r"\{(\w+)\}", text)) | ({"count"} if form else set())
+        for form, text in forms.items()
+    ]
 
 
 def check_message(name, key, forms):
@@ -81,19 +107,25 @@ def check_message(name, key, forms):
     first, *others = placeholders(forms)
     if any(names != first for names in others):
         yield f"{name}: the plural forms of {key} have different placeholders"
-    if any(not re.fullmatch(r"(?:[^<]|<b>[^<]*</b>)*", text) for text in forms.values()):
+    if any(
+        not re.fullmatch(r"(?:[^<]|<b>[^<]*</b>)*", text) for text in forms.values()
+    ):
         yield f"{name}: {key} has unbalanced or unsupported tags"
 
 
 def check_translation(name, translation, catalogue):
-    yield from (f"{name}: missing key {key}" for key in catalogue if key not in translation)
+    yield from (
+        f"{name}: missing key {key}" for key in catalogue if key not in translation
+    )
     for key, forms in translation.items():
         if key not in catalogue:
             yield f"{name}: unknown key {key}"
             continue
         if placeholders(forms)[0] != placeholders(catalogue[key])[0]:
             yield f"{name}: {key} must have the placeholders {sorted(placeholders(catalogue[key])[0])}"
-        if {"<b>" in text for text in forms.values()} != {"<b>" in text for text in catalogue[key].values()}:
+        if {"<b>" in text for text in forms.values()} != {
+            "<b>" in text for text in catalogue[key].values()
+        }:
             yield f"{name}: {key} must have bold text if and only if the English message has"
 
 
@@ -111,7 +143,9 @@ def parameter_names(rest):
             break
         if depth == 0 and len(token[0]) == 1:
             top_level += token[0]
-    return {item.partition(":")[0].strip() for item in top_level.split(",") if item.strip()}
+    return {
+        item.partition(":")[0].strip() for item in top_level.split(",") if item.strip()
+    }
 
 
 def check_source(name, source, catalogue, used):
@@ -133,15 +167,23 @@ def check_source(name, source, catalogue, used):
             yield f"{location(call)}: unknown key {key}"
         else:
             used.add(key)
-            expected, passed = placeholders(catalogue[key])[0], parameter_names(source[call.end() :])
+            expected, passed = (
+                placeholders(catalogue[key])[0],
+                parameter_names(source[call.end() :]),
+            )
             if passed is None:
                 yield f"{location(call)}: the parameters of {key} must be an object literal"
             elif passed != expected:
                 yield f"{location(call)}: {key} takes {sorted(expected)}, but the call passes {sorted(passed)}"
-            if function == "t" and any("<b>" in text for text in catalogue[key].values()):
+            if function == "t" and any(
+                "<b>" in text for text in catalogue[key].values()
+            ):
                 yield f"{location(call)}: {key} contains markup; use rich()"
     for literal in re.finditer(STRING, source):
-        if re.match(r".\s*[A-Z][a-z]", literal[0]) and literal[0][1:-1] not in UNTRANSLATED:
+        if (
+            re.match(r".\s*[A-Z][a-z]", literal[0])
+            and literal[0][1:-1] not in UNTRANSLATED
+        ):
             yield f"{location(literal)}: move {literal[0]} to locales/en.js"
 
 
@@ -158,7 +200,9 @@ def check_enums(source, catalogue):
 def main():
     directory = Path(sys.argv[1]) if len(sys.argv) > 1 else DEFAULT_DIRECTORY
     problems, used = [], set()
-    catalogues = {name: parse_catalogue(directory / name, problems) for name in CATALOGUES}
+    catalogues = {
+        name: parse_catalogue(directory / name, problems) for name in CATALOGUES
+    }
     catalogue = catalogues["locales/en.js"]
     for name, messages in catalogues.items():
         problems += check_translation(name, messages, catalogue)
@@ -169,7 +213,9 @@ def main():
         if name not in CATALOGUES:
             problems += check_source(name, read_source(path), catalogue, used)
     problems += check_enums(read_source(directory / "lib/enums.js"), catalogue)
-    problems += [f"locales/en.js: unused key {key}" for key in catalogue if key not in used]
+    problems += [
+        f"locales/en.js: unused key {key}" for key in catalogue if key not in used
+    ]
     if problems:
         sys.exit("\n".join(problems))
     print(f"ok: {len(catalogue)} messages")

@@ -26,8 +26,16 @@ ua, lt = Desk(browser, *sys.argv[4:6]), Node(*sys.argv[6:8])
 
 
 def cpu_seconds():
-    with urllib.request.urlopen(urllib.request.Request(f"{ua.url}/metrics", headers={"Authorization": f"Bearer {ua.token}"})) as response:
-        return float(re.search(r"^process_cpu_seconds_total (\S+)$", response.read().decode(), re.M)[1])
+    with urllib.request.urlopen(
+        urllib.request.Request(
+            f"{ua.url}/metrics", headers={"Authorization": f"Bearer {ua.token}"}
+        )
+    ) as response:
+        return float(
+            re.search(
+                r"^process_cpu_seconds_total (\S+)$", response.read().decode(), re.M
+            )[1]
+        )
 
 
 def load():
@@ -48,7 +56,9 @@ def arrivals():
     for number in range(ALERTS):
         alert_id = lt.publish(f"Line {number} tripped", severity="extreme")
         acknowledged = time.time() * 1000
-        shown = ua.until(f"row of {alert_id}", lambda: ua.run("return shown[arguments[0]]", alert_id))
+        shown = ua.until(
+            f"row of {alert_id}", lambda: ua.run("return shown[arguments[0]]", alert_id)
+        )
         samples.append(max(0, shown - acknowledged))
         time.sleep(PAUSE_SECONDS)
     return samples
@@ -75,6 +85,10 @@ try:
     else:
         samples, load_with_console = arrivals(), load()
         ua.browser.quit()
-        print(json.dumps({"arrivals_ms": samples, "load_percent": load_with_console - load()}))
+        print(
+            json.dumps(
+                {"arrivals_ms": samples, "load_percent": load_with_console - load()}
+            )
+        )
 finally:
     ua.browser.quit()

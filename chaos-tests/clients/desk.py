@@ -12,7 +12,9 @@ from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
-AXE = (importlib.resources.files("axe_core_python") / "axe.min.js").read_text(encoding="utf-8")
+AXE = (importlib.resources.files("axe_core_python") / "axe.min.js").read_text(
+    encoding="utf-8"
+)
 # Generous, for a loaded two-core host. A working page needs far less.
 TIMEOUT_SECONDS = 30
 
@@ -23,27 +25,55 @@ class Node:
     def __init__(self, url, token):
         self.url, self.token = url, token
 
-    def call(self, method, path, body=None, root="/api/v1", media_type="application/json"):
+    def call(
+        self, method, path, body=None, root="/api/v1", media_type="application/json"
+    ):
         request = urllib.request.Request(
             f"{self.url}{root}{path}",
             method=method,
             data=None if body is None else json.dumps(body).encode(),
-            headers={"Authorization": f"Bearer {self.token}", "Content-Type": media_type, "Accept": media_type},
+            headers={
+                "Authorization": f"Bearer {self.token}",
+                "Content-Type": media_type,
+                "Accept": media_type,
+            },
         )
         with urllib.request.urlopen(request) as response:
             return json.load(response)
 
     def publish(self, title, **fields):
-        draft = {"title": title, "severity": "severe", "kind": "outage", "sectors": ["energy"], "tlp": "green"}
+        draft = {
+            "title": title,
+            "severity": "severe",
+            "kind": "outage",
+            "sectors": ["energy"],
+            "tlp": "green",
+        }
         return self.call("POST", "/alerts", draft | fields)["id"]
 
     def submit(self, number, name, **properties):
         """Posts an unlabelled STIX indicator to the inbox. The same `number` makes a new version of the same object."""
         at = "2026-01-14T06:00:00.000Z"
-        indicator = {"type": "indicator", "spec_version": "2.1", "id": f"indicator--8e2e2d2b-17d4-4cbf-938f-{number:012}"}
-        indicator |= {"created": at, "modified": at, "valid_from": at, "name": name, "pattern_type": "stix"}
-        indicator |= {"pattern": f"[domain-name:value = 'bad{number}.example']", **properties}
-        path, media_type = "/api/ops/collections/inbox/objects/", "application/taxii+json;version=2.1"
+        indicator = {
+            "type": "indicator",
+            "spec_version": "2.1",
+            "id": f"indicator--8e2e2d2b-17d4-4cbf-938f-{number:012}",
+        }
+        indicator |= {
+            "created": at,
+            "modified": at,
+            "valid_from": at,
+            "name": name,
+            "pattern_type": "stix",
+        }
+        indicator |= {
+            "pattern": f"[domain-name:value = 'bad{number}.example']",
+            **properties,
+        }
+        path, media_type = (
+            "/api/ops/collections/inbox/objects/",
+            "application/taxii+json;version=2.1",
+        )
         return self.call("POST", path, {"objects": [indicator]}, "", media_type)["id"]
 
 
@@ -56,12 +86,21 @@ class Desk(Node):
         chromium, chromedriver = browser
         options = webdriver.ChromeOptions()
         options.binary_location = chromium
-        for argument in ("--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--lang=en"):
+        for argument in (
+            "--headless=new",
+            "--no-sandbox",
+            "--disable-gpu",
+            "--disable-dev-shm-usage",
+            "--lang=en",
+        ):
             options.add_argument(argument)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         self.browser = webdriver.Chrome(options=options, service=Service(chromedriver))
         self.resize(1366, 768)
-        self.command("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
+        self.command(
+            "Emulation.setEmulatedMedia",
+            features=[{"name": "prefers-color-scheme", "value": theme}],
+        )
 
     def command(self, name, **parameters):
         return self.browser.execute_cdp_cmd(name, parameters)
@@ -88,20 +127,38 @@ class Desk(Node):
             except (WebDriverException, urllib.error.HTTPError):
                 pass
             time.sleep(0.03)
-        raise AssertionError(f"{self.url}: timed out waiting for {description}. Page text:\n{self.run('return document.body.innerText')}")
+        raise AssertionError(
+            f"{self.url}: timed out waiting for {description}. Page text:\n{self.run('return document.body.innerText')}"
+        )
 
     def find(self, css, text=""):
         return self.until(
             f"{css} with {text!r}",
-            lambda: next((found for found in self.browser.find_elements(By.CSS_SELECTOR, css) if text in found.text), None),
+            lambda: next(
+                (
+                    found
+                    for found in self.browser.find_elements(By.CSS_SELECTOR, css)
+                    if text in found.text
+                ),
+                None,
+            ),
         )
 
     def click(self, css, text=""):
         """Clicks an element. Retries if a live update replaces it first."""
-        self.until(f"a click on {css} with {text!r}", lambda: self.find(css, text).click() or True)
+        self.until(
+            f"a click on {css} with {text!r}",
+            lambda: self.find(css, text).click() or True,
+        )
 
     def resize(self, width, height):
-        self.command("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
+        self.command(
+            "Emulation.setDeviceMetricsOverride",
+            width=width,
+            height=height,
+            deviceScaleFactor=1,
+            mobile=False,
+        )
 
     def record_notifications(self):
         """Turns notifications on, and collects their text in `window.shown` instead of showing them."""
@@ -121,12 +178,21 @@ class Desk(Node):
 
     def check_log(self):
         """Fails on script errors, missing messages and CSP violations. Ignores the browser's own log of 4xx responses."""
-        logged = [entry["message"] for entry in self.browser.get_log("browser") if entry["level"] == "SEVERE"]
-        errors = [message for message in logged if "Failed to load resource" not in message]
+        logged = [
+            entry["message"]
+            for entry in self.browser.get_log("browser")
+            if entry["level"] == "SEVERE"
+        ]
+        errors = [
+            message for message in logged if "Failed to load resource" not in message
+        ]
         assert not errors, errors
 
     def gone(self, css):
-        self.until(f"removal of {css}", lambda: not self.browser.find_elements(By.CSS_SELECTOR, css))
+        self.until(
+            f"removal of {css}",
+            lambda: not self.browser.find_elements(By.CSS_SELECTOR, css),
+        )
 
     def press(self, *keys):
         for key in keys:
@@ -146,5 +212,8 @@ class Desk(Node):
             awaitPromise=True,
             returnByValue=True,
         )
-        violations = [(item["id"], item["nodes"][0]["html"]) for item in json.loads(response["result"]["value"])]
+        violations = [
+            (item["id"], item["nodes"][0]["html"])
+            for item in json.loads(response["result"]["value"])
+        ]
         assert not violations, f"accessibility violations in {view}: {violations}"

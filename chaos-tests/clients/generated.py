@@ -42,27 +42,44 @@ def draft(title, severity):
         severity=severity,
         sectors=[Sector.ENERGY],
         tlp=Tlp.GREEN,
-        expires=datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(hours=6),
+        expires=datetime.datetime.now(datetime.timezone.utc)
+        + datetime.timedelta(hours=6),
     )
 
 
 # Publish; a retry does not create a duplicate.
 body = draft("Line down", Severity.MODERATE)
-receipts = [create_alert.sync(client=node, body=body, idempotency_key="desk-1") for _ in range(2)]
+receipts = [
+    create_alert.sync(client=node, body=body, idempotency_key="desk-1")
+    for _ in range(2)
+]
 alert = receipts[0].id
-assert [receipt.created for receipt in receipts] == [True, False] and receipts[1].id == alert
+assert [receipt.created for receipt in receipts] == [True, False] and receipts[
+    1
+].id == alert
 
 # Find the alert, acknowledge it and raise its severity.
 found = list_alerts.sync(client=node, min_severity=Severity.MODERATE, text="line down")
 assert [item.id for item in found.items] == [alert] and found.total == 1
-respond_to_alert.sync(alert, client=node, body=ResponseDraft(acknowledged=AcknowledgementDraft(by="Duty officer")))
-change = AlertPatch(severity=Severity.EXTREME, sectors=SectorChangesType1(add=[Sector.TRANSPORT]))
+respond_to_alert.sync(
+    alert,
+    client=node,
+    body=ResponseDraft(acknowledged=AcknowledgementDraft(by="Duty officer")),
+)
+change = AlertPatch(
+    severity=Severity.EXTREME, sectors=SectorChangesType1(add=[Sector.TRANSPORT])
+)
 version = read_alert.sync_detailed(alert, client=node).headers["ETag"]
 assert update_alert.sync(alert, client=node, body=change, if_match=version).changed
-stale = update_alert.sync_detailed(alert, client=node, body=AlertPatch(title="Stale update"), if_match=version)
+stale = update_alert.sync_detailed(
+    alert, client=node, body=AlertPatch(title="Stale update"), if_match=version
+)
 assert stale.status_code == 412 and stale.parsed.current.title == "Line down", stale
 view = read_alert.sync(alert, client=node)
-assert (view.severity, view.sectors) == (Severity.EXTREME, [Sector.ENERGY, Sector.TRANSPORT])
+assert (view.severity, view.sectors) == (
+    Severity.EXTREME,
+    [Sector.ENERGY, Sector.TRANSPORT],
+)
 [response] = view.responses.additional_properties.values()
 assert response.acknowledged.by == "Duty officer" and response.outdated
 
@@ -70,12 +87,18 @@ assert response.acknowledged.by == "Duty officer" and response.outdated
 for severity in Severity.MINOR, Severity.SEVERE:
     own = put_alert.sync("ticket-7", client=node, body=draft("Pumps stopped", severity))
 assert read_alert.sync(own.id, client=node).severity == Severity.SEVERE
-cancel_alert.sync(own.id, client=node, body=Closing(reason="The pumps are running again"))
-assert [item.id for item in list_alerts.sync(client=node, status="cancelled").items] == [own.id]
+cancel_alert.sync(
+    own.id, client=node, body=Closing(reason="The pumps are running again")
+)
+assert [
+    item.id for item in list_alerts.sync(client=node, status="cancelled").items
+] == [own.id]
 
 # Create and list contacts.
 create_contact.sync(client=node, body=ContactDraft(name="Night desk", tlp=Tlp.GREEN))
-assert "Night desk" in [contact.name for contact in list_contacts.sync(client=node).items]
+assert "Night desk" in [
+    contact.name for contact in list_contacts.sync(client=node).items
+]
 
 rejected = create_alert.sync_detailed(client=node, body=draft("", Severity.MINOR))
 assert rejected.status_code == 422 and rejected.parsed.field == "title", rejected

@@ -18,7 +18,15 @@ import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 GUIDE, NODES = ROOT / "docs/operations", pathlib.Path("/var/lib/vatra")
-HOSTS = {"kyiv-1": 10, "vilnius-1": 20, "warsaw-1": 30, "tallinn-1": 40, "kyiv-2": 11, "kyiv-3": 12, "kyiv-4": 13}
+HOSTS = {
+    "kyiv-1": 10,
+    "vilnius-1": 20,
+    "warsaw-1": 30,
+    "tallinn-1": 40,
+    "kyiv-2": 11,
+    "kyiv-3": 12,
+    "kyiv-4": 13,
+}
 FOUNDERS = ("vatra@kyiv-1", "vatra@vilnius-1", "vatra@warsaw-1")
 KYIV = "--dir /var/lib/vatra/kyiv-1"
 EXAMPLE_ID = r"\b(?:[0-9a-f]{32}|[0-9a-f]{8}|108M-SBXH)\b(?!:)"
@@ -31,32 +39,47 @@ units, words, played = {}, {}, set()
 
 
 def blocks(page, language):
-    return re.findall(rf"^ *```{language}\n(.*?)^ *```", (GUIDE / page).read_text(), re.S | re.M)
+    return re.findall(
+        rf"^ *```{language}\n(.*?)^ *```", (GUIDE / page).read_text(), re.S | re.M
+    )
 
 
 def sh(command, codes=(0,)):
     """Runs a shell command until it exits with one of `codes`, and returns its output."""
     deadline = time.monotonic() + RETRY_SECONDS
     while True:
-        result = subprocess.run(["bash", "-ec", command], stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        result = subprocess.run(
+            ["bash", "-ec", command],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+        )
         if result.returncode in codes:
             separate_addresses()
             return result.stdout
-        assert time.monotonic() < deadline, f"{command}\nexit code {result.returncode}\n{result.stdout}{result.stderr}"
+        assert time.monotonic() < deadline, (
+            f"{command}\nexit code {result.returncode}\n{result.stdout}{result.stderr}"
+        )
         time.sleep(0.3)
 
 
 def separate_addresses():
     for config in NODES.glob("*/node.toml"):
         host, text = HOSTS[config.parent.name], config.read_text()
-        changed = text.replace('listen = "0.0.0.0:41', f'listen = "192.0.2.{host}:41').replace('"127.0.0.1:41', f'"127.0.1.{host}:41')
+        changed = text.replace(
+            'listen = "0.0.0.0:41', f'listen = "192.0.2.{host}:41'
+        ).replace('"127.0.0.1:41', f'"127.0.1.{host}:41')
         if changed != text:
             config.write_text(changed)
 
 
 def unit_command(unit, key):
     template, name = unit.removesuffix(".service").split("@")
-    line = re.search(rf"^{key}=@PREFIX@/bin/(.*)", (ROOT / f"deploy/{template}@.service").read_text(), re.M)
+    line = re.search(
+        rf"^{key}=@PREFIX@/bin/(.*)",
+        (ROOT / f"deploy/{template}@.service").read_text(),
+        re.M,
+    )
     return line[1].replace("%i", name)
 
 
@@ -64,7 +87,11 @@ def start(unit, command=None):
     if unit not in units:
         sh(unit_command(unit, "ExecStartPre"))
         command = command or unit_command(unit, "ExecStart")
-        units[unit] = subprocess.Popen(shlex.split(command), stdout=subprocess.DEVNULL, stderr=open(f"{unit}.log", "a"))
+        units[unit] = subprocess.Popen(
+            shlex.split(command),
+            stdout=subprocess.DEVNULL,
+            stderr=open(f"{unit}.log", "a"),
+        )
         sh(f"vatra digest --dir {NODES / unit.split('@')[1]}")
 
 
@@ -90,7 +117,11 @@ def play(page, before={}, unhealthy=()):
     played.add(page)
     hooks, background = dict(before), []
     lines = "".join(blocks(page, "sh")).replace("\\\n", " ").splitlines()
-    for command in (" ".join(line.split()) for line in lines if re.match(r" *(vatra|systemctl|age-keygen) ", line)):
+    for command in (
+        " ".join(line.split())
+        for line in lines
+        if re.match(r" *(vatra|systemctl|age-keygen) ", line)
+    ):
         for hook in [hooks.pop(text) for text in list(hooks) if text in command]:
             hook() if callable(hook) else sh(hook)
         command = re.sub(EXAMPLE_ID, lambda _: words["ID"], command)
@@ -108,24 +139,42 @@ def play(page, before={}, unhealthy=()):
             stop(unit)
             start(unit, command)
         elif command.startswith(ENDLESS):
-            background.append(subprocess.Popen(shlex.split(command), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+            background.append(
+                subprocess.Popen(
+                    shlex.split(command),
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                )
+            )
         elif command.endswith(".pid"):
-            subprocess.run(["bash", "-ec", command], stdout=subprocess.DEVNULL, check=True)
+            subprocess.run(
+                ["bash", "-ec", command], stdout=subprocess.DEVNULL, check=True
+            )
         else:
-            output = sh(command, (0, 1) if any(text in command for text in unhealthy) else (0,))
-            assert output or not any(text in command for text in unhealthy), f"{command} printed no report"
-            words.update({"ID": found for found in re.findall(r"^published (\w+)", output)})
+            output = sh(
+                command, (0, 1) if any(text in command for text in unhealthy) else (0,)
+            )
+            assert output or not any(text in command for text in unhealthy), (
+                f"{command} printed no report"
+            )
+            words.update(
+                {"ID": found for found in re.findall(r"^published (\w+)", output)}
+            )
     assert not hooks, f"{page} has no commands for the hooks {list(hooks)}"
     for process in background:
         try:
             assert process.wait(1) == 0, f"{process.args} failed"
         except subprocess.TimeoutExpired:
             process.kill()
-    sh(f"vatra link heal {KYIV}; vatra link heal --dir {NODES}/vilnius-1") if background else None
+    sh(
+        f"vatra link heal {KYIV}; vatra link heal --dir {NODES}/vilnius-1"
+    ) if background else None
 
 
 def publish(node, severity="minor"):
-    receipt = sh(f"vatra alert publish --dir {NODES / node} --kind threat --severity {severity} --sector energy --tlp green --title Test --json")
+    receipt = sh(
+        f"vatra alert publish --dir {NODES / node} --kind threat --severity {severity} --sector energy --tlp green --title Test --json"
+    )
     words["ID"] = json.loads(receipt)["id"]
 
 
@@ -137,7 +186,12 @@ def configure(page, text):
     """Appends the TOML block of `page` that contains `text` to the configuration of kyiv-1."""
     block = next(block for block in blocks(page, "toml") if text in block)
     with open(NODES / "kyiv-1/node.toml", "a") as config:
-        config.write("\n" + re.sub(r"age1[\w.]+", lambda _: sh("age-keygen -y backup.key").strip(), block))
+        config.write(
+            "\n"
+            + re.sub(
+                r"age1[\w.]+", lambda _: sh("age-keygen -y backup.key").strip(), block
+            )
+        )
 
 
 def found_federation(work):
@@ -153,27 +207,45 @@ def found_federation(work):
 
     def leave_trial():
         sh("kill $(cat *.pid)")
-        sh("for node in kyiv-1 vilnius-1 warsaw-1; do vatra doctor --stopped --dir $node; done")
+        sh(
+            "for node in kyiv-1 vilnius-1 warsaw-1; do vatra doctor --stopped --dir $node; done"
+        )
         os.chdir(work)
         systemctl("start", *FOUNDERS)
 
-    play("join.md", {
-        "systemctl enable": start_others,
-        "--address 127.0.0.1:4100": enter_trial,
-        "vatra doctor": leave_trial,
-        "--member ee.join": f"vatra join request --code EE --name Estonia --address 192.0.2.40:4100 --dir {NODES}/tallinn-1",
-        "verify with-ee": signed_copy("with-ee", "lt") + signed_copy("with-ee", "pl"),
-        "--out without-ee": lambda: (sh(f"vatra join accept new.charter --dir {NODES}/tallinn-1"), start("vatra@tallinn-1")),
-        "--out extension": lambda: (
-            publish("tallinn-1"),
-            sh(f"vatra alert show {words['ID']} {KYIV}"),
-            sh("".join(signed_copy("without-ee", member) for member in ("ua", "lt", "pl"))),
-            sh(f"vatra charter verify without-ee.from-* {KYIV}"),
-            stop("vatra@tallinn-1"),
-        ),
-        "verify first": "".join(signed_copy("first", member) for member in ("ua", "lt", "pl")),
-    })
-    sh(f"ln -s {NODES}/kyiv-1 ua-1; ln -s {NODES}/kyiv-1 kyiv-1; ln -s {NODES}/vilnius-1 lt-1; ln -s {NODES}/warsaw-1 pl-1")
+    play(
+        "join.md",
+        {
+            "systemctl enable": start_others,
+            "--address 127.0.0.1:4100": enter_trial,
+            "vatra doctor": leave_trial,
+            "--member ee.join": f"vatra join request --code EE --name Estonia --address 192.0.2.40:4100 --dir {NODES}/tallinn-1",
+            "verify with-ee": signed_copy("with-ee", "lt")
+            + signed_copy("with-ee", "pl"),
+            "--out without-ee": lambda: (
+                sh(f"vatra join accept new.charter --dir {NODES}/tallinn-1"),
+                start("vatra@tallinn-1"),
+            ),
+            "--out extension": lambda: (
+                publish("tallinn-1"),
+                sh(f"vatra alert show {words['ID']} {KYIV}"),
+                sh(
+                    "".join(
+                        signed_copy("without-ee", member)
+                        for member in ("ua", "lt", "pl")
+                    )
+                ),
+                sh(f"vatra charter verify without-ee.from-* {KYIV}"),
+                stop("vatra@tallinn-1"),
+            ),
+            "verify first": "".join(
+                signed_copy("first", member) for member in ("ua", "lt", "pl")
+            ),
+        },
+    )
+    sh(
+        f"ln -s {NODES}/kyiv-1 ua-1; ln -s {NODES}/kyiv-1 kyiv-1; ln -s {NODES}/vilnius-1 lt-1; ln -s {NODES}/warsaw-1 pl-1"
+    )
     sh(f"mkdir keys; ln -s ../ua-keys keys/ua; cp {NODES}/kyiv-1/charter.vatra .")
 
 
@@ -186,7 +258,9 @@ def daily_operation():
     def start_scripted_exercise():
         words["LANTERN"] = "LANTERN2"
         pathlib.Path("script.toml").write_text(blocks("exercises.md", "toml")[0])
-        sh("vatra exercise start LANTERN2 --members LT,PL --until 48h --dir ua-1; vatra exercise status LANTERN2 --dir lt-1")
+        sh(
+            "vatra exercise start LANTERN2 --members LT,PL --until 48h --dir ua-1; vatra exercise status LANTERN2 --dir lt-1"
+        )
 
     def enable_tls():
         new = "openssl req -x509 -newkey ed25519 -nodes -days 90"
@@ -201,13 +275,19 @@ def daily_operation():
     play("sizing.md")
     play("network.md")
     play("running.md")
-    play("access.md", {"vatra node reload": lambda: configure("access.md", "[api.oidc]")})
+    play(
+        "access.md", {"vatra node reload": lambda: configure("access.md", "[api.oidc]")}
+    )
     play("bundles.md")
     play("console.md", {"duty clear": end_alert})
     play("monitoring.md", {"alert reach": lambda: publish("kyiv-1")})
     play("quarantine.md")
     play("quota.md")
-    play("exercises.md", {"exercise run": start_scripted_exercise}, unhealthy=["vatra status"])
+    play(
+        "exercises.md",
+        {"exercise run": start_scripted_exercise},
+        unhealthy=["vatra status"],
+    )
     play("tls.md", {"node check": enable_tls})
     del os.environ["VATRA_TOKEN"]
     play("retention.md", {"vatra erase": lambda: publish("kyiv-1")})
@@ -217,7 +297,9 @@ def daily_operation():
 def recovery(work):
     def lose_machine():
         stop("vatra@kyiv-1")
-        sh(f"rm -r {NODES}/kyiv-1; cp $(ls /var/backups/vatra/kyiv-1-*.age | tail -n 1) kyiv-1.age")
+        sh(
+            f"rm -r {NODES}/kyiv-1; cp $(ls /var/backups/vatra/kyiv-1-*.age | tail -n 1) kyiv-1.age"
+        )
 
     def replace_root_key():
         sh("mv ua-keys lost-keys")
@@ -229,31 +311,56 @@ def recovery(work):
         publish("kyiv-2")
         sh(f"vatra alert show {words['ID']} {KYIV}")
         history = sh(f"vatra alert show {words['ID']} --history --json {KYIV}")
-        words["cc62c642780d03fafc33bacda2aefc74:41"] = re.search(r'"log": *"(\w+)"', history)[1] + ":0"
+        words["cc62c642780d03fafc33bacda2aefc74:41"] = (
+            re.search(r'"log": *"(\w+)"', history)[1] + ":0"
+        )
 
     def find_sealing_key():
-        words["sealing-3f9a6c0e5b7d2148.key"] = str(max(pathlib.Path("ua-keys").glob("sealing-*.key"), key=os.path.getmtime))
+        words["sealing-3f9a6c0e5b7d2148.key"] = str(
+            max(pathlib.Path("ua-keys").glob("sealing-*.key"), key=os.path.getmtime)
+        )
 
     play("troubleshooting.md", {"vatra status": lambda: start("vatra@kyiv-1")})
     play("upgrade.md")
-    play("backup.md", {"vatra node check": lambda: configure("backup.md", "[backup]"), "--from kyiv-1.age": lose_machine})
-    play("disaster-recovery.md", {
-        "member new": replace_root_key,
-        "--out new-ua": "cp ua-keys/member.toml .",
-        "verify new-ua": signed_copy("new-ua", "pl"),
-        "node rotate-key": f"cp new.charter {NODES}/kyiv-1/charter.vatra; cp new.charter charter.vatra",
-    })
-    play("sites.md", {"vatra@kyiv-2": lambda: move_to_host("kyiv-2"), "peer add": "vatra node show --dir lt-1 > vilnius-1.cert"})
+    play(
+        "backup.md",
+        {
+            "vatra node check": lambda: configure("backup.md", "[backup]"),
+            "--from kyiv-1.age": lose_machine,
+        },
+    )
+    play(
+        "disaster-recovery.md",
+        {
+            "member new": replace_root_key,
+            "--out new-ua": "cp ua-keys/member.toml .",
+            "verify new-ua": signed_copy("new-ua", "pl"),
+            "node rotate-key": f"cp new.charter {NODES}/kyiv-1/charter.vatra; cp new.charter charter.vatra",
+        },
+    )
+    play(
+        "sites.md",
+        {
+            "vatra@kyiv-2": lambda: move_to_host("kyiv-2"),
+            "peer add": "vatra node show --dir lt-1 > vilnius-1.cert",
+        },
+    )
     words["lt-2"] = "vilnius-1"
     pathlib.Path("passphrase").write_text("correct horse battery")
-    play("keys.md", {
-        "member new": lambda: (os.mkdir("offline"), os.chdir("offline")),
-        "member passphrase": lambda: os.environ.update(VATRA_NEW_PASSPHRASE_FILE=f"{work}/passphrase"),
-        "node init": lambda: os.chdir(work),
-        "node key add sealing.key": "cp ua-keys/sealing.key .",
-        "node key add sealing-": find_sealing_key,
-        "node revoke kyiv-2": forge_alert,
-    }, unhealthy=["vatra status"])
+    play(
+        "keys.md",
+        {
+            "member new": lambda: (os.mkdir("offline"), os.chdir("offline")),
+            "member passphrase": lambda: os.environ.update(
+                VATRA_NEW_PASSPHRASE_FILE=f"{work}/passphrase"
+            ),
+            "node init": lambda: os.chdir(work),
+            "node key add sealing.key": "cp ua-keys/sealing.key .",
+            "node key add sealing-": find_sealing_key,
+            "node revoke kyiv-2": forge_alert,
+        },
+        unhealthy=["vatra status"],
+    )
 
 
 def main(binary, work):

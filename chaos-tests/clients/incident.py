@@ -47,25 +47,45 @@ def write_file(name, content):
 
 
 def expect_notification(desk, text):
-    desk.until(f"a notification with {text!r}", lambda: any(text in shown for shown in desk.run("return shown")))
+    desk.until(
+        f"a notification with {text!r}",
+        lambda: any(text in shown for shown in desk.run("return shown")),
+    )
 
 
 def publish_all(desk, drafts):
     """Publishes many alerts in one request."""
-    common = {"severity": "severe", "kind": "vulnerability", "sectors": ["energy"], "tlp": "green"}
+    common = {
+        "severity": "severe",
+        "kind": "vulnerability",
+        "sectors": ["energy"],
+        "tlp": "green",
+    }
     lines = "".join(json.dumps(common | draft) + "\n" for draft in drafts).encode()
-    headers = {"Authorization": f"Bearer {desk.token}", "Content-Type": "application/x-ndjson"}
-    with urllib.request.urlopen(urllib.request.Request(f"{desk.url}/api/v1/alerts/bulk", lines, headers)) as response:
+    headers = {
+        "Authorization": f"Bearer {desk.token}",
+        "Content-Type": "application/x-ndjson",
+    }
+    with urllib.request.urlopen(
+        urllib.request.Request(f"{desk.url}/api/v1/alerts/bulk", lines, headers)
+    ) as response:
         return [json.loads(line)["id"] for line in response]
 
 
 def cut_link():
-    ua.call("POST", "/links/cut", {"members": ["LT"], "seconds": 600, "reason": "Cable cut"})
+    ua.call(
+        "POST", "/links/cut", {"members": ["LT"], "seconds": 600, "reason": "Cable cut"}
+    )
     ua.find("#status-bar", "is isolated")
 
 
 def maintain_roster():
-    old = {"name": "Press office", "role": "press", "tlp": "green", "last_verified": "2020-01-01T00:00:00Z"}
+    old = {
+        "name": "Press office",
+        "role": "press",
+        "tlp": "green",
+        "last_verified": "2020-01-01T00:00:00Z",
+    }
     lt.call("POST", "/contacts", old)
     lt.click("#status-bar a", "1 of our contacts needs verification")
     lt.click('[aria-label="Verified: Press office"]')
@@ -102,19 +122,34 @@ def maintain_roster():
     lt.click("dialog button.primary")
     ua.gone(".contacts li")
     lt.click(".contacts button", "Download shifts")
-    lt.until("the calendar", lambda: [file for file in downloads.glob("*.ics") if b"BEGIN:VEVENT" in file.read_bytes()])
+    lt.until(
+        "the calendar",
+        lambda: [
+            file
+            for file in downloads.glob("*.ics")
+            if b"BEGIN:VEVENT" in file.read_bytes()
+        ],
+    )
     check_view(lt, "the roster")
 
 
 def publish_with_indicators_and_a_file():
     ua.go("#/publish")
     ua.find("[name=title]").send_keys(TITLE)
-    choose(ua, "[name=severity][value=extreme]", "[name=tlp][value=green]", "[name=sectors][value=energy]")
+    choose(
+        ua,
+        "[name=severity][value=extreme]",
+        "[name=tlp][value=green]",
+        "[name=sectors][value=energy]",
+    )
     ua.find("[name=instruction]").send_keys("Keep the interconnector open.")
     ua.find("[name=pasted]").send_keys("C2 at 203.0.113[.]7")
     ua.click(".paste button", "Preview")
     ua.click(".review button", "Add 1 value")
-    files = [write_file("huge.pcap", bytes(16 * 1024 * 1024 + 1)), write_file("capture.pcap", CAPTURE)]
+    files = [
+        write_file("huge.pcap", bytes(16 * 1024 * 1024 + 1)),
+        write_file("capture.pcap", CAPTURE),
+    ]
     ua.find("[type=file]").send_keys("\n".join(files))
     ua.find(".picker .problem", "huge.pcap is 16.1 MiB, and the limit is 16 MiB")
     ua.click("button.send")
@@ -125,22 +160,39 @@ def publish_with_indicators_and_a_file():
 
 def feeds_do_not_bury_the_incident(alert):
     expect_notification(lt, f"New alert from UA (Extreme) / {TITLE}")
-    publish_all(ua, [{"title": f"Catalogue entry {number}", "class": "bulk", "severity": "extreme"} for number in range(60)])
-    lt.until("the import", lambda: lt.call("GET", "/board?class=bulk&owner=UA&limit=1")["total"] == 60)
+    publish_all(
+        ua,
+        [
+            {
+                "title": f"Catalogue entry {number}",
+                "class": "bulk",
+                "severity": "extreme",
+            }
+            for number in range(60)
+        ],
+    )
+    lt.until(
+        "the import",
+        lambda: lt.call("GET", "/board?class=bulk&owner=UA&limit=1")["total"] == 60,
+    )
     lt.go("#/board")
     lt.find(".attention article", TITLE)
     assert lt.find("tr[data-id]").get_attribute("data-id") == alert
     assert "Catalogue" not in lt.find("main").text
     lt.click("[data-view=feeds]")
     lt.find(".pager", "1–50 of")
-    assert not lt.run("return document.querySelector('.ack')"), "an import needs no acknowledgement"
+    assert not lt.run("return document.querySelector('.ack')"), (
+        "an import needs no acknowledgement"
+    )
     lt.click(".pager button", "Next")
     lt.find(".pager", "51–")
     lt.find("tr[data-id] .owner", "LT")
     lt.click("select[name=owner] [value=UA]")
     lt.browser.refresh()
     lt.find(".pager", "1–50 of 60")
-    assert lt.browser.current_url.endswith("#/board?view=feeds&owner=UA"), lt.browser.current_url
+    assert lt.browser.current_url.endswith("#/board?view=feeds&owner=UA"), (
+        lt.browser.current_url
+    )
     lt.find(".attention article", TITLE)
     lt.record_notifications()
     lt.click(".pager button", "Next")
@@ -152,20 +204,37 @@ def feeds_do_not_bury_the_incident(alert):
     lt.go(f"#/alert/{alert}")
     lt.find(".indicators tr", "203[.]0[.]113[.]7")
     lt.click(".attachments button", "Download")
-    lt.until("the file", lambda: [file for file in downloads.glob("*.pcap") if file.read_bytes() == CAPTURE])
+    lt.until(
+        "the file",
+        lambda: [
+            file for file in downloads.glob("*.pcap") if file.read_bytes() == CAPTURE
+        ],
+    )
 
 
 def question_and_reply(alert):
     for note in ("Yes, 14 logins since 17:42.", "More in ten minutes."):
         lt.call("PUT", f"/alerts/{alert}/response", {"note": note})
     lt.click(".thread [value=UA]")
-    lt.find("[name=comment]").send_keys("Which firmware is affected?", Keys.CONTROL, Keys.ENTER)
-    lt.call("PUT", f"/alerts/{alert}/response", {"assistance": "requested", "assistance_text": "Need the decryptor"})
+    lt.find("[name=comment]").send_keys(
+        "Which firmware is affected?", Keys.CONTROL, Keys.ENTER
+    )
+    lt.call(
+        "PUT",
+        f"/alerts/{alert}/response",
+        {"assistance": "requested", "assistance_text": "Need the decryptor"},
+    )
     ua.go("#/board")
     expect_notification(ua, "LT requests assistance")
     ua.find("[data-kind=question]", "Which firmware")
     ua.click("[data-kind=question] button", "Reply")
-    ua.until("a reply to LT", lambda: ua.run("return document.activeElement.name") == "comment" and ua.value("[name=to]") == "LT")
+    ua.until(
+        "a reply to LT",
+        lambda: (
+            ua.run("return document.activeElement.name") == "comment"
+            and ua.value("[name=to]") == "LT"
+        ),
+    )
     ua.press("Version 4.2")
     lt.publish("Same wiper in Vilnius", severity="minor", related=[alert])
     lt.call("POST", f"/alerts/{alert}/comments", {"text": "We run 4.1."})
@@ -185,7 +254,13 @@ def question_and_reply(alert):
 def correction_across_the_partition(alert):
     cut_link()
     ua.press("u")
-    fill(ua, "[name=instruction]", "Keep the interconnector closed.", Keys.CONTROL, Keys.ENTER)
+    fill(
+        ua,
+        "[name=instruction]",
+        "Keep the interconnector closed.",
+        Keys.CONTROL,
+        Keys.ENTER,
+    )
     ua.find("[data-kind=undelivered] a[href='tel:+3705550110']")
     for desk, text in ((ua, "Sent from Kyiv alone."), (lt, "Sent from Vilnius alone.")):
         desk.find("[name=comment]").send_keys(text, Keys.CONTROL, Keys.ENTER)
@@ -222,13 +297,19 @@ def cancellation_across_the_partition():
 
 
 def outdated_translation_and_removed_file():
-    alert = ua.publish("Воду можна пити", lang="uk", translations={"en": {"title": "The water is safe"}})
+    alert = ua.publish(
+        "Воду можна пити",
+        lang="uk",
+        translations={"en": {"title": "The water is safe"}},
+    )
     ua.call("PATCH", f"/alerts/{alert}", {"title": "Воду НЕ ПИТИ"})
     lt.go("#/board")
     lt.find("tr[data-id]", "Translation out of date")
     lt.go(f"#/alert/{alert}")
     lt.find(".outdated", "out of date")
-    assert lt.find("h1").text == "Воду НЕ ПИТИ" and "is safe" not in lt.find("main").text
+    assert (
+        lt.find("h1").text == "Воду НЕ ПИТИ" and "is safe" not in lt.find("main").text
+    )
     ua.go(f"#/alert/{alert}")
     ua.find(".attachments button", "Attach files")
     ua.find(".attachments [type=file]").send_keys(write_file("sample.txt", b"A sample"))
@@ -246,7 +327,9 @@ def outdated_translation_and_removed_file():
 
 
 def actions_apply_only_to_selected_rows():
-    changed, resolved = [ua.publish(f"Outage {number}", kind="threat") for number in range(2)]
+    changed, resolved = [
+        ua.publish(f"Outage {number}", kind="threat") for number in range(2)
+    ]
     ua.go("#/board?kind=threat&owner=UA")
     ua.find(f'tr[data-id="{resolved}"]')
     choose(ua, "thead .pick input")
@@ -256,11 +339,16 @@ def actions_apply_only_to_selected_rows():
     ua.click("dialog button.primary")
     ua.find("#toast", "done for 1 of 2 alerts")
     ua.find(".selection .problem", "The alert has changed")
-    assert [ua.call("GET", f"/alerts/{alert}")["status"] for alert in (changed, resolved)] == ["active", "resolved"]
+    assert [
+        ua.call("GET", f"/alerts/{alert}")["status"] for alert in (changed, resolved)
+    ] == ["active", "resolved"]
     check_view(ua, "the board with a selection")
 
     lt.go("#/board")
-    lt.until("the changed row", lambda: lt.press("n") or "Outage spreads" in lt.find(".scroll").text)
+    lt.until(
+        "the changed row",
+        lambda: lt.press("n") or "Outage spreads" in lt.find(".scroll").text,
+    )
     choose(lt, "thead .pick input")
     lt.click("select[name=kind] [value=threat]")
     lt.find("tr[data-id]", "Outage spreads")
@@ -271,19 +359,38 @@ def actions_apply_only_to_selected_rows():
 
 def handover_fits_two_sheets():
     words = "Gateways in three regions are unreachable. " * 5
-    alerts = publish_all(ua, [{"title": f"{number} {words}".strip()} for number in range(60)])
+    alerts = publish_all(
+        ua, [{"title": f"{number} {words}".strip()} for number in range(60)]
+    )
     for alert in alerts[:20]:
-        ua.call("POST", f"/alerts/{alert}/comments", {"text": f"{words}\n" * 8, "to": "LT"})
-    lt.until("the questions", lambda: sum(item["kind"] == "question" for item in lt.call("GET", "/attention")["items"]) == 20)
+        ua.call(
+            "POST", f"/alerts/{alert}/comments", {"text": f"{words}\n" * 8, "to": "LT"}
+        )
+    lt.until(
+        "the questions",
+        lambda: (
+            sum(
+                item["kind"] == "question"
+                for item in lt.call("GET", "/attention")["items"]
+            )
+            == 20
+        ),
+    )
     lt.submit(1, "Phishing domain")
     lt.go("#/handover")
-    lt.run("arguments[0].value = arguments[1]", lt.find(".notes textarea"), "Call Kyiv.\n" * 50)
+    lt.run(
+        "arguments[0].value = arguments[1]",
+        lt.find(".notes textarea"),
+        "Call Kyiv.\n" * 50,
+    )
     lt.find(".notes textarea").send_keys("Done.")
     lt.find(".handover .hint", "more")
     lt.find(".handover .waiting", "1 draft is waiting")
     lt.find(".handover .feeds", "active alerts were imported")
     assert "Catalogue" not in lt.find(".handover").text
-    pdf = base64.b64decode(lt.command("Page.printToPDF", preferCSSPageSize=True)["data"])
+    pdf = base64.b64decode(
+        lt.command("Page.printToPDF", preferCSSPageSize=True)["data"]
+    )
     pages = len(re.findall(rb"/Type /Page\b", pdf))
     assert pages == 2, f"the handover has {pages} pages"
     check_view(lt, "the handover")
@@ -293,24 +400,35 @@ def ukrainian_on_a_phone(alert):
     lt.resize(390, 844)
     lt.click("#language")
     lt.find("html[lang^=uk] #status-bar", "носієм мови")
-    for view, part in (("handover", ".handover li"), ("roster", ".contacts li"), (f"alert/{alert}", ".thread li")):
+    for view, part in (
+        ("handover", ".handover li"),
+        ("roster", ".contacts li"),
+        (f"alert/{alert}", ".thread li"),
+    ):
         lt.go(f"#/{view}")
         lt.find(part)
         lt.check_width(view)
     lt.go("#/board")
     lt.find(".attention article", "Повідомлення від UA")
     lt.check_width("the board")
-    bottom = lt.run("return arguments[0].getBoundingClientRect().bottom", lt.find("tr[data-id]"))
+    bottom = lt.run(
+        "return arguments[0].getBoundingClientRect().bottom", lt.find("tr[data-id]")
+    )
     assert bottom < 844, "the attention list pushes the board off the screen"
 
 
 with tempfile.TemporaryDirectory() as directory:
     scratch, downloads = Path(directory), Path(directory, "downloads")
     downloads.mkdir()
-    ua, lt = Desk(sys.argv[1:3], *sys.argv[3:5], "dark"), Desk(sys.argv[1:3], *sys.argv[5:7])
+    ua, lt = (
+        Desk(sys.argv[1:3], *sys.argv[3:5], "dark"),
+        Desk(sys.argv[1:3], *sys.argv[5:7]),
+    )
     try:
         ua.publish("Planned maintenance", severity="minor", kind="advisory")
-        lt.command("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(downloads))
+        lt.command(
+            "Browser.setDownloadBehavior", behavior="allow", downloadPath=str(downloads)
+        )
         for desk in (ua, lt):
             desk.sign_in()
             desk.record_notifications()

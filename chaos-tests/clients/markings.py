@@ -30,11 +30,20 @@ def notifications_name_restricted_alerts_by_code():
     lt.publish("Cable cut")
     red = lt.publish(SECRET, tlp="red", audience=["UA"])
     code = lt.call("GET", f"/alerts/{red}")["code"]
-    shown = sorted(ua.until("two notifications", lambda: ua.run("return shown.length == 2 && shown")))
-    assert [(text.split()[0], text.split(" / ")[1]) for text in shown] == [("TLP:GREEN", "Cable cut"), ("TLP:RED", f"Alert {code}")], shown
+    shown = sorted(
+        ua.until(
+            "two notifications", lambda: ua.run("return shown.length == 2 && shown")
+        )
+    )
+    assert [(text.split()[0], text.split(" / ")[1]) for text in shown] == [
+        ("TLP:GREEN", "Cable cut"),
+        ("TLP:RED", f"Alert {code}"),
+    ], shown
 
     expect_printed(f"#/alert/{red}", SECRET, "TLP:RED")
-    assert f"TLP:RED Alert {code}" in ua.browser.title and SECRET not in ua.browser.title, ua.browser.title
+    assert (
+        f"TLP:RED Alert {code}" in ua.browser.title and SECRET not in ua.browser.title
+    ), ua.browser.title
     return red
 
 
@@ -51,12 +60,25 @@ def board_is_marked_by_the_rows_that_it_lists(red):
 
 def contacts_and_undelivered_alerts_raise_the_marking():
     expect_printed("#/roster", "Contact sheet", "TLP:GREEN")
-    lt.call("POST", "/contacts", {"name": "Vault", "tlp": "amber", "audience": ["UA"], "phones": [{"number": "+37055500100"}]})
+    lt.call(
+        "POST",
+        "/contacts",
+        {
+            "name": "Vault",
+            "tlp": "amber",
+            "audience": ["UA"],
+            "phones": [{"number": "+37055500100"}],
+        },
+    )
     expect_printed("#/roster", "+37055500100", "TLP:AMBER")
 
     ua.call("POST", "/links/cut", {"members": ["LT"], "seconds": 300, "reason": "test"})
     ua.find("#status-bar", "is isolated")
-    expect_printed(f"#/alert/{ua.publish('Public notice', tlp='clear')}", "+37055500100", "TLP:AMBER")
+    expect_printed(
+        f"#/alert/{ua.publish('Public notice', tlp='clear')}",
+        "+37055500100",
+        "TLP:AMBER",
+    )
     assert "TLP:CLEAR Public notice" in ua.browser.title, ua.browser.title
     red = ua.publish(SECRET, tlp="red", audience=["LT"])
     expect_printed("#/roster", SECRET, "TLP:RED")
@@ -69,7 +91,9 @@ ua, lt = Desk(sys.argv[1:3], *sys.argv[3:5]), Node(*sys.argv[5:7])
 try:
     ua.publish("First alert")
     ua.sign_in()
-    board_is_marked_by_the_rows_that_it_lists(notifications_name_restricted_alerts_by_code())
+    board_is_marked_by_the_rows_that_it_lists(
+        notifications_name_restricted_alerts_by_code()
+    )
     contacts_and_undelivered_alerts_raise_the_marking()
 finally:
     ua.browser.quit()

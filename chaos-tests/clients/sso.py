@@ -41,14 +41,24 @@ window.fetch = (url, options) => {
 
 
 def vatra(*arguments):
-    return subprocess.run([BINARY, *arguments, "--dir", DIRECTORY], check=True, capture_output=True, text=True).stdout
+    return subprocess.run(
+        [BINARY, *arguments, "--dir", DIRECTORY],
+        check=True,
+        capture_output=True,
+        text=True,
+    ).stdout
 
 
 def send(path, cookie, body=None, headers={"Vatra-Session": "1"}):
     """Sends a request with a cookie, as a client that has copied it would. Returns the status and the body."""
-    headers = headers | {"Cookie": f"{cookie['name']}={cookie['value']}", "Content-Type": "application/json"}
+    headers = headers | {
+        "Cookie": f"{cookie['name']}={cookie['value']}",
+        "Content-Type": "application/json",
+    }
     try:
-        with urllib.request.urlopen(urllib.request.Request(URL + path, body and body.encode(), headers)) as response:
+        with urllib.request.urlopen(
+            urllib.request.Request(URL + path, body and body.encode(), headers)
+        ) as response:
             return response.status, json.load(response)
     except urllib.error.HTTPError as error:
         return error.code, json.load(error)
@@ -56,7 +66,10 @@ def send(path, cookie, body=None, headers={"Vatra-Session": "1"}):
 
 def cookie(desk, purpose):
     cookies = desk.command("Network.getAllCookies")["cookies"]
-    return next((found for found in cookies if found["name"].startswith(f"vatra-{purpose}-")), None)
+    return next(
+        (found for found in cookies if found["name"].startswith(f"vatra-{purpose}-")),
+        None,
+    )
 
 
 def sign_in(desk, name):
@@ -88,15 +101,31 @@ def main(desk, provider):
     login = sign_in(desk, "taras")
     desk.find(".me", "sso:taras")
     desk.find("tr[data-id]")
-    session, callback = cookie(desk, "session"), desk.run("return localStorage.callback")
-    assert (session["httpOnly"], session["sameSite"], session["session"]) == (True, "Strict", False), session
-    assert session["value"] not in desk.run("return document.cookie + JSON.stringify([sessionStorage, localStorage])")
+    session, callback = (
+        cookie(desk, "session"),
+        desk.run("return localStorage.callback"),
+    )
+    assert (session["httpOnly"], session["sameSite"], session["session"]) == (
+        True,
+        "Strict",
+        False,
+    ), session
+    assert session["value"] not in desk.run(
+        "return document.cookie + JSON.stringify([sessionStorage, localStorage])"
+    )
     assert "code=" not in desk.browser.current_url
     me = send("/api/v1/me", session)[1]
     assert (me["role"], me["clearance"]) == ("subscriber", "green"), me
-    assert send("/api/v1/me", session, headers={})[0] == 401, "a cookie alone must not authenticate a request"
-    assert send("/login/oidc/callback", login, callback)[0] == 401, "a code must not be accepted twice"
-    assert send("/login/oidc/callback", login | {"value": "another browser"}, callback)[0] == 401
+    assert send("/api/v1/me", session, headers={})[0] == 401, (
+        "a cookie alone must not authenticate a request"
+    )
+    assert send("/login/oidc/callback", login, callback)[0] == 401, (
+        "a code must not be accepted twice"
+    )
+    assert (
+        send("/login/oidc/callback", login | {"value": "another browser"}, callback)[0]
+        == 401
+    )
     assert "sso:taras" in vatra("token", "list")
     vatra("token", "remove", "sso:taras", "--site")
     desk.find(".problem", "session has ended")
@@ -113,9 +142,17 @@ def main(desk, provider):
     desk.resize(1366, 768)
     desk.browser.get(f"{URL}/")
     desk.find(".me", "sso:oksana")
-    draft = {"title": "By a person", "severity": "minor", "kind": "outage", "sectors": ["energy"], "tlp": "green"}
+    draft = {
+        "title": "By a person",
+        "severity": "minor",
+        "kind": "outage",
+        "sectors": ["energy"],
+        "tlp": "green",
+    }
     status, receipt = send("/api/v1/alerts", session, json.dumps(draft))
-    assert status == 201 and "sso:oksana" in json.dumps(desk.call("GET", f"/alerts/{receipt['id']}/history"))
+    assert status == 201 and "sso:oksana" in json.dumps(
+        desk.call("GET", f"/alerts/{receipt['id']}/history")
+    )
     desk.click("header button", "Sign out")
     desk.until("the end of the session", lambda: send("/api/v1/me", session)[0] == 401)
 
@@ -129,15 +166,32 @@ def main(desk, provider):
 
     desk.until("the report of the outage", reports_outage)
     desk.sign_in()
-    assert TOKEN not in desk.run("return JSON.stringify([sessionStorage, localStorage])")
-    expected = ["user sso:oksana", "sub=id-visitor", "invalid authorization code", "invalid state", "invalid session", "signOut"]
-    desk.until("the audit lines", lambda: all(text in vatra("audit", "export") for text in expected))
+    assert TOKEN not in desk.run(
+        "return JSON.stringify([sessionStorage, localStorage])"
+    )
+    expected = [
+        "user sso:oksana",
+        "sub=id-visitor",
+        "invalid authorization code",
+        "invalid state",
+        "invalid session",
+        "signOut",
+    ]
+    desk.until(
+        "the audit lines",
+        lambda: all(text in vatra("audit", "export") for text in expected),
+    )
     desk.check_log()
 
 
 if __name__ == "__main__":
-    script, tools = pathlib.Path(__file__).with_name("provider.mjs"), pathlib.Path(sys.executable).parents[1]
-    with subprocess.Popen(["node", script, tools, f"{URL}/"], stdout=subprocess.PIPE, text=True) as provider:
+    script, tools = (
+        pathlib.Path(__file__).with_name("provider.mjs"),
+        pathlib.Path(sys.executable).parents[1],
+    )
+    with subprocess.Popen(
+        ["node", script, tools, f"{URL}/"], stdout=subprocess.PIPE, text=True
+    ) as provider:
         desk = Desk((CHROMIUM, CHROMEDRIVER), URL, TOKEN)
         try:
             main(desk, provider)

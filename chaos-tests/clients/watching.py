@@ -31,21 +31,65 @@ class Prometheus:
 
     def __init__(self, home, vatra, lab):
         # Sink metrics are exported only if a sink exists.
-        sink = [vatra, "sink", "add", "syslog", "log", "--url", "tls://localhost:1", "--dir", lab.nodes[0]]
+        sink = [
+            vatra,
+            "sink",
+            "add",
+            "syslog",
+            "log",
+            "--url",
+            "tls://localhost:1",
+            "--dir",
+            lab.nodes[0],
+        ]
         subprocess.run(sink, check=True, capture_output=True)
         jobs = []
         for index, node in enumerate(lab.nodes):
-            token = subprocess.run([vatra, "token", "add", "--name", "prometheus", "--role", "subscriber", "--dir", node],
-                                   check=True, capture_output=True, text=True).stdout.strip()
-            target = {"targets": [f"127.0.0.1:{lab.port + 2 * index + 1}"],
-                      "labels": {"job": "vatra", "instance": pathlib.Path(node).name}}
-            jobs.append({"job_name": f"vatra-{index}", "authorization": {"credentials": token}, "static_configs": [target]})
+            token = subprocess.run(
+                [
+                    vatra,
+                    "token",
+                    "add",
+                    "--name",
+                    "prometheus",
+                    "--role",
+                    "subscriber",
+                    "--dir",
+                    node,
+                ],
+                check=True,
+                capture_output=True,
+                text=True,
+            ).stdout.strip()
+            target = {
+                "targets": [f"127.0.0.1:{lab.port + 2 * index + 1}"],
+                "labels": {"job": "vatra", "instance": pathlib.Path(node).name},
+            }
+            jobs.append(
+                {
+                    "job_name": f"vatra-{index}",
+                    "authorization": {"credentials": token},
+                    "static_configs": [target],
+                }
+            )
         config = pathlib.Path(home, "prometheus.json")  # JSON is YAML
-        config.write_text(json.dumps({"global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-                                      "rule_files": [str(RULES)], "scrape_configs": jobs}))
+        config.write_text(
+            json.dumps(
+                {
+                    "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+                    "rule_files": [str(RULES)],
+                    "scrape_configs": jobs,
+                }
+            )
+        )
         address = f"127.0.0.1:{free_ports(1)}"
         self.url = f"http://{address}"
-        run("prometheus", f"--config.file={config}", f"--storage.tsdb.path={home}/tsdb", f"--web.listen-address={address}")
+        run(
+            "prometheus",
+            f"--config.file={config}",
+            f"--storage.tsdb.path={home}/tsdb",
+            f"--web.listen-address={address}",
+        )
         until("Prometheus is ready", self.is_ready)
 
     def is_ready(self):
@@ -56,14 +100,22 @@ class Prometheus:
 
     def request(self, path, **parameters):
         try:
-            with urllib.request.urlopen(f"{self.url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}") as response:
+            with urllib.request.urlopen(
+                f"{self.url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
+            ) as response:
                 return json.load(response)["data"]
         except urllib.error.HTTPError as error:
-            raise SystemExit(f"Prometheus rejected {parameters or path}: {error.read().decode()}") from error
+            raise SystemExit(
+                f"Prometheus rejected {parameters or path}: {error.read().decode()}"
+            ) from error
 
     def query(self, expression):
         """Runs an instant query and returns the samples that are not NaN."""
-        return [found for found in self.request("query", query=expression)["result"] if found["value"][1] != "NaN"]
+        return [
+            found
+            for found in self.request("query", query=expression)["result"]
+            if found["value"][1] != "NaN"
+        ]
 
 
 def dashboard_queries():
@@ -78,30 +130,63 @@ def dashboard_queries():
 
 
 def watch(prometheus, lab):
-    until("all nodes are scraped", lambda: len(prometheus.query('up{job="vatra"} == 1')) == len(SITES))
+    until(
+        "all nodes are scraped",
+        lambda: len(prometheus.query('up{job="vatra"} == 1')) == len(SITES),
+    )
     # rate() needs a sample of the counter from before the increase.
     lab.publish(alert(0))
-    until("the first alert is counted", lambda: prometheus.query('vatra_api_answer_seconds_count{route="/api/v1/alerts"}'))
+    until(
+        "the first alert is counted",
+        lambda: prometheus.query(
+            'vatra_api_answer_seconds_count{route="/api/v1/alerts"}'
+        ),
+    )
     for number in range(1, 20):
         lab.publish(alert(number))
     kill(lab.processes[-1])
 
     def active_alerts():
-        return {active["labels"]["alertname"] for active in prometheus.request("alerts")["alerts"]}
+        return {
+            active["labels"]["alertname"]
+            for active in prometheus.request("alerts")["alerts"]
+        }
 
-    until(f"alerts for the killed member: {EXPECTED}", lambda: EXPECTED <= active_alerts())
+    until(
+        f"alerts for the killed member: {EXPECTED}", lambda: EXPECTED <= active_alerts()
+    )
 
-    rules = [rule for group in prometheus.request("rules")["groups"] for rule in group["rules"]]
-    broken = [f"{rule['name']}: {rule.get('lastError')}" for rule in rules if rule["health"] != "ok"]
+    rules = [
+        rule
+        for group in prometheus.request("rules")["groups"]
+        for rule in group["rules"]
+    ]
+    broken = [
+        f"{rule['name']}: {rule.get('lastError')}"
+        for rule in rules
+        if rule["health"] != "ok"
+    ]
     queries = list(dashboard_queries())
     known = set(prometheus.request("label/__name__/values"))
-    expressions = " ".join([rule["query"] for rule in rules] + [expression for _, expression in queries])
+    expressions = " ".join(
+        [rule["query"] for rule in rules] + [expression for _, expression in queries]
+    )
     unknown = set(re.findall(r"\b(?:vatra|process)_\w+", expressions)) - known
-    empty = [f"{title}: {expression}" for title, expression in queries if not prometheus.query(expression)]
-    for label, found in [("failing rules", broken), ("metrics that no node exports", unknown), ("panels without data", empty)]:
+    empty = [
+        f"{title}: {expression}"
+        for title, expression in queries
+        if not prometheus.query(expression)
+    ]
+    for label, found in [
+        ("failing rules", broken),
+        ("metrics that no node exports", unknown),
+        ("panels without data", empty),
+    ]:
         if found:
             raise SystemExit("\n  ".join([f"{label}:", *sorted(found)]))
-    print(f"{len(rules)} rules are loaded, and {len(queries)} dashboard queries return data")
+    print(
+        f"{len(rules)} rules are loaded, and {len(queries)} dashboard queries return data"
+    )
 
 
 def main():
@@ -109,7 +194,9 @@ def main():
     parser.add_argument("--vatra", required=True, help="path to the vatra binary")
     args = parser.parse_args()
     subprocess.run(["promtool", "check", "rules", RULES], check=True)
-    subprocess.run(["promtool", "test", "rules", DEPLOY / "vatra.rules.test.yml"], check=True)
+    subprocess.run(
+        ["promtool", "test", "rules", DEPLOY / "vatra.rules.test.yml"], check=True
+    )
     # atexit handlers run in reverse order, so the directory is removed after all processes have exited.
     home = tempfile.mkdtemp()
     atexit.register(shutil.rmtree, home)

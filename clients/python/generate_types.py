@@ -32,8 +32,17 @@ OPERATIONS = [
     ("post", "subscriptions/{name}/acknowledge", "AcknowledgeBody", None),
 ]
 # The types for query strings, with the parameters that the client sets itself.
-QUERIES = [("ListParameters", "alerts", {"cursor"}), ("StreamParameters", "stream.ndjson", {"cursor", "name"})]
-SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
+QUERIES = [
+    ("ListParameters", "alerts", {"cursor"}),
+    ("StreamParameters", "stream.ndjson", {"cursor", "name"}),
+]
+SCALARS = {
+    "string": "str",
+    "integer": "int",
+    "number": "float",
+    "boolean": "bool",
+    "null": "None",
+}
 HEADER = '''"""Request and response types of the HTTP API.
 
 Generated from the OpenAPI document by generate_types.py. Do not edit.
@@ -49,7 +58,12 @@ def wrap(opening: str, items: list[str], closing: str) -> str:
     """Joins `items` on one line, or on one line each if they are long."""
     if len(line := opening + ", ".join(items) + closing) <= 90:
         return line
-    return opening + "\n" + "".join(textwrap.indent(f"{item},\n", "    ") for item in items) + closing
+    return (
+        opening
+        + "\n"
+        + "".join(textwrap.indent(f"{item},\n", "    ") for item in items)
+        + closing
+    )
 
 
 class Generator:
@@ -61,7 +75,10 @@ class Generator:
 
     def reference(self, name: str) -> str:
         """Defines the named schema, if necessary, and returns its name."""
-        if name not in self.definitions and (expression := self.expression(self.schemas[name], name)) != name:
+        if (
+            name not in self.definitions
+            and (expression := self.expression(self.schemas[name], name)) != name
+        ):
             self.definitions[name] = f"{name} = {expression}"
         return name
 
@@ -71,11 +88,22 @@ class Generator:
             return self.reference(schema["$ref"].rpartition("/")[2])
         if "enum" in schema or "const" in schema:
             values = schema.get("enum") or [schema["const"]]
-            return wrap("Literal[", [json.dumps(v) if isinstance(v, str) else repr(v) for v in values], "]")
+            return wrap(
+                "Literal[",
+                [json.dumps(v) if isinstance(v, str) else repr(v) for v in values],
+                "]",
+            )
         kind = schema.get("type")
-        variants = [schema | {"type": item} for item in kind] if isinstance(kind, list) else None
+        variants = (
+            [schema | {"type": item} for item in kind]
+            if isinstance(kind, list)
+            else None
+        )
         if variants := variants or schema.get("oneOf") or schema.get("anyOf"):
-            types = [self.expression(variant, f"{name}{index}") for index, variant in enumerate(variants)]
+            types = [
+                self.expression(variant, f"{name}{index}")
+                for index, variant in enumerate(variants)
+            ]
             return wrap("Union[", list(dict.fromkeys(types)), "]")
         if "properties" in schema:
             return self.typed_dict(schema, name)
@@ -89,23 +117,44 @@ class Generator:
     def typed_dict(self, schema: Schema, name: str) -> str:
         """Defines a TypedDict. Required keys go into a base class, because `NotRequired` needs Python 3.11."""
         properties = sorted(schema["properties"].items())
-        fields = {key: self.expression(value, name + key.title()) for key, value in properties}
-        required = {key: value for key, value in fields.items() if key in schema.get("required", [])}
+        fields = {
+            key: self.expression(value, name + key.title()) for key, value in properties
+        }
+        required = {
+            key: value
+            for key, value in fields.items()
+            if key in schema.get("required", [])
+        }
         optional = {key: value for key, value in fields.items() if key not in required}
         parts = []
-        for suffix, group, total in (("Required", required, ""), ("Optional", optional, ", total=False")):
+        for suffix, group, total in (
+            ("Required", required, ""),
+            ("Optional", optional, ", total=False"),
+        ):
             if group:
-                parts.append((f"_{name}{suffix}" if required and optional else name, group, total))
+                parts.append(
+                    (
+                        f"_{name}{suffix}" if required and optional else name,
+                        group,
+                        total,
+                    )
+                )
         definitions = []
         for part, group, total in parts:
             if any(keyword.iskeyword(key) or not key.isidentifier() for key in group):
                 items = [f'"{key}": {value}' for key, value in group.items()]
-                definitions.append(wrap(f'{part} = TypedDict("{part}", {{', items, f"}}{total})"))
+                definitions.append(
+                    wrap(f'{part} = TypedDict("{part}", {{', items, f"}}{total})")
+                )
             else:
                 body = "\n".join(f"{key}: {value}" for key, value in group.items())
-                definitions.append(f"class {part}(TypedDict{total}):\n{textwrap.indent(body, '    ')}")
+                definitions.append(
+                    f"class {part}(TypedDict{total}):\n{textwrap.indent(body, '    ')}"
+                )
         if len(parts) > 1:
-            definitions.append(f"class {name}(_{name}Required, _{name}Optional):\n    pass")
+            definitions.append(
+                f"class {name}(_{name}Required, _{name}Optional):\n    pass"
+            )
         self.definitions[name] = "\n\n\n".join(definitions)
         return name
 
@@ -115,15 +164,24 @@ def generate(document: Schema) -> str:
     generator.reference("Problem")
     for method, path, request, response in OPERATIONS:
         operation = document["paths"][f"/api/v1/{path}"][method]
-        for name, body in ((request, operation.get("requestBody")), (response, operation["responses"]["200"])):
+        for name, body in (
+            (request, operation.get("requestBody")),
+            (response, operation["responses"]["200"]),
+        ):
             if name:
                 if f'"#/components/schemas/{name}"' not in json.dumps(body):
-                    sys.exit(f"{method.upper()} {path} no longer uses {name}; update the client and OPERATIONS")
+                    sys.exit(
+                        f"{method.upper()} {path} no longer uses {name}; update the client and OPERATIONS"
+                    )
                 generator.reference(name)
     for name, path, omitted in QUERIES:
         parameters = document["paths"][f"/api/v1/{path}"]["get"]["parameters"]
-        query = {item["name"]: item["schema"] for item in parameters if item["in"] == "query"}
-        generator.typed_dict({"properties": {key: query[key] for key in query.keys() - omitted}}, name)
+        query = {
+            item["name"]: item["schema"] for item in parameters if item["in"] == "query"
+        }
+        generator.typed_dict(
+            {"properties": {key: query[key] for key in query.keys() - omitted}}, name
+        )
     return HEADER + "\n" + "\n\n\n".join(generator.definitions.values()) + "\n"
 
 

@@ -19,7 +19,14 @@ for number in range(60):
         sys.stdin.read()
 assert acknowledged and site.publish("number-59", FULL)["id"] == alert
 last = site.publish("last", FULL)["id"]
-assert next(event for event in site.follow("example") if event["type"] == "vatra.alert.created")["subject"] == last
+assert (
+    next(
+        event
+        for event in site.follow("example")
+        if event["type"] == "vatra.alert.created"
+    )["subject"]
+    == last
+)
 
 
 def refusal(operation, *arguments):
@@ -45,4 +52,8 @@ site.cancel(alert)
 assert site.get(alert)[0]["status"] == "cancelled"
 imported = site.upsert("ticket/4711", FULL)
 updated = site.upsert("ticket/4711", FULL | {"title": "Updated"})
-assert (imported["created"], updated["created"], updated["id"]) == (True, False, imported["id"])
+assert (imported["created"], updated["created"], updated["id"]) == (
+    True,
+    False,
+    imported["id"],
+)

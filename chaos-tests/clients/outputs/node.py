@@ -14,14 +14,30 @@ HERE = pathlib.Path(__file__).parent
 ROOT = HERE.parents[2]
 
 FULL = {
-    "kind": "vulnerability", "title": "Gateways <at> risk & більше", "severity": "extreme", "tlp": "green",
-    "sectors": ["energy", "state-registries"], "countries": ["EU", "UA"], "lang": "en", "confidence": 80,
-    "body": "What is known.", "instruction": "Patch now.", "urgency": "immediate", "certainty": "observed",
-    "effective": "2026-01-02T03:04:05.000Z", "onset": "2026-01-01T00:00:00.000Z", "expires": "2099-01-01T00:00:00.000Z",
+    "kind": "vulnerability",
+    "title": "Gateways <at> risk & більше",
+    "severity": "extreme",
+    "tlp": "green",
+    "sectors": ["energy", "state-registries"],
+    "countries": ["EU", "UA"],
+    "lang": "en",
+    "confidence": 80,
+    "body": "What is known.",
+    "instruction": "Patch now.",
+    "urgency": "immediate",
+    "certainty": "observed",
+    "effective": "2026-01-02T03:04:05.000Z",
+    "onset": "2026-01-01T00:00:00.000Z",
+    "expires": "2099-01-01T00:00:00.000Z",
     "translations": {"uk": {"title": "Шлюзи під загрозою", "body": "Що відомо."}},
-    "classification": ["cwe:CWE-78"], "handling": ["pap:green"], "actions": ["patch"],
-    "references": [{"source": "CERT", "url": "https://cert.example/1"}], "vulnerabilities": ["CVE-2026-12345"],
-    "timeline": [{"at": "2026-01-01T06:00:00.000Z", "author": "Desk", "text": "First seen."}],
+    "classification": ["cwe:CWE-78"],
+    "handling": ["pap:green"],
+    "actions": ["patch"],
+    "references": [{"source": "CERT", "url": "https://cert.example/1"}],
+    "vulnerabilities": ["CVE-2026-12345"],
+    "timeline": [
+        {"at": "2026-01-01T06:00:00.000Z", "author": "Desk", "text": "First seen."}
+    ],
     "indicators": [
         {"iid": "a", "type": "ipv4-addr", "value": "203.0.113.7", "to_ids": True},
         {"iid": "b", "type": "domain", "value": "bad.example", "to_ids": True},
@@ -32,7 +48,14 @@ FULL = {
 
 def send(method, path, token=TOKEN, headers=None, **options):
     headers = {"Authorization": f"Bearer {token}", **(headers or {})}
-    return requests.request(method, URL + path, headers=headers, allow_redirects=False, timeout=30, **options)
+    return requests.request(
+        method,
+        URL + path,
+        headers=headers,
+        allow_redirects=False,
+        timeout=30,
+        **options,
+    )
 
 
 def call(method, path, body=None):
@@ -42,24 +65,36 @@ def call(method, path, body=None):
 
 
 def publish(title="An outage", **fields):
-    plain = {"kind": "outage", "title": title, "severity": "minor", "sectors": ["energy"], "tlp": "green"}
+    plain = {
+        "kind": "outage",
+        "title": title,
+        "severity": "minor",
+        "sectors": ["energy"],
+        "tlp": "green",
+    }
     return call("POST", "/alerts", plain | fields)["id"]
 
 
 def vatra(*arguments, code=0):
-    process = subprocess.run([VATRA, "--dir", DIR, *map(str, arguments)], capture_output=True, text=True)
+    process = subprocess.run(
+        [VATRA, "--dir", DIR, *map(str, arguments)], capture_output=True, text=True
+    )
     assert code in (None, process.returncode), process
     return process.stdout if code == 0 else process.stdout + process.stderr
 
 
 def token(name, tlp):
-    return vatra("token", "add", "--name", name, "--role", "subscriber", "--tlp", tlp).strip()
+    return vatra(
+        "token", "add", "--name", name, "--role", "subscriber", "--tlp", tlp
+    ).strip()
 
 
 def until(description, condition):
     deadline = time.monotonic() + 45
     while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {description}:\n{vatra('sink', 'list')}"
+        assert time.monotonic() < deadline, (
+            f"timed out waiting for {description}:\n{vatra('sink', 'list')}"
+        )
         time.sleep(0.05)
     return result
 
@@ -68,4 +103,8 @@ def javascript(task, value):
     """Runs a task from packages.cjs on `value` and returns the result."""
     command = ["node", HERE / "packages.cjs", task]
     environment = os.environ | {"NODE_PATH": f"{sys.prefix}/node_modules"}
-    return json.loads(subprocess.check_output(command, input=json.dumps(value), text=True, env=environment))
+    return json.loads(
+        subprocess.check_output(
+            command, input=json.dumps(value), text=True, env=environment
+        )
+    )

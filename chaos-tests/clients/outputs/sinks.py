@@ -29,7 +29,9 @@ subprocess.run(
     "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem -CA ca.pem -CAkey ca.key "
     "-addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE && cat cert.pem key.pem >both.pem && "
     "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=self -addext subjectAltName=DNS:localhost -keyout self.key -out self.pem",
-    shell=True, check=True, capture_output=True,
+    shell=True,
+    check=True,
+    capture_output=True,
 )
 TLS = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
 TLS.load_cert_chain("both.pem")
@@ -57,7 +59,13 @@ def add(kind, name, url, *options, secrets=()):
 
 
 def wait_for_failure(name, reason=""):
-    until(f"failure of {name}", lambda: any(line.startswith(f"{name}: failing") and reason in line for line in vatra("sink", "list").splitlines()))
+    until(
+        f"failure of {name}",
+        lambda: any(
+            line.startswith(f"{name}: failing") and reason in line
+            for line in vatra("sink", "list").splitlines()
+        ),
+    )
 
 
 def webhooks():
@@ -74,16 +82,38 @@ def webhooks():
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
     server.socket = TLS.wrap_socket(server.socket, server_side=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    url, signing = f"https://localhost:{server.server_port}", Ed25519PrivateKey.generate()
+    url, signing = (
+        f"https://localhost:{server.server_port}",
+        Ed25519PrivateKey.generate(),
+    )
     old, new = ("whsec_" + base64.b64encode(os.urandom(32)).decode() for _ in range(2))
     keys = [new, old, "whsk_" + base64.b64encode(signing.private_bytes_raw()).decode()]
     add("webhook", "one", url + "/structured", "--allow-private", secrets=[old])
-    add("webhook", "one", url + "/structured", "--allow-private", "--replace", secrets=keys)
-    add("webhook", "two", url + "/binary", "--allow-private", "--binary", "--tlp", "amber", secrets=keys)
+    add(
+        "webhook",
+        "one",
+        url + "/structured",
+        "--allow-private",
+        "--replace",
+        secrets=keys,
+    )
+    add(
+        "webhook",
+        "two",
+        url + "/binary",
+        "--allow-private",
+        "--binary",
+        "--tlp",
+        "amber",
+        secrets=keys,
+    )
     add("webhook", "private", url + "/structured", secrets=keys)
     add("webhook", "moved", url + "/moved", "--allow-private", secrets=keys)
     publish("MARKER", tlp="red", audience=["LT"])
-    amber, green = publish("MARKER", tlp="amber", audience=["LT"]), publish("Підстанція")
+    amber, green = (
+        publish("MARKER", tlp="amber", audience=["LT"]),
+        publish("Підстанція"),
+    )
     wait_for_failure("private", "private address")
     wait_for_failure("moved", "307")
     until("delivery", lambda: all(green in str(requests) for requests in got.values()))
@@ -93,13 +123,27 @@ def webhooks():
     for headers, body in map(dict.values, requests):
         Webhook(old).verify(body, headers)
         Webhook(new).verify(body, headers)
-        signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.{body}".encode()
-        signing.public_key().verify(base64.b64decode(headers["webhook-signature"].split("v1a,")[1]), signed)
-    expected = [(green, "TLP:GREEN", "Підстанція"), (amber, "TLP:AMBER", None), (green, "TLP:GREEN", "Підстанція")]
+        signed = (
+            f"{headers['webhook-id']}.{headers['webhook-timestamp']}.{body}".encode()
+        )
+        signing.public_key().verify(
+            base64.b64decode(headers["webhook-signature"].split("v1a,")[1]), signed
+        )
+    expected = [
+        (green, "TLP:GREEN", "Підстанція"),
+        (amber, "TLP:AMBER", None),
+        (green, "TLP:GREEN", "Підстанція"),
+    ]
     events = [from_http(*request.values()) for request in requests]
-    assert [(event["subject"], event["dataclassification"], event.data.get("title")) for event in events] == expected
+    assert [
+        (event["subject"], event["dataclassification"], event.data.get("title"))
+        for event in events
+    ] == expected
     events = javascript("cloudevents", requests)
-    assert [(event["subject"], event["dataclassification"], event["data"].get("title")) for event in events] == expected
+    assert [
+        (event["subject"], event["dataclassification"], event["data"].get("title"))
+        for event in events
+    ] == expected
 
 
 def ordinary_webhooks():
@@ -115,39 +159,97 @@ def ordinary_webhooks():
 
         def do_CONNECT(self):
             tunnels.append((self.path, self.headers["Proxy-Authorization"]))
-            with socket.create_connection(("127.0.0.1", server.server_port)) as upstream, contextlib.suppress(OSError):
+            with (
+                socket.create_connection(("127.0.0.1", server.server_port)) as upstream,
+                contextlib.suppress(OSError),
+            ):
                 self.send_response(200)
                 self.end_headers()
                 other = {upstream: self.connection, self.connection: upstream}
-                while data := (ready := select.select(list(other), [], [])[0][0]).recv(65536):
+                while data := (ready := select.select(list(other), [], [])[0][0]).recv(
+                    65536
+                ):
                     other[ready].sendall(data)
 
-    server, proxy = (http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver) for _ in range(2))
+    server, proxy = (
+        http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver) for _ in range(2)
+    )
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain("self.pem", "self.key")
     server.socket = context.wrap_socket(server.socket, server_side=True)
     for each in (server, proxy):
         threading.Thread(target=each.serve_forever, daemon=True).start()
-    pin = hashlib.sha256(ssl.PEM_cert_to_DER_cert(pathlib.Path("self.pem").read_text())).hexdigest()
+    pin = hashlib.sha256(
+        ssl.PEM_cert_to_DER_cert(pathlib.Path("self.pem").read_text())
+    ).hexdigest()
     pathlib.Path("headers").write_text("Authorization: Splunk MARKER\n")
-    private, through = "--allow-private", ("--proxy", f"http://desk:MARKER@127.0.0.1:{proxy.server_port}")
+    private, through = (
+        "--allow-private",
+        ("--proxy", f"http://desk:MARKER@127.0.0.1:{proxy.server_port}"),
+    )
     for name, host, *options in (
-        ("splunk", "localhost", private, "--receiver-ca", "self.pem", "--preset", "splunk-hec", "--header-file", "headers"),
-        ("chat", "chat.invalid", private, "--pin", pin, "--preset", "mattermost", *through),
+        (
+            "splunk",
+            "localhost",
+            private,
+            "--receiver-ca",
+            "self.pem",
+            "--preset",
+            "splunk-hec",
+            "--header-file",
+            "headers",
+        ),
+        (
+            "chat",
+            "chat.invalid",
+            private,
+            "--pin",
+            pin,
+            "--preset",
+            "mattermost",
+            *through,
+        ),
         ("misnamed", "127.0.0.1", private, "--receiver-ca", "self.pem"),
         ("mispinned", "localhost", private, "--pin", "00" * 32),
         ("inside", "localhost", "--pin", pin, *through),
     ):
-        vatra("sink", "add", "webhook", name, "--url", f"https://{host}:{server.server_port}/{name}", *options)
+        vatra(
+            "sink",
+            "add",
+            "webhook",
+            name,
+            "--url",
+            f"https://{host}:{server.server_port}/{name}",
+            *options,
+        )
     publish("Imported", **{"class": "bulk"})
     alert = publish("@channel see https://bad.example")
-    until("delivery", lambda: all(alert in str(got.get(path)) for path in ("/splunk", "/chat")))
-    for name, reason in (("misnamed", "not valid for name"), ("mispinned", "match the pin"), ("inside", "private address")):
+    until(
+        "delivery",
+        lambda: all(alert in str(got.get(path)) for path in ("/splunk", "/chat")),
+    )
+    for name, reason in (
+        ("misnamed", "not valid for name"),
+        ("mispinned", "match the pin"),
+        ("inside", "private address"),
+    ):
         wait_for_failure(name, reason)
     headers, body = got["/splunk"][-1]
-    assert (headers["Authorization"], headers["webhook-signature"], body["event"]["subject"]) == ("Splunk MARKER", None, alert)
-    assert "＠channel see hxxps://bad[.]example" in got["/chat"][0][1]["text"] and len(got) == 2, got
-    assert set(tunnels) == {(f"chat.invalid:{server.server_port}", "Basic " + base64.b64encode(b"desk:MARKER").decode())}
+    assert (
+        headers["Authorization"],
+        headers["webhook-signature"],
+        body["event"]["subject"],
+    ) == ("Splunk MARKER", None, alert)
+    assert (
+        "＠channel see hxxps://bad[.]example" in got["/chat"][0][1]["text"]
+        and len(got) == 2
+    ), got
+    assert set(tunnels) == {
+        (
+            f"chat.invalid:{server.server_port}",
+            "Basic " + base64.b64encode(b"desk:MARKER").decode(),
+        )
+    }
     assert "MARKER" not in vatra("sink", "list", "--json") + vatra("audit", "export")
 
 
@@ -161,11 +263,18 @@ def plain_syslog():
         local0.* action(type="omfile" file="{here}/plain" template="message")""")
     with running("/usr/sbin/rsyslogd", "-n", "-iNONE", "-f", f"{here}/plain.conf"):
         vatra("sink", "add", "syslog", "plain", "--url", f"tcp://127.0.0.1:{port}")
-        indicators = [{"iid": str(number), "type": "domain", "value": f"h{number}.example"} for number in range(200)]
+        indicators = [
+            {"iid": str(number), "type": "domain", "value": f"h{number}.example"}
+            for number in range(200)
+        ]
         publish("Large", body="Two\nlines", indicators=indicators)
         until("a syslog line", lambda: "\n" in log.read_text())
     data = json.loads(log.read_text().splitlines()[0])["data"]
-    assert (data["body"], data["sectors"], data["omitted"]) == ("Two\nlines", ["energy"], ["indicators"]), data
+    assert (data["body"], data["sectors"], data["omitted"]) == (
+        "Two\nlines",
+        ["energy"],
+        ["indicators"],
+    ), data
     assert send("GET", data["indicators_url"]).json()["total"] == 200
 
 
@@ -185,7 +294,11 @@ def syslog():
     with running(*rsyslog):
         first = publish("Мережа", severity="severe", body="long " * 4000)
         until("a syslog line", lambda: first in log.read_text())
-        assert all(sink["behind"] for sink in call("GET", "/subscriptions")["items"] if sink["name"] == "anonymous")
+        assert all(
+            sink["behind"]
+            for sink in call("GET", "/subscriptions")["items"]
+            if sink["name"] == "anonymous"
+        )
     second = publish("While it was down")
     wait_for_failure("log")
     with running(*rsyslog):
@@ -193,24 +306,58 @@ def syslog():
         # Events that the receiver rejected for a missing client certificate must not count as delivered.
         vatra("sink", "resume", "anonymous")
         wait_for_failure("anonymous")
-        add("syslog", "anonymous", f"tls://localhost:{port}", "--client-cert", "both.pem", "--replace")
-        until("lines from both sinks", lambda: all(sum(alert in line for line in log.open()) >= 2 for alert in (first, second)))
+        add(
+            "syslog",
+            "anonymous",
+            f"tls://localhost:{port}",
+            "--client-cert",
+            "both.pem",
+            "--replace",
+        )
+        until(
+            "lines from both sinks",
+            lambda: all(
+                sum(alert in line for line in log.open()) >= 2
+                for alert in (first, second)
+            ),
+        )
     *head, event = log.read_text().splitlines()[0].split(" ", 3)
-    assert head == ["crit", "ua-1", "alert.created"] and json.loads(event)["data"]["title"] == "Мережа"
+    assert (
+        head == ["crit", "ua-1", "alert.created"]
+        and json.loads(event)["data"]["title"] == "Мережа"
+    )
     assert event.startswith('{"dataclassification":"TLP:GREEN",'), event
 
     # The audit log is forwarded from its first line, also across an outage, and the receiver's copy can be verified.
-    add("syslog", "siem", f"tls://localhost:{port}", "--client-cert", "both.pem", "--audit")
+    add(
+        "syslog",
+        "siem",
+        f"tls://localhost:{port}",
+        "--client-cert",
+        "both.pem",
+        "--audit",
+    )
     red = publish("MARKER", tlp="red", audience=["LT"])
     call("GET", f"/alerts/{red}")
     wait_for_failure("siem")
 
     def forwarded():
         fields = [line.split(" ", 3) for line in log.read_text().split("\n")[:-1]]
-        return [json.loads(event)["data"] for *head, event in fields if head == ["info", "ua-1", "audit.logged"]]
+        return [
+            json.loads(event)["data"]
+            for *head, event in fields
+            if head == ["info", "ua-1", "audit.logged"]
+        ]
 
     with running(*rsyslog):
-        read = until("the read", lambda: [line for line in forwarded() if (line["act"], line["subjects"]) == ("readAlert", [red])])
+        read = until(
+            "the read",
+            lambda: [
+                line
+                for line in forwarded()
+                if (line["act"], line["subjects"]) == ("readAlert", [red])
+            ],
+        )
     copy = {line["hash"]: json.dumps(line) + "\n" for line in forwarded()}
     pathlib.Path("copy.jsonl").write_text("".join(copy.values()))
     vatra("audit", "verify", "copy.jsonl", "--head", read[0]["hash"])
@@ -219,20 +366,55 @@ def syslog():
 
 async def jetstream():
     port = free_port()
-    options = ("-js", "-sd", ".", "-a", "127.0.0.1", "-p", port, "--tlscert", "cert.pem", "--tlskey", "key.pem")
-    with running(f"{sys.prefix}/bin/nats-server", *options, "--user", "desk", "--pass", "word"):
+    options = (
+        "-js",
+        "-sd",
+        ".",
+        "-a",
+        "127.0.0.1",
+        "-p",
+        port,
+        "--tlscert",
+        "cert.pem",
+        "--tlskey",
+        "key.pem",
+    )
+    with running(
+        f"{sys.prefix}/bin/nats-server", *options, "--user", "desk", "--pass", "word"
+    ):
         trust = ssl.create_default_context(cafile="ca.pem")
-        broker = await nats.connect(f"tls://desk:word@localhost:{port}", tls=trust, reconnect_time_wait=0.2)
-        add("nats", "broker", f"tls://localhost:{port}", "--subject", "cert", secrets=["desk:word"])
+        broker = await nats.connect(
+            f"tls://desk:word@localhost:{port}", tls=trust, reconnect_time_wait=0.2
+        )
+        add(
+            "nats",
+            "broker",
+            f"tls://localhost:{port}",
+            "--subject",
+            "cert",
+            secrets=["desk:word"],
+        )
         alerts = [publish(f"Number {number}") for number in range(5)]
         wait_for_failure("broker", "JetStream stream")
         await broker.jetstream().add_stream(name="alerts", subjects=["cert.alert.*"])
         stream = await broker.jetstream().subscribe("cert.alert.created")
-        assert [json.loads((await stream.next_msg(45)).data)["subject"] for _ in alerts] == alerts
+        assert [
+            json.loads((await stream.next_msg(45)).data)["subject"] for _ in alerts
+        ] == alerts
         await broker.jetstream().add_stream(name="audit", subjects=["cert.audit.*"])
-        add("nats", "siem", f"tls://localhost:{port}", "--subject", "cert", "--audit", secrets=["desk:word"])
+        add(
+            "nats",
+            "siem",
+            f"tls://localhost:{port}",
+            "--subject",
+            "cert",
+            "--audit",
+            secrets=["desk:word"],
+        )
         stream = await broker.jetstream().subscribe("cert.audit.logged")
-        assert [json.loads((await stream.next_msg(45)).data)["data"]["n"] for _ in range(5)] == [1, 2, 3, 4, 5]
+        assert [
+            json.loads((await stream.next_msg(45)).data)["data"]["n"] for _ in range(5)
+        ] == [1, 2, 3, 4, 5]
         await broker.close()
 
 
@@ -245,18 +427,43 @@ def mail():
             return "550 No such mailbox" if address.startswith("left") else "250 OK"
 
         async def handle_DATA(self, _server, _session, envelope):
-            message = email.message_from_bytes(envelope.content, policy=email.policy.default)
-            (attention if "<attention." in message["Message-ID"] else messages).append(message)
+            message = email.message_from_bytes(
+                envelope.content, policy=email.policy.default
+            )
+            (attention if "<attention." in message["Message-ID"] else messages).append(
+                message
+            )
             return "250 OK"
 
-    relay = Controller(Relay(), "127.0.0.1", free_port(), tls_context=TLS, require_starttls=True, ready_timeout=30)
+    relay = Controller(
+        Relay(),
+        "127.0.0.1",
+        free_port(),
+        tls_context=TLS,
+        require_starttls=True,
+        ready_timeout=30,
+    )
     relay.start()
-    people = ("--from", "vatra@cert.example", "--to", "left@cert.example", "--to", "duty@cert.example")
+    people = (
+        "--from",
+        "vatra@cert.example",
+        "--to",
+        "left@cert.example",
+        "--to",
+        "duty@cert.example",
+    )
     add("email", "duty", f"starttls://localhost:{relay.port}", *people)
     publish("Imported", severity="extreme", **{"class": "bulk"})
-    slow, severe = publish("Slow mail"), publish(
-        "Мережа лежить", severity="severe", instruction="Call us.", body="Див. https://bad.example/x", lang="uk",
-        translations={"lt": {"title": "Tinklas neveikia"}},
+    slow, severe = (
+        publish("Slow mail"),
+        publish(
+            "Мережа лежить",
+            severity="severe",
+            instruction="Call us.",
+            body="Див. https://bad.example/x",
+            lang="uk",
+            translations={"lt": {"title": "Tinklas neveikia"}},
+        ),
     )
     until("the first email", lambda: messages)
     call("PATCH", f"/alerts/{severe}", {"body": "Fixed a typo."})
@@ -264,32 +471,85 @@ def mail():
     until("escalation", lambda: len(messages) > 1)
     call("POST", f"/alerts/{severe}/cancel", {})
     until("cancellation", lambda: len(messages) > 2)
-    subjects = [(message["Subject"].split(" UA ")[0], message["Subject"].split(": ")[1]) for message in messages]
-    assert subjects == [("TLP:GREEN SEVERE", "Мережа лежить"), ("TLP:GREEN NOW EXTREME", "Slow mail"), ("TLP:GREEN CANCELLED", "Мережа лежить")], subjects
+    subjects = [
+        (message["Subject"].split(" UA ")[0], message["Subject"].split(": ")[1])
+        for message in messages
+    ]
+    assert subjects == [
+        ("TLP:GREEN SEVERE", "Мережа лежить"),
+        ("TLP:GREEN NOW EXTREME", "Slow mail"),
+        ("TLP:GREEN CANCELLED", "Мережа лежить"),
+    ], subjects
     text = messages[0].get_content()
-    assert all(part in text for part in ("Recommended action: Call us.", "hxxps://bad[.]example/x", "(lt): Tinklas neveikia")), text
-    assert "Tinklas" not in messages[2].get_content(), "the edit has outdated the translation"
+    assert all(
+        part in text
+        for part in (
+            "Recommended action: Call us.",
+            "hxxps://bad[.]example/x",
+            "(lt): Tinklas neveikia",
+        )
+    ), text
+    assert "Tinklas" not in messages[2].get_content(), (
+        "the edit has outdated the translation"
+    )
     # LT has never connected, so the notification asks the desk to call it.
-    until("the attention item", lambda: any("LT does not know that the alert is cancelled" in it.get_content() for it in attention))
-    hidden = call("GET", f"/alerts/{publish('MARKER', severity='severe', tlp='green', audience=['LT'])}")["code"]
-    until("the sealed item", lambda: any(hidden in it.get_content() for it in attention))
-    assert not any("MARKER" in str(it["Subject"]) + it.get_content() for it in attention)
+    until(
+        "the attention item",
+        lambda: any(
+            "LT does not know that the alert is cancelled" in it.get_content()
+            for it in attention
+        ),
+    )
+    hidden = call(
+        "GET",
+        f"/alerts/{publish('MARKER', severity='severe', tlp='green', audience=['LT'])}",
+    )["code"]
+    until(
+        "the sealed item", lambda: any(hidden in it.get_content() for it in attention)
+    )
+    assert not any(
+        "MARKER" in str(it["Subject"]) + it.get_content() for it in attention
+    )
 
     publish("Block evil.example", severity="severe")
-    until("the defanged item", lambda: any("evil[.]example" in it.get_content() for it in attention))
+    until(
+        "the defanged item",
+        lambda: any("evil[.]example" in it.get_content() for it in attention),
+    )
     for it in messages + attention:
-        assert it["MIME-Version"] == "1.0" and not it.defects and "evil.example" not in str(it["Subject"]) + it.get_content()
+        assert (
+            it["MIME-Version"] == "1.0"
+            and not it.defects
+            and "evil.example" not in str(it["Subject"]) + it.get_content()
+        )
 
     # The title of a sealed alert is never in the subject, even if the sink receives the whole alert.
     vatra("sink", "remove", "duty")
-    add("email", "cleared", f"starttls://localhost:{relay.port}", *people, "--tlp", "red", "--whole")
+    add(
+        "email",
+        "cleared",
+        f"starttls://localhost:{relay.port}",
+        *people,
+        "--tlp",
+        "red",
+        "--whole",
+    )
     red = publish("MARKER", severity="severe", tlp="red", audience=["LT"])
     until("the sealed alert", lambda: "TLP:RED" in messages[-1]["Subject"])
     subject = f"TLP:RED SEVERE UA {call('GET', f'/alerts/{red}')['code']}"
-    assert messages[-1]["Subject"] == subject and messages[-1].get_content().startswith(f"{subject}: MARKER")
+    assert messages[-1]["Subject"] == subject and messages[-1].get_content().startswith(
+        f"{subject}: MARKER"
+    )
 
 
-for test in (webhooks, ordinary_webhooks, plain_syslog, syslog, lambda: asyncio.run(jetstream()), mail):
+for test in (
+    webhooks,
+    ordinary_webhooks,
+    plain_syslog,
+    syslog,
+    lambda: asyncio.run(jetstream()),
+    mail,
+):
     test()
     for sink in call("GET", "/subscriptions")["items"]:
         vatra("sink", "remove", sink["name"])

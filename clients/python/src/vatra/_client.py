@@ -28,7 +28,9 @@ from .types import (
     StreamParameters,
 )
 
-SILENCE_MAX = 15  # Socket timeout in seconds. A stream sends a checkpoint every 5 seconds.
+SILENCE_MAX = (
+    15  # Socket timeout in seconds. A stream sends a checkpoint every 5 seconds.
+)
 PAUSE = 0.25  # Delay in seconds before trying the next node.
 RETRY_SECONDS = 60  # Default time in seconds for which a request is retried.
 UNAVAILABLE = (OSError, http.client.HTTPException)
@@ -44,12 +46,20 @@ class Refused(Exception):
 
 def alert_of(event: Event) -> AlertView | None:
     """Returns the alert in an event, or None if it has none or the token may no longer read it."""
-    return cast(AlertView, event["data"]) if event["data"].get("record") == "alert" else None
+    return (
+        cast(AlertView, event["data"])
+        if event["data"].get("record") == "alert"
+        else None
+    )
 
 
 def contact_of(event: Event) -> ContactView | None:
     """Returns the contact in an event, or None if it has none or the token may no longer read it."""
-    return cast(ContactView, event["data"]) if event["data"].get("record") == "contact" else None
+    return (
+        cast(ContactView, event["data"])
+        if event["data"].get("record") == "contact"
+        else None
+    )
 
 
 class Site:
@@ -60,21 +70,42 @@ class Site:
     Any other error response raises `Refused`.
     """
 
-    def __init__(self, addresses: Iterable[str], token: str, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(
+        self, addresses: Iterable[str], token: str, tls: ssl.SSLContext | None = None
+    ) -> None:
         self.nodes = [urllib.parse.urlsplit(address) for address in addresses]
-        if not self.nodes or any(node.scheme not in ("http", "https") or not node.netloc for node in self.nodes):
-            raise ValueError('addresses must be a list of URLs, such as ["http://127.0.0.1:4101"]')
+        if not self.nodes or any(
+            node.scheme not in ("http", "https") or not node.netloc
+            for node in self.nodes
+        ):
+            raise ValueError(
+                'addresses must be a list of URLs, such as ["http://127.0.0.1:4101"]'
+            )
         self.token, self.tls = token, tls
 
-    def publish(self, key: str, alert: AlertDraft, seconds: float = RETRY_SECONDS) -> Receipt:
+    def publish(
+        self, key: str, alert: AlertDraft, seconds: float = RETRY_SECONDS
+    ) -> Receipt:
         """Publishes an alert and returns its receipt once it is durable. Reusing `key` never creates a duplicate."""
-        return cast(Receipt, self._call("POST", "alerts", alert, seconds, {"Idempotency-Key": key})[0])
+        return cast(
+            Receipt,
+            self._call("POST", "alerts", alert, seconds, {"Idempotency-Key": key})[0],
+        )
 
-    def upsert(self, external_id: str, alert: AlertDraft, seconds: float = RETRY_SECONDS) -> Receipt:
+    def upsert(
+        self, external_id: str, alert: AlertDraft, seconds: float = RETRY_SECONDS
+    ) -> Receipt:
         """Publishes the alert that has this ID in your own system, or updates it if it exists."""
-        return cast(Receipt, self._call("PUT", f"alerts/by-external-id/{_quote(external_id)}", alert, seconds)[0])
+        return cast(
+            Receipt,
+            self._call(
+                "PUT", f"alerts/by-external-id/{_quote(external_id)}", alert, seconds
+            )[0],
+        )
 
-    def get(self, alert_id: str, seconds: float = RETRY_SECONDS) -> tuple[AlertDetail, str]:
+    def get(
+        self, alert_id: str, seconds: float = RETRY_SECONDS
+    ) -> tuple[AlertDetail, str]:
         """Returns an alert and its ETag."""
         alert, etag = self._call("GET", f"alerts/{_quote(alert_id)}", None, seconds)
         return alert, etag
@@ -85,14 +116,20 @@ class Site:
         """Yields the alerts that match `parameters`. Fetches pages as they are needed."""
         query: dict[str, object] = {**(parameters or {})}
         while True:
-            page: AlertListItemPage = self._call("GET", f"alerts?{_encode(query)}", None, seconds)[0]
+            page: AlertListItemPage = self._call(
+                "GET", f"alerts?{_encode(query)}", None, seconds
+            )[0]
             yield from page["items"]
             if page["next"] is None:
                 return
             query["cursor"] = page["next"]
 
     def update(
-        self, alert_id: str, patch: AlertPatch, etag: str | None = None, seconds: float = RETRY_SECONDS
+        self,
+        alert_id: str,
+        patch: AlertPatch,
+        etag: str | None = None,
+        seconds: float = RETRY_SECONDS,
     ) -> Receipt:
         """Changes the given fields of an alert.
 
@@ -100,27 +137,60 @@ class Site:
         was applied but its response was lost.
         """
         headers = {"If-Match": etag} if etag else {}
-        return cast(Receipt, self._call("PATCH", f"alerts/{_quote(alert_id)}", patch, seconds, headers)[0])
+        return cast(
+            Receipt,
+            self._call("PATCH", f"alerts/{_quote(alert_id)}", patch, seconds, headers)[
+                0
+            ],
+        )
 
-    def resolve(self, alert_id: str, reason: str | None = None, seconds: float = RETRY_SECONDS) -> Receipt:
+    def resolve(
+        self, alert_id: str, reason: str | None = None, seconds: float = RETRY_SECONDS
+    ) -> Receipt:
         """Marks an alert as resolved."""
         return cast(
-            Receipt, self._call("POST", f"alerts/{_quote(alert_id)}/resolve", Closing(reason=reason), seconds)[0]
+            Receipt,
+            self._call(
+                "POST",
+                f"alerts/{_quote(alert_id)}/resolve",
+                Closing(reason=reason),
+                seconds,
+            )[0],
         )
 
-    def cancel(self, alert_id: str, reason: str | None = None, seconds: float = RETRY_SECONDS) -> Receipt:
+    def cancel(
+        self, alert_id: str, reason: str | None = None, seconds: float = RETRY_SECONDS
+    ) -> Receipt:
         """Withdraws an alert that was published in error."""
         return cast(
-            Receipt, self._call("POST", f"alerts/{_quote(alert_id)}/cancel", Closing(reason=reason), seconds)[0]
+            Receipt,
+            self._call(
+                "POST",
+                f"alerts/{_quote(alert_id)}/cancel",
+                Closing(reason=reason),
+                seconds,
+            )[0],
         )
 
-    def respond(self, alert_id: str, response: ResponseDraft, seconds: float = RETRY_SECONDS) -> Receipt:
+    def respond(
+        self, alert_id: str, response: ResponseDraft, seconds: float = RETRY_SECONDS
+    ) -> Receipt:
         """Updates this member's response to an alert. Omitted fields keep their values."""
-        return cast(Receipt, self._call("PUT", f"alerts/{_quote(alert_id)}/response", response, seconds)[0])
+        return cast(
+            Receipt,
+            self._call("PUT", f"alerts/{_quote(alert_id)}/response", response, seconds)[
+                0
+            ],
+        )
 
-    def follow(self, name: str, parameters: StreamParameters | None = None) -> Iterator[Event]:
+    def follow(
+        self, name: str, parameters: StreamParameters | None = None
+    ) -> Iterator[Event]:
         """Yields a subscription's events indefinitely, at least once each and in order for each record."""
-        path, cursor = "stream.ndjson?" + _encode({"name": name, **(parameters or {})}), ""
+        path, cursor = (
+            "stream.ndjson?" + _encode({"name": name, **(parameters or {})}),
+            "",
+        )
         while True:
             try:
                 with self._send("GET", path, None, {"Last-Event-ID": cursor}) as stream:
@@ -138,7 +208,9 @@ class Site:
         """Acknowledges this event and all earlier ones. Returns False if that failed; they may then be redelivered."""
         body = AcknowledgeBody(cursor=event["cursor"])
         try:
-            self._send("POST", f"subscriptions/{_quote(name)}/acknowledge", body, {}).close()
+            self._send(
+                "POST", f"subscriptions/{_quote(name)}/acknowledge", body, {}
+            ).close()
             return True
         except UNAVAILABLE:
             return False
@@ -148,7 +220,12 @@ class Site:
             return False
 
     def _call(
-        self, method: str, path: str, body: object, seconds: float, headers: Mapping[str, str] | None = None
+        self,
+        method: str,
+        path: str,
+        body: object,
+        seconds: float,
+        headers: Mapping[str, str] | None = None,
     ) -> tuple[Any, str]:
         """Sends a request with retries. Returns the response body and the ETag, which is empty if there is none."""
         deadline = time.monotonic() + seconds
@@ -165,15 +242,28 @@ class Site:
         self.nodes.append(self.nodes.pop(0))
         time.sleep(PAUSE)
 
-    def _send(self, method: str, path: str, body: object, headers: Mapping[str, str]) -> http.client.HTTPResponse:
+    def _send(
+        self, method: str, path: str, body: object, headers: Mapping[str, str]
+    ) -> http.client.HTTPResponse:
         node = self.nodes[0]
         connection: http.client.HTTPConnection
         if node.scheme == "https":
-            connection = http.client.HTTPSConnection(node.netloc, timeout=SILENCE_MAX, context=self.tls)
+            connection = http.client.HTTPSConnection(
+                node.netloc, timeout=SILENCE_MAX, context=self.tls
+            )
         else:
             connection = http.client.HTTPConnection(node.netloc, timeout=SILENCE_MAX)
-        common = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json", "Connection": "close"}
-        connection.request(method, f"/api/v1/{path}", None if body is None else json.dumps(body), {**headers, **common})
+        common = {
+            "Authorization": f"Bearer {self.token}",
+            "Content-Type": "application/json",
+            "Connection": "close",
+        }
+        connection.request(
+            method,
+            f"/api/v1/{path}",
+            None if body is None else json.dumps(body),
+            {**headers, **common},
+        )
         response = connection.getresponse()
         if response.status < 300:
             return response
@@ -184,7 +274,12 @@ class Site:
         if "json" in response.getheader("Content-Type", ""):
             raise Refused(response.status, json.loads(text))
         # A reverse proxy does not respond with a problem document.
-        problem = Problem(type="about:blank", title=response.reason, status=response.status, detail=text)
+        problem = Problem(
+            type="about:blank",
+            title=response.reason,
+            status=response.status,
+            detail=text,
+        )
         raise Refused(response.status, problem)
 
 
@@ -194,4 +289,6 @@ def _quote(segment: str) -> str:
 
 def _encode(query: Mapping[str, object]) -> str:
     """Encodes a query string. The API spells booleans in lower case."""
-    return urllib.parse.urlencode({key: json.dumps(v) if isinstance(v, bool) else v for key, v in query.items()})
+    return urllib.parse.urlencode(
+        {key: json.dumps(v) if isinstance(v, bool) else v for key, v in query.items()}
+    )
