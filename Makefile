@@ -37,6 +37,8 @@ CONSOLE_DEV := crates/vatra-api/console-dev
 CONSOLE_BIN := $(abspath $(TOOLS))/console/node_modules/.bin
 CONSOLE_SOURCES := ../console/js tests types.d.ts
 PYTHON_CLIENT := clients/python
+# Formats all Python code, except the file that generate_types.py writes.
+RUFF_FORMAT := $(TOOLS)/python/bin/ruff format --no-cache --exclude types.py chaos-tests/clients $(PYTHON_CLIENT) deploy
 
 # Two threads per CPU: most tests spend half their time waiting for nodes, links or timers.
 TEST_THREADS = $(shell echo $$((2 * $$(nproc))))
@@ -83,7 +85,8 @@ console-check: console-tools ## Check the console's formatting, lints and types,
 	cd $(CONSOLE_DEV) && $(CONSOLE_BIN)/tsc
 	cd $(CONSOLE_DEV) && node --test --test-reporter=dot tests/*.test.js
 
-python-check: python-tools ## Check the Python client's types against the OpenAPI document, and that it installs.
+python-check: python-tools ## Check the formatting of all Python code, the client's types, and that the client installs.
+	$(RUFF_FORMAT) --check
 	python3 $(PYTHON_CLIENT)/generate_types.py --check
 	cd $(PYTHON_CLIENT) && $(abspath $(TOOLS))/python/bin/mypy --cache-dir $(abspath $(TOOLS))/python/mypy-cache
 	@$(SCRIPTS)/check-python-package.sh $(TOOLS)/python/bin/pip
@@ -256,10 +259,11 @@ reference: setup ## Regenerate the CLI and configuration reference, the crate de
 	VATRA_UPDATE_REFERENCE=1 $(CARGO) test --locked --workspace $(FEATURES) --tests --quiet generated_reference_is_up_to_date
 	python3 $(PYTHON_CLIENT)/generate_types.py
 
-fix: setup console-tools ## Apply clippy's automatic fixes and format the code.
+fix: setup console-tools python-tools ## Apply clippy's automatic fixes and format the code.
 	$(CARGO) clippy --workspace --all-targets $(FEATURES) --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 	cd $(CONSOLE_DEV) && $(CONSOLE_BIN)/biome check --write $(CONSOLE_SOURCES)
+	$(RUFF_FORMAT)
 
 audit: setup deny-tool ## Check dependencies against the advisory database (requires network access).
 	$(CARGO) deny --locked check

@@ -53,7 +53,7 @@ install_python() {
     return
   fi
 
-  echo "installing the Python development tools"
+  echo "installing the Python development tools: ruff, mypy and flit"
   rm -rf "$directory"
   python3 -m venv "$directory"
   "$directory/bin/pip" install --quiet --disable-pip-version-check -r "$requirements"
