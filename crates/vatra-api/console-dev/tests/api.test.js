@@ -27,6 +27,7 @@ test('a list is fetched page by page with the same query', async context => {
     await fetchAll('/alerts/{id}/history', { id: 'x/y', query: { limit: 1 } }),
     [1, 2],
   );
+
   const first = '/api/v1/alerts/x%2Fy/history?limit=1';
   assert.deepEqual(urls(), [first, `${first}&cursor=a+b`]);
 });
@@ -43,6 +44,7 @@ test('a problem document becomes sentences and a top-level field', async context
       { status: 422 },
     ),
   );
+
   await assert.rejects(request('POST', '/alerts'), {
     status: 422,
     field: 'countries',
@@ -61,8 +63,10 @@ test('a late 401 for a previous token does not end the session', async context =
     Response.json({}, { status: 401 }),
     Response.json({}, { status: 401 }),
   );
+
   const onRejected = mock.fn();
   authorize('old', onRejected);
+
   const late = request('GET', '/me');
   authorize('new', onRejected);
   await assert.rejects(late, { status: 401 });
@@ -79,8 +83,11 @@ test('a stream joins split lines and characters, and drops a truncated event', a
       ReadableStream.from([...bytes].map(byte => Uint8Array.of(byte))),
     ),
   );
+
   const events = [];
-  for await (const event of streamEvents({}, new AbortController().signal))
+  for await (const event of streamEvents({}, new AbortController().signal)) {
     events.push(event.id);
+  }
+
   assert.deepEqual(events, ['ї', 'b']);
 });

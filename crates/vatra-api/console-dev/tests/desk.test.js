@@ -24,6 +24,7 @@ const item = (alert, fields) => ({
   at: minutesAgo(10),
   ...fields,
 });
+
 const alertsOf = items => items.map(({ alert }) => alert);
 
 beforeEach(signIn);
@@ -35,6 +36,7 @@ test('an unacknowledged extreme alert is escalated after ten minutes', () => {
     { status: 'cancelled' },
     { kind: 'question' },
   ];
+
   state.attention = {
     items: [
       item('new'),
@@ -42,6 +44,7 @@ test('an unacknowledged extreme alert is escalated after ten minutes', () => {
       ...others.map(fields => item('other', fields)),
     ],
   };
+
   assert.deepEqual(alertsOf(escalatedItems()), ['new', 'raised']);
 });
 
@@ -55,6 +58,7 @@ test('an item is news if its key is, unless it only moved into a truncated list'
       item('recent', { at: minutesAgo(0) }),
     ],
   };
+
   assert.deepEqual(
     alertsOf(addedItems({ items, truncated: false }, next, NOW)),
     ['changed', 'old', 'recent'],
@@ -76,6 +80,7 @@ test('filters round-trip through the URL, and invalid values are ignored', () =>
     [boardQuery().class, boardQuery().status],
     ['bulk', 'active'],
   );
+
   const feed = addAlert('feed', { class: 'bulk', tlp: 'amber+strict' });
   assert.deepEqual(
     [feed, { ...feed, class: 'flash' }, { ...feed, expired: true }].map(
@@ -113,15 +118,18 @@ test('empty and oversized files are rejected', () => {
 
 test('throttled runs do not overlap, and requests during a run cause one more', async context => {
   context.mock.timers.enable({ apis: ['setTimeout'] });
+
   const runs = [];
   const request = throttled(() => new Promise(resolve => runs.push(resolve)), {
     pauseMs: 1000,
     factor: 0,
   });
+
   for (let count = 0; count < 5; count += 1) {
     request();
     context.mock.timers.tick(5000);
   }
+
   for (const expected of [1, 2, 2]) {
     assert.equal(runs.length, expected);
     runs.at(-1)();

@@ -1,6 +1,7 @@
 // The browser globals that the console reads when it loads.
 
 export const storage = new Map();
+
 const globals = {
   document: { getElementById: () => ({}) },
   navigator: { languages: ['lt-LT', 'en'] },
@@ -10,5 +11,7 @@ const globals = {
     removeItem: key => storage.delete(key),
   },
 };
-for (const [name, value] of Object.entries(globals))
+
+for (const [name, value] of Object.entries(globals)) {
   Object.defineProperty(globalThis, name, { value });
+}

@@ -32,8 +32,9 @@ test('network values are defanged, and file names are not', () => {
     ['domain', 'bad[.]example', 'bad[.]example'],
     ['filename', 'a\u202efdp.exe', 'a\\u{202e}fdp.exe'],
     ['text', 'run.exe http://bad.example', 'run.exe hxxp://bad[.]example'],
-  ])
+  ]) {
     assert.equal(defangedValue({ type, value }), expected);
+  }
 });
 
 test('only an actionable indicator is for detection', () => {
@@ -46,8 +47,9 @@ test('only an actionable indicator is for detection', () => {
     [{ expires: minutesAgo(1) }, {}, 'ended'],
     [{}, { valid_until: minutesAgo(1) }, 'ended'],
     [{}, { valid_from: minutesAgo(-1) }, 'pending'],
-  ])
+  ]) {
     assert.equal(usageOf(active(alert), item), expected);
+  }
 });
 
 test('the filter accepts defanged text', () => {
@@ -70,7 +72,9 @@ test('negative, empty and replaced sightings are not positive', () => {
     { kind: 'not-seen' },
     { kind: 'true-positive', count: 0 },
   ].map((item, index) => ({ id: String(index), of: 'i', ...item }));
+
   assert.equal(positiveCount({ sightings }), 3);
+
   const totals = sightingTotals(
     active({ responses: { LT: { sightings } } }),
   ).get('i');
@@ -108,6 +112,7 @@ test('only confirmed rows are sent, and a warning makes a value context', () => 
   draft.pasted = 'text';
   saveDraft(draft);
   assert.equal(openDraft().pasted, 'text');
+
   const rows = reviewRows(
     ['old', 'warned', 'plain', 'cleared'].map(value => ({
       type: 'domain',
@@ -116,8 +121,10 @@ test('only confirmed rows are sent, and a warning makes a value context', () => 
     })),
     [{ value: 'old' }],
   );
+
   rows[3].isSelected = false;
   confirmPaste(draft, rows, ['CVE-2024-21762']);
+
   const add = [
     { type: 'domain', value: 'warned', to_ids: false },
     { type: 'domain', value: 'plain', to_ids: true },

@@ -20,9 +20,11 @@ beforeEach(signIn);
 test('the idempotency key survives a reload and changes with the body', () => {
   const draft = openDraft();
   draft.values.title = 'First';
+
   const { body, key } = publishRequest(draft);
   assert.deepEqual(body, { title: 'First', kind: 'incident' });
   assert.equal(publishRequest(openDraft()).key, key);
+
   draft.values.title = 'Second';
   assert.notEqual(publishRequest(draft).key, key);
 });
@@ -31,13 +33,16 @@ test('a patch has only the edited fields, and clears an emptied one', () => {
   const draft = openDraft('a', addAlert('a', { body: 'Text' }), '"1"');
   saveDraft(draft);
   assert.equal(hasDraft('a'), false);
-  Object.assign(draft.values, { body: '', severity: 'extreme' });
+
+  draft.values.body = '';
+  draft.values.severity = 'extreme';
   assert.deepEqual(changesOf(draft), { severity: 'extreme', body: null });
 });
 
 test('a rebase keeps local edits and adopts other changes', () => {
   const draft = openDraft('a', addAlert('a'), '"1"');
   draft.values.title = 'Ours';
+
   const changes = rebase(
     draft,
     addAlert('a', { title: 'Theirs', severity: 'minor' }),
@@ -50,6 +55,7 @@ test('a rebase keeps local edits and adopts other changes', () => {
       ['severity', false],
     ],
   );
+
   assert.deepEqual(
     [draft.etag, draft.values.severity, changesOf(draft)],
     ['"2"', 'minor', { title: 'Ours' }],

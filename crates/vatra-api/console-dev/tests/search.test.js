@@ -20,12 +20,14 @@ test('only an unfinished word becomes a prefix', () => {
 test('values are looked up, and a list is not a text search', () => {
   assert.deepEqual(planSearch('bad[dot]example').values, ['bad[dot]example']);
   assert.deepEqual(planSearch('wiper grid').values, []);
+
   assert.deepEqual(
     planSearch('a.example,::1; http://b.example/x,y, a.example'),
     {
       values: ['a.example', '::1', 'http://b.example/x,y'],
     },
   );
+
   assert.deepEqual(
     ['108m-sbxh', '08114caf', 'wiper'].map(text => planSearch(text).id),
     ['108m-sbxh', '08114caf', undefined],
@@ -34,22 +36,28 @@ test('values are looked up, and a list is not a text search', () => {
 
 test('a stale response is ignored, and a search is repeated while the index is behind', async context => {
   context.mock.timers.enable({ apis: ['setTimeout'] });
+
   const pending = [];
   context.mock.method(
     globalThis,
     'fetch',
     () => new Promise(resolve => pending.push(resolve)),
   );
+
   const respond = (requests, id, index_behind) => {
     const page = {
       items: [{ id, status: 'resolved' }],
       next: null,
       index_behind,
     };
-    for (const resolve of requests)
+
+    for (const resolve of requests) {
       resolve({ ok: true, headers: new Headers(), json: () => page });
+    }
+
     return new Promise(setImmediate);
   };
+
   const search = liveSearch(() => {});
   const [older, newer] = ['old', 'new'].map(text => {
     search.setQuery({ text, scope: { status: 'active,resolved' } });
@@ -62,6 +70,7 @@ test('a stale response is ignored, and a search is repeated while the index is b
     [[...search.result.alerts.keys()], search.result.isBehind],
     [['new'], true],
   );
+
   context.mock.timers.tick(2000);
   await respond(pending.splice(0), 'new', false);
   assert.equal(search.result.isBehind, false);

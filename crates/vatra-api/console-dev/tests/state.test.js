@@ -26,6 +26,7 @@ test('the board orders real alerts first, then by class, then by severity', () =
   addAlert('feed', { severity: 'extreme', class: 'bulk' });
   addAlert('severe');
   addAlert('extreme', { severity: 'extreme' });
+
   assert.deepEqual(ids([...state.alerts.values()].sort(byUrgency)), [
     'extreme',
     'severe',
@@ -36,6 +37,7 @@ test('the board orders real alerts first, then by class, then by severity', () =
 
 test('an import needs no acknowledgement, and a changed instruction needs another', () => {
   assert.equal(isUnacknowledged(addAlert('feed', { class: 'bulk' })), false);
+
   state.attention = {
     items: [{ alert: 'changed', kind: 'instruction_changed' }],
   };
@@ -53,6 +55,7 @@ test('a raised severity needs a new acknowledgement', () => {
     isUnacknowledged(addAlert('done', { responses: { UA: { acknowledged } } })),
     false,
   );
+
   assert.equal(
     isUnacknowledged(
       addAlert('raised', {
@@ -96,6 +99,7 @@ test('the duty contact is the one on shift, with the strictest label of its peop
     tlp: 'green',
     phones: [{ number: '+1' }, { number: '+2', usage: 'emergency' }],
   };
+
   state.contacts = new Map(
     Object.entries({
       expired: {
@@ -126,6 +130,7 @@ test('the duty contact is the one on shift, with the strictest label of its peop
       },
     }),
   );
+
   const { people, phones, number, tlp } = onDuty('LT');
   assert.deepEqual(
     people.map(person => person.name),

@@ -18,6 +18,7 @@ import {
 test('a restricted title does not leave the page', () => {
   const titleOf = alert => externalTitle(alert, textOf(alert));
   assert.equal(titleOf(addAlert('open')), 'Substation tripped');
+
   for (const fields of [
     { tlp: 'amber' },
     { audience: ['LT', 'UA'] },
@@ -53,6 +54,7 @@ test('the first preferred language is shown, with the original body as a fallbac
     lang: 'en',
     translations: { lt: { title: 'Gedimas' } },
   };
+
   assert.deepEqual(textOf(alert), {
     title: 'Gedimas',
     body: 'Text',
@@ -60,6 +62,7 @@ test('the first preferred language is shown, with the original body as a fallbac
     isTranslated: true,
     isForeign: false,
   });
+
   assert.equal(textOf({ title: 'Awaria', lang: 'pl' }).isForeign, true);
 });
 
@@ -150,6 +153,7 @@ test('a number is dialled without separators or a national prefix, but with its 
 
 test('a coverage gap is the first period without a shift', () => {
   const at = hours => NOW + hours * 3600000;
+
   const gap = (...shifts) =>
     firstGap(
       shifts.map(([from, to]) => ({
@@ -159,6 +163,7 @@ test('a coverage gap is the first period without a shift', () => {
       NOW,
       at(24),
     );
+
   assert.equal(gap([8, 30], [-4, 8], [1, 2], [40, 50]), null);
   assert.deepEqual(gap([-4, 8], [10, 30]), { from: at(8), to: at(10) });
   assert.deepEqual(gap([-4, 8]), { from: at(8), to: null });

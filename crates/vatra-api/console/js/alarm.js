@@ -27,8 +27,10 @@ const NOTIFICATIONS_MAX = 3;
 
 /** @type {AudioContext | null} */
 let audio = null;
+
 /** @param {string} name */
 const isOn = name => getPreference(name) === 'on';
+
 const canNotify = () =>
   'Notification' in window && Notification.permission === 'granted';
 
@@ -46,10 +48,12 @@ async function resumeAudio() {
 
 function playTone() {
   if (audio?.state !== 'running') return;
+
   const start = audio.currentTime;
   const tone = audio.createOscillator();
   const volume = audio.createGain();
   tone.frequency.value = TONE_HZ;
+
   // Fade in and out, or the speakers click.
   volume.gain.setValueAtTime(0, start);
   volume.gain.linearRampToValueAtTime(0.4, start + 0.02);
@@ -68,6 +72,7 @@ function playTone() {
  */
 function notify(title, hash, options) {
   if (!isOn('notify') || !canNotify()) return;
+
   const notification = new Notification(title, options);
   notification.onclick = () => {
     window.focus();
@@ -82,12 +87,11 @@ const notifyCount = count =>
 
 /** Returns true if the browser's local time is within the quiet hours, which may span midnight. */
 function isQuiet() {
-  const [from, to] = [
-    getPreference('quiet-from') ?? '22:00',
-    getPreference('quiet-to') ?? '06:00',
-  ];
+  const from = getPreference('quiet-from') ?? '22:00';
+  const to = getPreference('quiet-to') ?? '06:00';
   const at = new Date();
   const time = `${pad(at.getHours())}:${pad(at.getMinutes())}`;
+
   return from <= to ? from <= time && time < to : time >= from || time < to;
 }
 
@@ -109,6 +113,7 @@ function announceItems(items, isReminder = false) {
       requireInteraction: isFlash(item),
     });
   }
+
   if (due.length > NOTIFICATIONS_MAX) notifyCount(attentionItems().length);
 }
 
@@ -121,6 +126,7 @@ function announceRoutine({ alerts, arrived }) {
     .flatMap(id => alerts.get(id) ?? [])
     .filter(alert => alert.class === 'routine' && alert.kind !== 'request')
     .filter(alert => alert.owner !== ownMember() && !alert.exercise);
+
   for (const alert of routine.slice(0, NOTIFICATIONS_MAX)) {
     const title = t('attention.new', {
       member: alert.owner,
@@ -143,15 +149,19 @@ export function raiseAlarms(changes) {
     playTone();
     notifyCount(attentionItems().length);
   }
+
   announceItems(changes.addedItems);
-  if (changes.hasNewDrafts && !isQuiet())
+  if (changes.hasNewDrafts && !isQuiet()) {
     notify(
       t('inbox.waiting', { count: draftCount(waitingDrafts()) }),
       '#/inbox',
       { tag: 'inbox' },
     );
-  if (changes.arrived.size && isOn('rest') && !isQuiet())
+  }
+
+  if (changes.arrived.size && isOn('rest') && !isQuiet()) {
     announceRoutine(changes);
+  }
 }
 
 let remindedAt = 0;
@@ -166,6 +176,7 @@ function reportDisconnect() {
     state.offlineSince || state.streamError || state.attentionError,
   );
   if (!isDisconnected) disconnectReportedAt = 0;
+
   if (
     isDisconnected &&
     wasDisconnected &&
@@ -173,6 +184,7 @@ function reportDisconnect() {
   ) {
     disconnectReportedAt = Date.now();
     playTone();
+
     notify(
       t('notification.offlineTitle', { node: state.status.name }),
       location.hash,
@@ -183,6 +195,7 @@ function reportDisconnect() {
       },
     );
   }
+
   wasDisconnected = isDisconnected;
 }
 
@@ -199,6 +212,7 @@ export function reportSignedOut() {
 /** Repeats the alarms for escalated items and for a lost connection, once per `ESCALATION_MS`. */
 export function remind() {
   reportDisconnect();
+
   const items = escalatedItems();
   const isRepeat = Date.now() - remindedAt >= ESCALATION_MS;
   const due = items.filter(item => isRepeat || !reminded.has(identityOf(item)));
@@ -218,8 +232,10 @@ export function resumeAudioOnInput(onChange) {
       onChange();
     }
   };
-  for (const type of ['keydown', 'pointerdown'])
+
+  for (const type of ['keydown', 'pointerdown']) {
     document.addEventListener(type, resume, true);
+  }
 }
 
 /**
@@ -228,6 +244,7 @@ export function resumeAudioOnInput(onChange) {
  */
 export function openAlarmSettings(onChange) {
   const problem = errorLine();
+
   /**
    * @param {string} name
    * @param {string} text
@@ -243,8 +260,10 @@ export function openAlarmSettings(onChange) {
         onChange();
       },
     });
+
     return h('label', { class: 'check' }, box, text);
   };
+
   /**
    * @param {string} name
    * @param {string} text
@@ -257,6 +276,7 @@ export function openAlarmSettings(onChange) {
       value: getPreference(name) ?? fallback,
       onchange: event => setPreference(name, event.target.value),
     });
+
   /** @param {HTMLInputElement} box */
   const previewTone = async box => {
     if (box.checked) {
@@ -264,6 +284,7 @@ export function openAlarmSettings(onChange) {
       playTone();
     }
   };
+
   /** @param {HTMLInputElement} box */
   const requestPermission = async box => {
     setChildren(problem);
@@ -271,12 +292,15 @@ export function openAlarmSettings(onChange) {
     if (
       'Notification' in window &&
       (await Notification.requestPermission()) === 'granted'
-    )
+    ) {
       return;
+    }
+
     box.checked = false;
     setPreference('notify', 'off');
     setChildren(problem, t('alarms.blocked'));
   };
+
   openDialog({ class: 'alarms', 'aria-labelledby': 'alarms-title' }, [
     h('h2', { id: 'alarms-title' }, t('alarms.title')),
     option('tone', t('alarms.sound'), previewTone),

@@ -65,6 +65,7 @@ const ROUTES = [
   [/^#\/handover$/, openHandover],
   [/^/, openBoard],
 ];
+
 const TABS = [
   ['#/board', t('board.title'), '1'],
   ['#/mesh', t('mesh.title'), '2'],
@@ -72,23 +73,27 @@ const TABS = [
   ['#/handover', t('handover.title'), '4'],
   ['#/inbox', t('inbox.title'), '5'],
 ];
+
 const RETRY_MS = 1000;
 const THEMES = ['auto', 'dark', 'light'];
 
 const main = required(document.getElementById('main'));
 const bar = required(document.getElementById('bar'));
 const clockText = h('time', { class: 'clock', title: t('app.clockTooltip') });
+
 const themeButton = h('button', {
   id: 'theme',
   class: 'quiet',
   title: t('app.themeTooltip'),
   onclick: nextTheme,
 });
+
 const alarmButton = h('button', {
   id: 'alarms',
   class: 'quiet',
   onclick: () => openAlarmSettings(renderAlarmButton),
 });
+
 const search = h('input', {
   type: 'search',
   placeholder: t('app.search'),
@@ -109,6 +114,7 @@ let hasShortcuts = getPreference('keys') !== 'off';
 function setTheme(theme) {
   document.documentElement.dataset.theme = theme;
   setPreference('theme', theme);
+
   setChildren(
     themeButton,
     svg(
@@ -149,7 +155,9 @@ const languageButton = () =>
   );
 
 function renderHeader() {
-  const [me, { status }] = [currentUser(), state];
+  const me = currentUser();
+  const { status } = state;
+
   setChildren(
     bar,
     h(
@@ -207,6 +215,7 @@ function renderHeader() {
       t('app.signOut'),
     ),
   );
+
   renderAlarmButton();
   tick();
 }
@@ -230,6 +239,7 @@ function showHelp() {
 /** Updates the page title. It includes the number of attention items, which is visible from other tabs. */
 function updateTitle() {
   if (!view) return;
+
   const count = attentionItems().length;
   const node = state.status.name;
   document.title = count
@@ -239,6 +249,7 @@ function updateTitle() {
 
 function route() {
   if (!state.me) return;
+
   const [path, query] = location.hash.split('?');
   const [pattern, openView] = required(
     ROUTES.find(([candidate]) => candidate.test(path)),
@@ -246,6 +257,7 @@ function route() {
   view?.close?.();
   main.className = '';
   main.scrollTop = 0;
+
   // Move the focus, so that screen readers continue from the new view instead of a removed link.
   const isTyping = document.activeElement === search;
   if (!isTyping) main.focus({ preventScroll: true });
@@ -256,11 +268,15 @@ function route() {
   });
   search.value = view.searchText ?? '';
   updateTitle();
+
   for (const link of bar.querySelectorAll('nav a')) {
-    if (view.tab === link.getAttribute('href'))
+    if (view.tab === link.getAttribute('href')) {
       link.setAttribute('aria-current', 'page');
-    else link.removeAttribute('aria-current');
+    } else {
+      link.removeAttribute('aria-current');
+    }
   }
+
   if (!isTyping) view.focus?.();
 }
 
@@ -275,6 +291,7 @@ function renderLogin(problem) {
   document.body.classList.remove('offline');
   setChildren(bar);
   setChildren(required(document.getElementById('status-bar')));
+
   const field = h('input', {
     id: 'token',
     type: 'password',
@@ -282,11 +299,13 @@ function renderLogin(problem) {
     required: true,
     'aria-describedby': 'token-help',
   });
+
   /** @param {Event} event */
   const submit = event => {
     event.preventDefault();
     open(signInWithToken(field.value.trim(), onExpired));
   };
+
   const heading = h('h1', t('app.name'));
   request('GET', '/login/options').then(
     ({ data }) =>
@@ -294,6 +313,7 @@ function renderLogin(problem) {
     () => {},
   );
   main.className = 'login';
+
   setChildren(
     main,
     h(
@@ -313,6 +333,7 @@ function renderLogin(problem) {
       h('p', languageButton(), !IS_REVIEWED && h('small', t('app.unreviewed'))),
     ),
   );
+
   field.focus();
 }
 
@@ -320,6 +341,7 @@ function renderLogin(problem) {
 function ssoButton(consoleUrl) {
   const onclick = () =>
     beginSso(consoleUrl).catch(error => renderLogin(messageOf(error)));
+
   return h(
     'button',
     { id: 'sso', type: 'button', class: 'primary', onclick },
@@ -348,10 +370,13 @@ async function open(signingIn) {
     await signingIn;
   } catch (error) {
     renderLogin(messageOf(error));
-    if (error instanceof NetworkError && savedToken())
+    if (error instanceof NetworkError && savedToken()) {
       setTimeout(retrySignIn, RETRY_MS);
+    }
+
     return;
   }
+
   renderHeader();
   renderStatusBar();
   route();
@@ -360,8 +385,9 @@ async function open(signingIn) {
 /** Retries the saved token after a reload during an outage, unless the user has started to enter another. */
 function retrySignIn() {
   const token = savedToken();
-  if (token && !state.me && !main.querySelector('input')?.value)
+  if (token && !state.me && !main.querySelector('input')?.value) {
     open(signIn(token, onExpired));
+  }
 }
 
 /** @type {Record<string, () => void>} */
@@ -402,8 +428,10 @@ document.addEventListener('keydown', event => {
     event.metaKey ||
     event.altKey ||
     document.querySelector('dialog[open]')
-  )
+  ) {
     return;
+  }
+
   const { target } = event;
   if (
     target instanceof HTMLElement &&
@@ -413,12 +441,16 @@ document.addEventListener('keydown', event => {
       target.blur();
       if (target === search) view?.focus?.();
     }
+
     return;
   }
+
   const key = shortcutOf(event);
   if (!hasShortcuts && key.length === 1) return;
+
   const handler = view?.keys?.[key] ?? SHORTCUTS[key];
   if (!handler) return;
+
   event.preventDefault();
   handler();
 });
@@ -426,17 +458,25 @@ document.addEventListener('keydown', event => {
 subscribe(changes => {
   raiseAlarms(changes);
   renderStatusBar();
+
   if (changes.isCharter) return route();
+
   view?.update?.(changes);
   updateTitle();
 });
+
 resumeAudioOnInput(renderAlarmButton);
 markPrintedPages(main);
+
 window.addEventListener('hashchange', () => {
   const code = takeLoginCode();
-  if (code) open(signInWithCode(code, onExpired));
-  else route();
+  if (code) {
+    open(signInWithCode(code, onExpired));
+  } else {
+    route();
+  }
 });
+
 // Unlike the text of a draft, its files do not survive a reload.
 window.addEventListener('beforeunload', event => {
   if (hasUnsentFiles()) event.preventDefault();
@@ -448,6 +488,7 @@ window.addEventListener('unhandledrejection', event =>
 setInterval(() => {
   if (state.me) tick();
 }, 1000);
+
 setInterval(() => {
   if (state.me) {
     renderStatusBar();
@@ -459,15 +500,17 @@ setInterval(() => {
 document.documentElement.lang = LOCALE;
 setChildren(required(document.querySelector('.skip')), t('app.skipLink'));
 setTheme(getPreference('theme') ?? 'auto');
-const [code, response, token] = [
-  takeLoginCode(),
-  takeSsoResponse(),
-  savedToken(),
-];
-if (response) open(signInWithSso(response, onExpired));
-else if (code) open(signInWithCode(code, onExpired));
-else if (token) open(signIn(token, onExpired));
-else {
+const code = takeLoginCode();
+const response = takeSsoResponse();
+const token = savedToken();
+
+if (response) {
+  open(signInWithSso(response, onExpired));
+} else if (code) {
+  open(signInWithCode(code, onExpired));
+} else if (token) {
+  open(signIn(token, onExpired));
+} else {
   renderLogin();
   joinSession();
 }

@@ -60,6 +60,7 @@ export async function signInWithToken(token, onExpired) {
     if (!(error instanceof ApiError && error.status === 401)) throw error;
     throw new Error(t('login.invalidToken'), { cause: error });
   }
+
   await signInWithCode(code, onExpired);
 }
 
@@ -68,8 +69,10 @@ export async function signInWithToken(token, onExpired) {
  * @param {string} consoleUrl The address to which the provider returns. The cookies must be set for its origin.
  */
 export async function beginSso(consoleUrl) {
-  if (new URL(consoleUrl).origin !== location.origin)
+  if (new URL(consoleUrl).origin !== location.origin) {
     return location.assign(consoleUrl);
+  }
+
   saveItem(VIEW_KEY, location.hash);
   location.assign((await request('POST', '/login/oidc')).data.url);
 }
@@ -78,11 +81,13 @@ export async function beginSso(consoleUrl) {
 export function takeSsoResponse() {
   const response = new URLSearchParams(location.search);
   if (!response.has('code') && !response.has('error')) return null;
+
   history.replaceState(
     null,
     '',
     `${location.pathname}${loadItem(VIEW_KEY) || '#/board'}`,
   );
+
   return response;
 }
 
@@ -91,14 +96,18 @@ export function takeSsoResponse() {
  * @param {() => void} onExpired
  */
 export async function signInWithSso(response, onExpired) {
-  const [code, state] = [response.get('code'), response.get('state') ?? ''];
+  const code = response.get('code');
+  const state = response.get('state') ?? '';
+
   // Anybody can link to this page, so show only an error code, not the free text that accompanies it.
-  if (!code)
+  if (!code) {
     throw new Error(
       t('login.ssoRefused', {
         error: response.get('error')?.match(/^\w{0,40}/)?.[0] ?? '',
       }),
     );
+  }
+
   await request('POST', '/login/oidc/callback', { body: { code, state } });
   await signIn(COOKIE, onExpired);
 }
@@ -117,15 +126,18 @@ export async function signInWithCode(code, onExpired) {
     if (!(error instanceof ApiError)) throw error;
     throw new Error(t('login.invalidLink'), { cause: error });
   }
+
   await signIn(token, onExpired);
 }
 
 /** Ends the session. The tab forgets it at once, and the result rejects if the node could not be reached. */
 export function signOut() {
   stop();
+
   const ended = request('DELETE', '/session');
   authorize(null);
   clearItems();
+
   return ended;
 }
 

@@ -36,8 +36,10 @@ const item = (kind, href, ...messages) =>
   h('a', { class: kind, href }, separated(' · ', ...messages));
 
 function attention() {
-  const [items, [escalated]] = [attentionItems(), escalatedItems()];
+  const items = attentionItems();
+  const [escalated] = escalatedItems();
   const first = escalated ?? items.at(0);
+
   return (
     first &&
     item(
@@ -65,6 +67,7 @@ function failingIntegrations() {
   const count = integrationIssues().filter(
     issue => issue.severity !== 'note',
   ).length;
+
   return (
     count > 0 &&
     item('late', '#/integrations', t('statusBar.integrations', { count }))
@@ -78,6 +81,7 @@ function escalation() {
     number,
   } = onDuty(ownMember());
   if (!next) return rich('statusBar.escalateToBackup');
+
   return rich('statusBar.escalate', {
     contact: [next.name, next.phones.at(0)?.number ?? number]
       .filter(Boolean)
@@ -126,10 +130,12 @@ const readOnly = ({ store }) =>
  */
 function outages(others, unreachable) {
   if (unreachable.length && unreachable.length === others.length) {
-    const [node, { since }] = [state.status.name, connectionOf(unreachable[0])];
+    const node = state.status.name;
+    const { since } = connectionOf(unreachable[0]);
     const summary = since
       ? rich('statusBar.isolatedSince', { node, time: formatTime(since) })
       : rich('statusBar.isolated', { node });
+
     return item('off', '#/roster', [
       summary,
       ' ',
@@ -146,9 +152,11 @@ function outages(others, unreachable) {
       }),
     );
   }
+
   return unreachable.map(member => {
     const { since } = connectionOf(member);
     const count = callsTo(member).length;
+
     return item(
       'off',
       '#/roster',
@@ -191,6 +199,7 @@ const backlogs = others =>
 export function renderStatusBar() {
   const { status, offlineSince } = state;
   document.body.classList.toggle('offline', offlineSince !== null);
+
   if (offlineSince) {
     return patch(
       bar,
@@ -204,7 +213,9 @@ export function renderStatusBar() {
       ),
     );
   }
+
   const others = otherMembers();
+
   // A node that is starting has not connected to any peer yet. That is not an outage.
   const unreachable =
     status.state === 'starting' ? [] : others.filter(isUnreachable);
@@ -215,6 +226,7 @@ export function renderStatusBar() {
           reachable: others.length - unreachable.length,
           count: others.length,
         });
+
   patch(
     bar,
     attention(),

@@ -89,6 +89,7 @@ export function openAlert(main, { id = '', parameters }) {
   const ownStatus = h('div');
   const detailsForm = responseForm(id, () => alert);
   const sidebar = h('div');
+
   const article = h(
     'article',
     { class: 'alert' },
@@ -117,12 +118,14 @@ export function openAlert(main, { id = '', parameters }) {
       ),
     ),
   );
+
   setChildren(main, article);
 
   const canWrite = () =>
     etag !== null &&
     required(alert).writers.includes(ownMember()) &&
     !readOnlyReason(alert);
+
   const claimToken = () => state.claims.get(id)?.token;
   /** @type {AlertActions} */
   const actions = {
@@ -143,10 +146,11 @@ export function openAlert(main, { id = '', parameters }) {
       ),
     unassign: () => {
       const token = claimToken();
-      if (token !== undefined)
+      if (token !== undefined) {
         changeAssignment(
           request('DELETE', '/alerts/{id}/claim', { id, query: { token } }),
         );
+      }
     },
     toggleOriginal: () => {
       showsOriginal = !showsOriginal;
@@ -159,6 +163,7 @@ export function openAlert(main, { id = '', parameters }) {
       isStale = true;
       return;
     }
+
     isLoading = true;
     try {
       const [view, delivery, changes, comments] = await Promise.all([
@@ -167,15 +172,15 @@ export function openAlert(main, { id = '', parameters }) {
         fetchAll('/alerts/{id}/history', { id }),
         request('GET', '/alerts/{id}/comments', { id }),
       ]);
+
       alert = withDefaults(view.data);
       if (view.etag !== etag) refreshRelated();
-      [etag, reach, history, hasFailed] = [
-        view.etag,
-        delivery.data,
-        changes,
-        false,
-      ];
+      etag = view.etag;
+      reach = delivery.data;
+      history = changes;
+      hasFailed = false;
       thread.setComments(comments.data.items);
+
       if (alert.audience && alert.supersedes?.length) {
         // This request fails for a new recipient, which does not have the previous version.
         formerRecipients = await request('GET', '/alerts/{id}', {
@@ -185,25 +190,32 @@ export function openAlert(main, { id = '', parameters }) {
           () => [],
         );
       }
+
       if (isClosed) return;
+
       if (!article.isConnected) setChildren(main, article);
       render();
       if (replyTo) thread.compose(replyTo);
       replyTo = null;
     } catch (error) {
-      if (!(error instanceof ApiError || error instanceof NetworkError))
+      if (!(error instanceof ApiError || error instanceof NetworkError)) {
         throw error;
+      }
+
       hasFailed = true;
+
       // The page must not keep showing an alert that has been erased or relabelled.
       if (
         !isClosed &&
         error instanceof ApiError &&
         [400, 403, 404, 410, 422].includes(error.status)
-      )
+      ) {
         renderNotFound();
+      }
     } finally {
       isLoading = false;
     }
+
     if (isStale && !isClosed) {
       isStale = false;
       load();
@@ -214,10 +226,12 @@ export function openAlert(main, { id = '', parameters }) {
   const refreshRelated = throttled(
     async () => {
       if (isClosed || !alert) return;
+
       const response = await request('GET', '/alerts/{id}/related', {
         id,
       }).catch(() => null);
       if (isClosed) return;
+
       related = response?.data ?? related;
       if (!response || related?.index_behind) refreshRelated();
       render();
@@ -226,7 +240,9 @@ export function openAlert(main, { id = '', parameters }) {
   );
 
   function renderNotFound() {
-    [alert, etag] = [undefined, null];
+    alert = undefined;
+    etag = null;
+
     setChildren(
       main,
       h(
@@ -240,12 +256,16 @@ export function openAlert(main, { id = '', parameters }) {
 
   function render() {
     article.classList.toggle('loading', !alert);
-    if (!alert)
+    if (!alert) {
       return patch(top, h('p', { class: 'hint' }, t('alert.loading')));
+    }
+
     memberOrder ??= membersByImpact(alert);
+
     const text = textOf(showsOriginal ? { ...alert, translations: {} } : alert);
     article.className = `alert ${alert.exercise ? 'exercise' : alert.severity}`;
     article.dataset.label = alert.tlp;
+
     const newerId = related?.items.find(
       item => item.relation === 'superseded_by',
     )?.id;
@@ -262,6 +282,7 @@ export function openAlert(main, { id = '', parameters }) {
       h('div', outdatedNotice(text)),
       etag && conflictsSection(alert, canWrite() && resolveConflict),
     );
+
     patch(
       content,
       alert.instruction &&
@@ -283,6 +304,7 @@ export function openAlert(main, { id = '', parameters }) {
         ),
       responseTable(alert, reach, memberOrder),
     );
+
     attention.render();
     areas.update(alert.areas);
     attachments.update(alert, etag, canWrite());
@@ -290,6 +312,7 @@ export function openAlert(main, { id = '', parameters }) {
     indicators.update(etag);
     patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse(alert));
     detailsForm.hidden = readOnlyReason(alert) !== null;
+
     patch(
       sidebar,
       h('div', deliverySection(alert, reach)),
@@ -314,6 +337,7 @@ export function openAlert(main, { id = '', parameters }) {
         ],
       );
     }
+
     return h(
       'p',
       statusBadge(displayStatus(progressOf(alert, ownMember()))),
@@ -336,6 +360,7 @@ export function openAlert(main, { id = '', parameters }) {
     } catch (error) {
       toast(messageOf(error));
     }
+
     await loadClaims().catch(() => null);
     if (!isClosed) render();
   }
@@ -355,6 +380,7 @@ export function openAlert(main, { id = '', parameters }) {
     } catch (error) {
       toast(isStaleWrite(error) ? t('conflicts.stale') : messageOf(error));
     }
+
     load();
   }
 
@@ -374,7 +400,9 @@ export function openAlert(main, { id = '', parameters }) {
       other?.related?.includes(id) ||
       other?.supersedes?.includes(id) ||
       related?.items.some(item => item.id === otherId);
+
     if ([...changes.alerts].some(isLinked)) refreshRelated();
+
     const isDelivering = reach?.members.some(
       ({ member, holds }) => !holds && !isUnreachable(member),
     );
@@ -384,8 +412,10 @@ export function openAlert(main, { id = '', parameters }) {
       changes.isReloaded ||
       needsRetry ||
       (changes.isReach && isDelivering)
-    )
+    ) {
       load();
+    }
+
     if (changes.isStatus || changes.isClaims || changes.attention) render();
   }
 
@@ -397,18 +427,21 @@ export function openAlert(main, { id = '', parameters }) {
   }
 
   function openEditor() {
-    if (canWrite()) location.hash = `#/alert/${id}/update`;
-    else
+    if (canWrite()) {
+      location.hash = `#/alert/${id}/update`;
+    } else {
       toast(
         readOnlyReason(alert) ??
           t('alert.editForbidden', {
             members: formatList(alert?.writers ?? []),
           }),
       );
+    }
   }
 
   render();
   load();
+
   return {
     get title() {
       // The board's copy shows a raised label before the page has reloaded the alert.
@@ -424,8 +457,11 @@ export function openAlert(main, { id = '', parameters }) {
       },
       m: () => {
         const reason = readOnlyReason();
-        if (reason) toast(reason);
-        else actions.assign();
+        if (reason) {
+          toast(reason);
+        } else {
+          actions.assign();
+        }
       },
       r: openDetailsForm,
       w: () => thread.compose(),

@@ -22,8 +22,10 @@ export function project({ polygons = [], circles = [] }) {
       .trim()
       .split(/[\s,]+/)
       .map(Number);
+
   /** @param {number[]} point */
   const isValid = point => point.length === 3 && point.every(Number.isFinite);
+
   // Every point is [latitude, longitude, radius].
   const rings = polygons
     .map(text =>
@@ -33,16 +35,20 @@ export function project({ polygons = [], circles = [] }) {
         .map(point => [...numbers(point), 0]),
     )
     .filter(ring => ring.every(isValid));
+
   const discs = circles.map(numbers).filter(isValid);
   const points = [...rings.flat(), ...discs];
   if (!points.length) return null;
+
   /** @param {number[]} values */
   const range = values => [
     values.reduce((a, b) => Math.min(a, b)),
     values.reduce((a, b) => Math.max(a, b)),
   ];
+
   const [south, north] = range(points.map(([latitude]) => latitude));
   const shrink = Math.cos(((south + north) / 360) * Math.PI);
+
   // Longitudes are relative to the first point, so that a shape can cross the antimeridian.
   /** @param {number[]} point */
   const toPlane = ([latitude, longitude, km]) => [
@@ -50,10 +56,12 @@ export function project({ polygons = [], circles = [] }) {
     -latitude,
     km / KM_PER_DEGREE,
   ];
+
   const plane = points.map(toPlane);
   const [left, right] = range(plane.flatMap(([x, , r]) => [x - r, x + r]));
   const [top, bottom] = range(plane.flatMap(([, y, r]) => [y - r, y + r]));
   const scale = SIZE / (Math.max(right - left, bottom - top) || 1);
+
   /** @param {number[]} point */
   const place = point => {
     const [x, y, r] = toPlane(point);
@@ -65,6 +73,7 @@ export function project({ polygons = [], circles = [] }) {
       value => Math.round(value * 10) / 10 + 0,
     );
   };
+
   return { rings: rings.map(ring => ring.map(place)), discs: discs.map(place) };
 }
 
@@ -73,6 +82,7 @@ function areaItem(area) {
   const { description, codes = [], polygons = [], circles = [] } = area;
   const shapes = project(area);
   const side = SIZE + 2 * MARGIN;
+
   return h(
     'li',
     shapes &&
@@ -114,10 +124,12 @@ function areaItem(area) {
 export function areasSection() {
   const element = h('section', { class: 'areas', hidden: true });
   let shown = '[]';
+
   /** @param {Api<'Area'>[]} [areas] */
   function update(areas = []) {
     // Rendering again would collapse the coordinates.
     if (shown === JSON.stringify(areas)) return;
+
     shown = JSON.stringify(areas);
     element.hidden = !areas.length;
     setChildren(
@@ -126,5 +138,6 @@ export function areasSection() {
       h('ul', areas.map(areaItem)),
     );
   }
+
   return { element, update };
 }

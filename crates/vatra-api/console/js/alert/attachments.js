@@ -32,22 +32,26 @@ const visibleName = name => name.replaceAll(/[\p{Cc}\p{Cf}]/gu, '_');
  */
 function filePicker(count, onPick) {
   const problem = errorLine();
+
   const onchange = () => {
     const picked = [...(input.files ?? [])];
     const valid = picked.filter(file => !fileProblem(file));
     const room = Math.max(0, FILES_MAX - count());
     const tooMany =
       valid.length > room && t('files.tooMany', { limit: FILES_MAX });
+
     setChildren(problem, separated(' ', ...picked.map(fileProblem), tooMany));
     input.value = '';
     onPick(valid.slice(0, room));
   };
+
   const input = h('input', {
     type: 'file',
     multiple: true,
     hidden: true,
     onchange,
   });
+
   return h(
     'div',
     { class: 'picker' },
@@ -109,12 +113,14 @@ const percentOf = (bytes, size) => Math.floor((100 * bytes) / size);
 /** Creates the row of the publish form that collects files. They are sent after the alert. */
 export function draftFilesField() {
   const list = h('ul', { class: 'files' });
+
   /** @param {File} file */
   const row = file => {
     const remove = () => {
       draftFiles.splice(draftFiles.indexOf(file), 1);
       render();
     };
+
     return h(
       'li',
       h(
@@ -125,6 +131,7 @@ export function draftFilesField() {
       ),
     );
   };
+
   const render = () => setChildren(list, draftFiles.map(row));
   const picker = filePicker(
     () => draftFiles.length,
@@ -133,6 +140,7 @@ export function draftFilesField() {
       render();
     },
   );
+
   render();
   return h(
     'div',
@@ -149,6 +157,7 @@ export function draftFilesField() {
 export function attachmentsSection(id) {
   /** @type {Api<'AttachmentStatus'>[]} */
   let items = [];
+
   /** The version of the alert that is displayed, and the one for which `items` was requested. */
   const version = {
     current: /** @type {string | null} */ (null),
@@ -164,6 +173,7 @@ export function attachmentsSection(id) {
     files => upload(id, files),
   );
   const title = h('h2', t('field.attachments'));
+
   const element = h(
     'section',
     { class: 'attachments', hidden: true },
@@ -188,6 +198,7 @@ export function attachmentsSection(id) {
   const refresh = throttled(
     async () => {
       if (isClosed || document.hidden) return;
+
       const requested = version.current;
       try {
         ({ items } = (
@@ -196,6 +207,7 @@ export function attachmentsSection(id) {
       } catch (error) {
         return patch(problem, messageOf(error));
       }
+
       version.loaded = requested;
       patch(problem);
       render();
@@ -214,8 +226,10 @@ export function attachmentsSection(id) {
         t('common.remove'),
         h('p', t('files.removeHint')),
       ))
-    )
+    ) {
       return;
+    }
+
     try {
       await request('PATCH', '/alerts/{id}', {
         id,
@@ -234,8 +248,10 @@ export function attachmentsSection(id) {
     const complete = delivered
       .filter(([, bytes]) => bytes >= size)
       .map(([member]) => member);
+
     const save = () =>
       download(`/api/v1/alerts/${id}/attachments/${sha256}`, visibleName(name));
+
     return h(
       'li',
       { 'data-hash': sha256 },
@@ -281,10 +297,12 @@ export function attachmentsSection(id) {
   /** @param {Upload} item */
   function uploadRow(item) {
     const { file, sentBytes, error } = item;
+
     const retry = () => {
       dismissUpload(item);
       upload(id, [file]);
     };
+
     return h(
       'li',
       h(
@@ -308,7 +326,8 @@ export function attachmentsSection(id) {
 
   function render() {
     patch(list, items.map(storedRow), uploadsOf(id).map(uploadRow));
-    [warning.hidden, picker.hidden] = [!items.length, !canWrite];
+    warning.hidden = !items.length;
+    picker.hidden = !canWrite;
     element.hidden =
       !canWrite && !list.hasChildNodes() && !problem.hasChildNodes();
   }
@@ -322,9 +341,15 @@ export function attachmentsSection(id) {
      * @param {boolean} isWriter
      */
     update(alert, etag, isWriter) {
-      [version.current, canWrite] = [etag, isWriter];
-      if (!alert.attachments?.length) items = [];
-      else if (version.loaded !== etag || isTransferring()) refresh();
+      version.current = etag;
+      canWrite = isWriter;
+
+      if (!alert.attachments?.length) {
+        items = [];
+      } else if (version.loaded !== etag || isTransferring()) {
+        refresh();
+      }
+
       render();
     },
     close() {

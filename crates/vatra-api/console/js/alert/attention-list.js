@@ -46,6 +46,7 @@ export const clearItems = items =>
  */
 function itemList(items, container, onReply) {
   const canRespond = !readOnlyReason() && !isObserver(ownMember());
+
   /**
    * @param {string} text
    * @param {AttentionItem[]} targets
@@ -63,6 +64,7 @@ function itemList(items, container, onReply) {
       },
       text,
     );
+
   /**
    * @param {Promise<unknown>} writing
    * @param {string} successMessage
@@ -72,32 +74,39 @@ function itemList(items, container, onReply) {
     toast(await writing.then(() => successMessage, messageOf));
     refreshAttention();
   };
+
   /** @param {AttentionItem[]} targets */
   const clear = targets =>
     act(clearItems(targets), t('attention.cleared', { count: targets.length }));
+
   /** @param {AttentionItem} item */
   const acknowledge = item => {
     const shown = new Set(itemsOf(item.alert).map(identityOf));
+
     const isAsShown = async () => {
       const { data } = await request('GET', '/attention');
       return data.items.every(
         other => other.alert !== item.alert || shown.has(identityOf(other)),
       );
     };
+
     const writing = respondIfUnchanged(
       item.alert,
       acknowledgement(),
       isAsShown,
     );
+
     return act(
       writing,
       t('response.acknowledged', { title: itemText(item).title }),
     );
   };
+
   /** @param {AttentionItem} item */
   const row = item => {
     const { kind, member } = item;
     const detail = itemDetail(item);
+
     return h(
       'li',
       { 'data-kind': kind },
@@ -122,6 +131,7 @@ function itemList(items, container, onReply) {
         ),
     );
   };
+
   return [
     h('ul', items.map(row)),
     canRespond &&
@@ -147,12 +157,14 @@ export function alertAttention(id, onReply) {
     tabindex: -1,
     hidden: true,
   });
+
   function render() {
     // The header already asks for the first acknowledgement, so a lone item of that kind would only repeat it.
     const items = itemsOf(id);
     element.hidden = items.every(
       item => item.kind === 'new' && item.status === 'active',
     );
+
     patch(
       element,
       !element.hidden && [
@@ -161,6 +173,7 @@ export function alertAttention(id, onReply) {
       ],
     );
   }
+
   return { element, render };
 }
 
@@ -192,10 +205,12 @@ export function attentionPanel() {
   function group(items) {
     const [{ alert: id, severity, owner, tlp, sealed }] = items;
     const text = itemText(items[0]);
+
     /** @param {string} member */
     const reply = member => {
       location.hash = `#/alert/${id}?reply=${member}`;
     };
+
     return h(
       'article',
       { class: severity, 'data-alert': id },
@@ -218,20 +233,24 @@ export function attentionPanel() {
 
   function render() {
     const items = attentionItems();
+
     // Among equally urgent alerts, new ones come last. The board lists them too, but not a question or a diff.
     const sorted = items.toSorted(
       (a, b) =>
         byUrgency(a, b) || Number(a.kind === 'new') - Number(b.kind === 'new'),
     );
     const ids = [...new Set(sorted.map(item => item.alert))];
+
     // New alerts go last while the user points at the list, so that they cannot move a button under the pointer.
     order = isPointerInside
       ? [...new Set([...order.filter(id => ids.includes(id)), ...ids])]
       : ids;
+
     const showMore = () => {
       limit += ALERTS_STEP;
       render();
     };
+
     element.setAttribute('aria-busy', String(!state.attention));
     patch(
       element,
@@ -285,5 +304,6 @@ export function attentionPanel() {
     render();
   });
   render();
+
   return { element, render };
 }

@@ -23,6 +23,7 @@ const COMMENTS_STEP = 50;
 /** @param {string} id */
 export function commentThread(id) {
   const storageKey = `comment.${id}`;
+
   /** The idempotency key changes only when the comment changes, so that a retry cannot post it twice. */
   let draft = /** @type {{ text: string, to: string, key: string } | null} */ (
     loadItem(storageKey)
@@ -40,12 +41,14 @@ export function commentThread(id) {
   );
   const to = h('select', { name: 'to', 'aria-label': t('comments.addressee') });
   const problem = errorLine();
+
   const button = h(
     'button',
     { class: 'primary' },
     t('comments.send'),
     kbd('Ctrl Enter'),
   );
+
   const form = h(
     'form',
     {
@@ -53,14 +56,16 @@ export function commentThread(id) {
       oninput: saveDraft,
       onsubmit: send,
       onkeydown: event => {
-        if (event.key === 'Enter' && (event.ctrlKey || event.metaKey))
+        if (event.key === 'Enter' && (event.ctrlKey || event.metaKey)) {
           send(event);
+        }
       },
     },
     text,
     h('p', { class: 'buttons' }, to, button, h('small', t('comments.hint'))),
     problem,
   );
+
   const element = h(
     'section',
     { class: 'thread' },
@@ -71,20 +76,27 @@ export function commentThread(id) {
 
   function saveDraft() {
     if (draft?.text === text.value && draft.to === to.value) return;
+
     draft = { text: text.value, to: to.value, key: newKey() };
-    if (text.value) saveItem(storageKey, draft);
-    else removeItem(storageKey);
+    if (text.value) {
+      saveItem(storageKey, draft);
+    } else {
+      removeItem(storageKey);
+    }
   }
 
   /** @param {Event} event */
   async function send(event) {
     event.preventDefault();
     saveDraft();
+
     const sent = draft;
     if (isSending) return;
     if (!sent?.text.trim()) return setChildren(problem, t('comments.required'));
+
     isSending = true;
     setChildren(problem);
+
     try {
       const body = { text: sent.text, to: sent.to || undefined };
       await request('POST', '/alerts/{id}/comments', {
@@ -93,12 +105,18 @@ export function commentThread(id) {
         headers: { 'Idempotency-Key': sent.key },
       });
       toast(t('comments.sent'));
+
       // Keep what the user has typed while the request was in progress.
-      if (draft === sent) [text.value, to.value] = ['', ''];
+      if (draft === sent) {
+        text.value = '';
+        to.value = '';
+      }
+
       saveDraft();
     } catch (error) {
       setChildren(problem, messageOf(error));
     }
+
     isSending = false;
   }
 
@@ -107,8 +125,10 @@ export function commentThread(id) {
    * @param {string} [member]
    */
   function compose(member) {
-    if (member && [...to.options].some(option => option.value === member))
+    if (member && [...to.options].some(option => option.value === member)) {
       to.value = member;
+    }
+
     saveDraft();
     text.focus();
   }
@@ -151,6 +171,7 @@ export function commentThread(id) {
       limit += COMMENTS_STEP;
       renderList();
     };
+
     const count = comments.length - limit;
     patch(
       list,
@@ -192,6 +213,7 @@ export function commentThread(id) {
           ),
         );
       }
+
       // A comment that has been started stays editable during an outage.
       button.disabled = readOnlyReason(alert) !== null;
       form.hidden = button.disabled && !text.value;

@@ -27,6 +27,7 @@ function highlightDifferences(text, others) {
 export function conflictsSection(alert, resolve) {
   const fields = Object.entries(alert.conflict_writers ?? {});
   if (!fields.length) return null;
+
   /**
    * @param {string} field
    * @param {Api<'ConflictingValue'>} candidate
@@ -40,6 +41,7 @@ export function conflictsSection(alert, resolve) {
       field: label('field', field),
       value: text,
     });
+
     return h(
       'div',
       { class: 'value' },
@@ -68,9 +70,11 @@ export function conflictsSection(alert, resolve) {
       ),
     );
   };
+
   const hint = resolve
     ? t('conflicts.chooseHint')
     : t('conflicts.readOnlyHint', { members: formatList(alert.writers) });
+
   return h(
     'section',
     { class: 'conflicts', 'aria-label': t('conflicts.label') },

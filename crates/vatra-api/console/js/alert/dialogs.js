@@ -31,6 +31,7 @@ export async function respondIfUnchanged(id, fields, isAsShown) {
   for (let attempt = 0; attempt < 3; attempt++) {
     const { data, etag } = await request('GET', '/alerts/{id}', { id });
     if (!(await isAsShown(data))) break;
+
     try {
       return await request('PUT', '/alerts/{id}/response', {
         id,
@@ -41,6 +42,7 @@ export async function respondIfUnchanged(id, fields, isAsShown) {
       if (!(error instanceof ApiError && error.status === 412)) throw error;
     }
   }
+
   throw new Error(t('response.changed'));
 }
 
@@ -51,8 +53,10 @@ export async function respondIfUnchanged(id, fields, isAsShown) {
  */
 export function sendResponse(shown, fields) {
   const { id, severity, status, instruction } = shown;
-  if (!fields.acknowledged)
+  if (!fields.acknowledged) {
     return request('PUT', '/alerts/{id}/response', { id, body: fields });
+  }
+
   // An acknowledgement clears the attention items about changes, so it must not cover one that the user has not seen.
   return respondIfUnchanged(
     id,
@@ -75,8 +79,10 @@ export const acknowledgement = () => ({
  */
 export function openResponseDialog(alert, onClose) {
   if (!alert) return;
+
   const reason = readOnlyReason(alert);
   if (reason) return toast(reason);
+
   const { title } = textOf(alert);
   const previous = alert.responses[ownMember()];
   const needsAck =
@@ -84,6 +90,7 @@ export function openResponseDialog(alert, onClose) {
       ? !previous?.acknowledged
       : needsAcknowledgement(alert);
   const problem = errorLine();
+
   /** @param {Api<'Assessment'> | null} assessment */
   const respond = assessment =>
     submit(dialog, problem, async () => {
@@ -97,6 +104,7 @@ export function openResponseDialog(alert, onClose) {
           : t('response.acknowledged', { title }),
       );
     });
+
   /**
    * @param {Api<'Assessment'>} assessment
    * @param {number} index
@@ -115,11 +123,13 @@ export function openResponseDialog(alert, onClose) {
       statusLabel(assessment),
     );
   };
+
   const confirm = () => (needsAck ? respond(null) : dialog.close());
   const props = {
     class: alert.exercise ? 'prompt exercise' : 'prompt',
     'aria-labelledby': 'response-title',
   };
+
   const dialog = openDialog(
     props,
     [
@@ -164,6 +174,7 @@ export function openResponseDialog(alert, onClose) {
     ],
     onClose,
   );
+
   dialog.addEventListener('keydown', event => {
     // Otherwise the page would handle the digit as a navigation shortcut once the dialog has closed.
     event.stopPropagation();
@@ -181,9 +192,11 @@ export function openResponseDialog(alert, onClose) {
  * @param {Api<'Indicator'>} indicator
  */
 export function openSightingDialog(alert, indicator) {
-  const [key, openedAt] = [newKey(), new Date(now()).toISOString()];
+  const key = newKey();
+  const openedAt = new Date(now()).toISOString();
   const problem = errorLine();
   let [kind] = SIGHTING_KINDS;
+
   const count = h('input', {
     id: 'count',
     type: 'number',
@@ -192,6 +205,7 @@ export function openSightingDialog(alert, indicator) {
     value: 1,
     required: true,
   });
+
   const earlier = currentSightings(alert.responses[ownMember()]).filter(
     item => item.of === indicator.iid,
   );
@@ -210,12 +224,14 @@ export function openSightingDialog(alert, indicator) {
       ),
     ),
   );
+
   /** @param {Api<'SightingKind'>} value */
   const choice = value => {
     const onchange = () => {
       kind = value;
       count.disabled = kind === 'not-seen';
     };
+
     return h(
       'label',
       h('input', {
@@ -228,10 +244,13 @@ export function openSightingDialog(alert, indicator) {
       label('sightingKind', value),
     );
   };
+
   /** @param {Event} event */
   const onSubmit = event => {
     event.preventDefault();
+
     const number = count.disabled ? 0 : count.valueAsNumber;
+
     // A retry has the same ID, so it counts once. Sightings are immutable, so different input needs another ID.
     const id = [key, kind, number, replaces.selectedIndex].join('-');
     const sighting = {
@@ -242,11 +261,13 @@ export function openSightingDialog(alert, indicator) {
       last_seen: openedAt,
       replaces: replaces.value || undefined,
     };
+
     submit(dialog, problem, async () => {
       await sendResponse(alert, { sightings: [sighting] });
       toast(t('response.sent'));
     });
   };
+
   const dialog = openDialog(
     {
       class: alert.exercise ? 'prompt sighting exercise' : 'prompt sighting',
@@ -310,14 +331,17 @@ export function openEndDialog(alert, etag, action) {
           button: t('end.withdrawSubmit'),
           done: t('end.withdrawn', { title }),
         };
+
   const reason = h('input', {
     id: 'reason',
     maxlength: 256,
     autocomplete: 'off',
   });
   const problem = errorLine();
+
   const body = () =>
     reason.value.trim() ? { reason: reason.value.trim() } : {};
+
   /** @param {Event} event */
   const onSubmit = event => {
     event.preventDefault();
@@ -330,6 +354,7 @@ export function openEndDialog(alert, etag, action) {
       toast(text.done);
     });
   };
+
   const dialog = openDialog(
     { class: 'prompt', 'aria-labelledby': 'end-title' },
     h(

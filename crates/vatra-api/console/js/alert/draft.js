@@ -30,6 +30,7 @@ const FIELD_NAMES = /** @type {(keyof FormValues)[]} */ (Object.keys(FIELDS));
 
 /** @param {string | undefined} id */
 const storageKey = id => `draft.${id ?? 'new'}`;
+
 /**
  * @param {unknown} a
  * @param {unknown} b
@@ -61,14 +62,17 @@ const valuesOf = alert =>
 export function openDraft(id, alert, etag) {
   const saved = /** @type {Draft | null} */ (loadItem(storageKey(id)));
   const additions = { pasted: '', indicators: [] };
+
   // A draft that an earlier version of the console saved lacks the newer fields.
-  if (saved)
+  if (saved) {
     return {
       ...additions,
       ...saved,
       base: { ...FIELDS, ...saved.base },
       values: { ...FIELDS, ...saved.values },
     };
+  }
+
   const base = alert ? valuesOf(alert) : structuredClone(FIELDS);
   return {
     id,
@@ -90,13 +94,16 @@ export function saveDraft(draft) {
     isSame(draft.values, draft.base) &&
     !draft.pasted &&
     !draft.indicators.length
-  )
+  ) {
     removeItem(storageKey(draft.id));
-  else saveItem(storageKey(draft.id), draft);
+  } else {
+    saveItem(storageKey(draft.id), draft);
+  }
 }
 
 /** @param {string | undefined} id */
 export const hasDraft = id => loadItem(storageKey(id)) !== null;
+
 /** @param {string | undefined} id */
 export const discardDraft = id => removeItem(storageKey(id));
 
@@ -164,14 +171,19 @@ export function publishRequest(draft) {
   const filled = Object.entries(draft.values).filter(
     ([, value]) => value !== null && value.length > 0,
   );
+
   // The form has checked that the required fields are filled in.
   const body = /** @type {Api<'AlertDraft'>} */ (
     /** @type {Partial<FormValues>} */ (Object.fromEntries(filled))
   );
   if (draft.indicators.length) body.indicators = draft.indicators;
   if (body.exercise) delete body.audience;
-  if (!isSame(body, draft.sent))
-    Object.assign(draft, { sent: body, key: newKey() });
+
+  if (!isSame(body, draft.sent)) {
+    draft.sent = body;
+    draft.key = newKey();
+  }
+
   saveDraft(draft);
   return { body, key: draft.key };
 }
@@ -193,9 +205,14 @@ export function rebase(draft, alert, etag) {
     value: latest[field],
     isEdited: !isSame(draft.values[field], draft.base[field]),
   }));
-  for (const { field, value, isEdited } of changes)
+
+  for (const { field, value, isEdited } of changes) {
     if (!isEdited) Object.assign(draft.values, { [field]: value });
-  Object.assign(draft, { base: latest, etag });
+  }
+
+  draft.base = latest;
+  draft.etag = etag;
   saveDraft(draft);
+
   return changes;
 }

@@ -76,6 +76,7 @@ export function openForm(main, { id, parameters }) {
   /** @type {ReturnType<typeof renderForm> | null} */
   let form = null;
   let isClosed = false;
+
   /** @param {string} message */
   const showError = message =>
     setChildren(
@@ -103,6 +104,7 @@ export function openForm(main, { id, parameters }) {
       parameters.delete('related');
       open();
     };
+
     /**
      * @param {Api<'AlertView'>} alert
      * @param {string | null} etag
@@ -115,6 +117,7 @@ export function openForm(main, { id, parameters }) {
         h('ul', changes.map(changeItem)),
       );
     };
+
     form = renderForm(main, draft, onDiscard, onConflict);
   }
 
@@ -122,19 +125,26 @@ export function openForm(main, { id, parameters }) {
     // A draft can be edited while the node is offline. Only sending is disabled.
     const reason = readOnlyReason();
     if (reason && !state.offlineSince) return showError(reason);
-    if (!id && !state.exercises && !state.offlineSince)
+
+    if (!id && !state.exercises && !state.offlineSince) {
       await loadExercises().catch(() => null);
+    }
+
     let view = null;
     try {
       if (id) view = await request('GET', '/alerts/{id}', { id });
     } catch (error) {
       if (!hasDraft(id)) return showError(messageOf(error));
     }
+
     if (isClosed) return;
-    if (view && !view.data.writers.includes(ownMember()))
+    if (view && !view.data.writers.includes(ownMember())) {
       return showError(t('form.editForbidden'));
+    }
+
     const alertReason = view && readOnlyReason(view.data);
     if (alertReason) return showError(alertReason);
+
     const draft = openDraft(id, view?.data, view?.etag ?? null);
     draft.values.related = [
       ...new Set([...draft.values.related, ...parameters.getAll('related')]),
@@ -160,6 +170,7 @@ function changeItem({ field, value, isEdited }) {
     .flat()
     .map(item => fieldValueLabel(field, item))
     .join(', ');
+
   return h(
     'li',
     rich('form.fieldChanged', {
@@ -187,6 +198,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       preview();
     },
   );
+
   const vulnerabilities = list(
     'vulnerabilities',
     t('field.vulnerabilities'),
@@ -200,10 +212,12 @@ function renderForm(main, draft, onDiscard, onConflict) {
     saveDraft(draft);
     preview();
   });
+
   const banner = h('div');
   const audienceRow =
     !id &&
     checkboxes('audience', t('field.audience'), audienceOptions(), String);
+
   /** Returns the values with the effective audience. An exercise alert goes to all members of the exercise. */
   const effectiveValues = () => ({
     ...values,
@@ -211,6 +225,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       exercises().find(item => item.name === values.exercise)?.members ??
       values.audience,
   });
+
   // Keep an ended exercise selected, so that its draft cannot silently become a real alert.
   const realms = [
     ...new Set([
@@ -219,13 +234,16 @@ function renderForm(main, draft, onDiscard, onConflict) {
       ...exercises().map(item => item.name),
     ]),
   ];
+
   /** @param {string} name */
   const realmLabel = name =>
     name ? t('form.exercise', { name }) : t('form.real');
+
   const notice = h('div', { class: 'notice', role: 'alert' });
   const recipients = h('aside', { 'aria-label': t('recipients.title') });
   const problem = errorLine();
   const hint = h('p', { class: 'hint' });
+
   // Only this button and Ctrl+Enter send. Enter in the title field must not publish.
   const button = h('button', {
     type: 'button',
@@ -295,16 +313,19 @@ function renderForm(main, draft, onDiscard, onConflict) {
     ),
     h('div', { class: 'side' }, h('div', recipients, button, problem, hint)),
   );
+
   setChildren(main, form);
 
   /** Returns the first reason why the draft cannot be sent, or null. */
   function validate() {
     if (!values.title.trim()) return t('form.titleRequired');
-    if (!id && realms.length > 1 && values.exercise === null)
+    if (!id && realms.length > 1 && values.exercise === null) {
       return t('form.realmRequired');
+    }
     if (!values.severity) return t('form.severityRequired');
-    if (!values.tlp || !allowedTlpLevels(draft.base.tlp).includes(values.tlp))
+    if (!values.tlp || !allowedTlpLevels(draft.base.tlp).includes(values.tlp)) {
       return t('form.tlpRequired');
+    }
     if (
       needsAudience(values.tlp) &&
       !values.audience.length &&
@@ -314,6 +335,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
         ? t('form.changeRecipientsFirst')
         : t('form.recipientsRequired');
     }
+
     const effective = effectiveValues();
     if (
       !mayAddress(effective.audience.length ? recipientsOf(effective) : null)
@@ -330,8 +352,10 @@ function renderForm(main, draft, onDiscard, onConflict) {
 
   function buttonLabel() {
     if (isSending) return t('form.sending');
+
     const count = recipientsOf(effectiveValues()).length;
     if (id) return t('form.submitUpdate', { count });
+
     return values.exercise
       ? t('form.submitExercise', { count })
       : t('form.submit', { count });
@@ -340,6 +364,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
   function preview() {
     const reason = readOnlyReason() ?? validate();
     patch(recipients, recipientsPreview(effectiveValues()));
+
     // Like an imported item, a draft without a label is treated as TLP:AMBER+STRICT.
     form.dataset.label = strictestTlp([
       values.tlp ?? 'amber+strict',
@@ -347,6 +372,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
     ]);
     form.classList.toggle('exercise', Boolean(values.exercise));
     if (audienceRow) audienceRow.hidden = Boolean(values.exercise);
+
     patch(
       banner,
       values.exercise &&
@@ -356,6 +382,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
           rich('form.exerciseBanner', { name: values.exercise }),
         ),
     );
+
     button.disabled = reason !== null || isSending;
     patch(button, buttonLabel(), kbd('Ctrl Enter'));
     patch(hint, reason);
@@ -363,15 +390,19 @@ function renderForm(main, draft, onDiscard, onConflict) {
 
   async function send() {
     if (readOnlyReason() || validate() || isSending) return;
-    if (!id && values.tlp === 'red' && !(await confirmRed(effectiveValues())))
+    if (!id && values.tlp === 'red' && !(await confirmRed(effectiveValues()))) {
       return;
+    }
+
     isSending = true;
     showFieldError(form, null);
     setChildren(problem);
     preview();
+
     try {
       const { data } = id ? await update(id) : await publish();
       discardDraft(id);
+
       // The alert does not wait for its files. Its page shows their progress.
       if (!id) upload(data.id, draftFiles.splice(0));
       toast(
@@ -382,16 +413,18 @@ function renderForm(main, draft, onDiscard, onConflict) {
     } catch (error) {
       isSending = false;
       preview();
+
       if (
         error instanceof ApiError &&
         error.current &&
         'severity' in error.current
-      )
+      ) {
         onConflict(error.current, error.etag);
-      else if (error instanceof NetworkError)
+      } else if (error instanceof NetworkError) {
         setChildren(problem, t('form.noResponse'));
-      else if (!(error instanceof ApiError && showFieldError(form, error)))
+      } else if (!(error instanceof ApiError && showFieldError(form, error))) {
         setChildren(problem, messageOf(error));
+      }
     }
   }
 
@@ -401,6 +434,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       body,
       headers: { 'Idempotency-Key': key },
     });
+
     // The response is a preview only if the query asks for one.
     return { data: /** @type {Exclude<typeof data, Api<'Preview'>>} */ (data) };
   }
@@ -421,6 +455,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
   async function checkVersion(id) {
     const { data, etag } = await request('GET', '/alerts/{id}', { id });
     if (etag === draft.etag) return;
+
     showNotice(
       h(
         'p',
@@ -443,6 +478,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
     event.preventDefault();
     send();
   });
+
   preview();
   return {
     showNotice,

@@ -27,6 +27,7 @@ const tag = (text, kind = '') => h('b', { class: `tag ${kind}` }, text);
 function warnings(alert, newerId) {
   const { outdated, answered } = alert.responses[ownMember()] ?? {};
   const isInactive = alert.status !== 'active' || alert.expired;
+
   return [
     isInactive &&
       tag(
@@ -75,6 +76,7 @@ function summaryLine(alert, language) {
   ]
     .filter(Boolean)
     .join(' · ');
+
   return h(
     'p',
     { class: 'lead' },
@@ -127,15 +129,18 @@ function summaryLine(alert, language) {
  * @param {() => void} onToggle
  */
 function languageNote(alert, text, showsOriginal, onToggle) {
-  if (showsOriginal)
+  if (showsOriginal) {
     return h(
       'button',
       { class: 'quiet', onclick: onToggle },
       t('alert.showTranslation'),
     );
+  }
   if (!alert.lang) return null;
-  if (text.isForeign)
+  if (text.isForeign) {
     return h('span', t('tag.language', { language: languageName(alert.lang) }));
+  }
+
   return (
     text.isTranslated &&
     h(
@@ -159,6 +164,7 @@ function assignment(alert, canAssign, actions) {
   const claim = state.claims.get(alert.id);
   const isMine = claim?.by === currentUser().name;
   const time = formatTime(claim?.since);
+
   return [
     claim &&
       h(
@@ -197,6 +203,7 @@ export function alertHeader(
   const needsAck = isUnacknowledged(alert);
   const isActive = alert.status === 'active' && !alert.expired;
   const canEnd = canWrite && isActive;
+
   return h(
     'header',
     alert.exercise &&

@@ -45,10 +45,9 @@ export function openInbox(main, { parameters }) {
   let isClosed = false;
   let hasFailed = false;
   let waiting = JSON.stringify(state.attention?.inbox);
-  const [summary, problem] = [
-    h('p', { class: 'hint' }, t('common.loading')),
-    errorLine(),
-  ];
+  const summary = h('p', { class: 'hint' }, t('common.loading'));
+  const problem = errorLine();
+
   /** @param {Api<'Submission'>} item */
   const cells = item => [
     h(
@@ -59,6 +58,7 @@ export function openInbox(main, { parameters }) {
     tlpBadge(item.tlp),
     [h('bdi', item.by), h('small', formatTime(item.at))],
   ];
+
   const table = pagedTable(
     t('inbox.title'),
     [t('field.title'), t('field.tlp'), t('inbox.submitter')],
@@ -79,11 +79,15 @@ export function openInbox(main, { parameters }) {
   async function load() {
     if (isClosed) return;
     if (!hasRole('contributor')) return patch(summary, t('inbox.forbidden'));
+
     const result = await loadPending().catch(messageOf);
     hasFailed = typeof result === 'string';
+
     if (typeof result === 'string') return patch(problem, result);
+
     const items = result.filter(item => by === null || item.by === by);
     patch(problem);
+
     patch(
       summary,
       items.length
@@ -94,6 +98,7 @@ export function openInbox(main, { parameters }) {
         h('a', { class: 'link', href: '#/inbox' }, t('inbox.showAll')),
       ],
     );
+
     table.setItems(items);
   }
 
@@ -101,6 +106,7 @@ export function openInbox(main, { parameters }) {
   const refresh = throttled(load, { pauseMs: 1000, factor: 10 });
   refresh();
   refreshAttention();
+
   return {
     title: t('inbox.title'),
     tab: '#/inbox',
@@ -118,6 +124,7 @@ export function openInbox(main, { parameters }) {
 /** @param {Api<'AlertDraft'>} draft */
 function draftContent(draft) {
   const { indicators = [], vulnerabilities = [], references = [] } = draft;
+
   /** @param {(typeof indicators)[number]} item */
   const cells = item => [
     item.type,
@@ -126,6 +133,7 @@ function draftContent(draft) {
       item.comment && h('small', h('bdi', item.comment)),
     ],
   ];
+
   const table = pagedTable(
     t('field.indicators'),
     [t('indicators.type'), t('indicators.value')],
@@ -134,6 +142,7 @@ function draftContent(draft) {
   const areas = areasSection();
   table.setItems(indicators);
   areas.update(draft.areas);
+
   return [
     h(
       'p',
@@ -174,6 +183,7 @@ function effects({ changes, withdrawn, left_out: leftOut }) {
   const omitted = Object.entries(leftOut).map(
     ([type, count]) => `${type} (${count})`,
   );
+
   /** @param {Api<'SubmissionTarget'>} target */
   const change = ({ action, id, title, tlp, status, audience, refusal }) => {
     const alert = [
@@ -181,6 +191,7 @@ function effects({ changes, withdrawn, left_out: leftOut }) {
       ' ',
       h('a', { class: 'link', href: `#/alert/${id}` }, h('bdi', title)),
     ];
+
     return h(
       'p',
       { 'data-label': tlp },
@@ -195,6 +206,7 @@ function effects({ changes, withdrawn, left_out: leftOut }) {
       ),
     );
   };
+
   return h(
     'div',
     { class: 'notice' },
@@ -224,6 +236,7 @@ export function openSubmission(main, { id = '' }) {
     { type: 'button', onclick: openRejectDialog },
     t('inbox.reject'),
   );
+
   setChildren(main, page);
 
   /** @param {string} message */
@@ -239,7 +252,9 @@ export function openSubmission(main, { id = '' }) {
       maxlength: 200,
       'aria-label': t('common.reason'),
     });
+
     const failure = errorLine();
+
     const write = async () => {
       try {
         await request('POST', '/inbox/{submission}/reject', {
@@ -252,11 +267,13 @@ export function openSubmission(main, { id = '' }) {
         backToList(t('inbox.replaced'));
       }
     };
+
     /** @param {Event} event */
     const onsubmit = event => {
       event.preventDefault();
       submit(dialog, failure, write);
     };
+
     const dialog = openDialog(
       { class: 'prompt', 'aria-label': t('inbox.reject') },
       [
@@ -295,9 +312,11 @@ export function openSubmission(main, { id = '' }) {
     const { radios, checkboxes } = controls(values, render);
     const summary = h('p', { role: 'status' });
     const button = h('button', { class: 'primary' }, t('inbox.release'));
+
     /** The node uses the audience of the draft unless the reviewer chooses one. */
     const readers = () =>
       values.audience.length ? values.audience : (drafts.at(0)?.audience ?? []);
+
     const form = h(
       'form',
       { class: 'fields', onsubmit: release },
@@ -330,6 +349,7 @@ export function openSubmission(main, { id = '' }) {
       const unsealed = needsAudience(tlp)
         ? t('inbox.needsAudience')
         : t('readdress.federation');
+
       patch(
         summary,
         readers().length
@@ -341,13 +361,16 @@ export function openSubmission(main, { id = '' }) {
     /** @param {Event} event */
     async function release(event) {
       event.preventDefault();
+
       const isRed = strictestTlp([tlp, values.unlabelled_tlp]) === 'red';
       if (
         isRed &&
         readers().length &&
         !(await confirmRed({ tlp: 'red', audience: readers() }))
-      )
+      ) {
         return;
+      }
+
       const body = {
         ...values,
         audience: values.audience.length ? values.audience : null,
@@ -355,6 +378,7 @@ export function openSubmission(main, { id = '' }) {
       showFieldError(form, null);
       setChildren(problem);
       button.disabled = true;
+
       try {
         const { data } = await request('POST', '/inbox/{submission}/release', {
           id,
@@ -370,18 +394,23 @@ export function openSubmission(main, { id = '' }) {
         );
       } catch (error) {
         if (isReplaced(error)) return backToList(t('inbox.replaced'));
+
         const invalid = error instanceof ApiError ? error : null;
+
         // The node's remedy names command-line options.
         if (
           invalid?.status === 422 &&
           invalid.field === 'audience' &&
           !body.audience
-        )
+        ) {
           invalid.message = needsAudience(tlp)
             ? t('inbox.needsAudience')
             : t('inbox.needsAudienceOrLabel');
-        if (!showFieldError(form, invalid))
+        }
+
+        if (!showFieldError(form, invalid)) {
           setChildren(problem, messageOf(error));
+        }
       } finally {
         button.disabled = false;
       }
@@ -394,6 +423,7 @@ export function openSubmission(main, { id = '' }) {
   async function load() {
     const submission = (await loadPending()).find(item => item.id === id);
     if (!submission) return backToList(t('inbox.replaced'));
+
     const { tlp, title, by, at } = submission;
     const heading = [
       h(
@@ -404,19 +434,24 @@ export function openSubmission(main, { id = '' }) {
       ),
       h('h1', h('bdi', title || id)),
     ];
+
     page.dataset.label = tlp;
+
     // A draft that cannot be read can still be rejected.
     setChildren(page, heading, problem);
+
     const { data } = await request('GET', '/inbox/{submission}', { id }).catch(
       error => {
         page.append(h('p', rejectButton));
         throw error;
       },
     );
+
     const drafts = /** @type {Api<'AlertDraft'>[]} */ (
       /** @type {unknown} */ (data.drafts)
     );
     const reason = readOnlyReason();
+
     setChildren(
       page,
       heading,
@@ -430,10 +465,13 @@ export function openSubmission(main, { id = '' }) {
 
   load().catch(error => {
     if (isReplaced(error)) return backToList(t('inbox.replaced'));
+
     setChildren(problem, messageOf(error));
-    if (!page.contains(problem))
+    if (!page.contains(problem)) {
       setChildren(page, h('h1', t('inbox.title')), problem);
+    }
   });
+
   return {
     title: t('inbox.title'),
     tab: '#/inbox',

@@ -23,6 +23,7 @@ export function indicatorField(draft, onChange) {
     { type: 'button', onclick: extract },
     t('paste.preview'),
   );
+
   const input = h(
     'textarea',
     {
@@ -34,15 +35,18 @@ export function indicatorField(draft, onChange) {
       oninput: event => {
         draft.pasted = input.value;
         changed();
+
         if (
           event instanceof InputEvent &&
           event.inputType === 'insertFromPaste'
-        )
+        ) {
           extract();
+        }
       },
     },
     draft.pasted,
   );
+
   const added = pagedTable(
     t('paste.confirmed'),
     [
@@ -60,7 +64,10 @@ export function indicatorField(draft, onChange) {
         renderAdded();
         onChange();
       };
-      const [action, value] = [t('paste.remove'), defangedValue(item)];
+
+      const action = t('paste.remove');
+      const value = defangedValue(item);
+
       return [
         item.type,
         h('code', value),
@@ -98,7 +105,8 @@ export function indicatorField(draft, onChange) {
   }
 
   function clearText() {
-    [draft.pasted, input.value] = ['', ''];
+    draft.pasted = '';
+    input.value = '';
     changed();
     renderAdded();
     input.focus();
@@ -107,6 +115,7 @@ export function indicatorField(draft, onChange) {
   async function extract() {
     const ticket = ++latestRequest;
     setChildren(problem);
+
     try {
       const [{ data }, existing] = await Promise.all([
         request('POST', '/indicators/extract', {
@@ -119,11 +128,13 @@ export function indicatorField(draft, onChange) {
             })
           : [],
       ]);
-      if (ticket === latestRequest)
+
+      if (ticket === latestRequest) {
         showPreview(
           data,
           reviewRows(data.indicators, [...existing, ...draft.indicators]),
         );
+      }
     } catch (error) {
       if (ticket === latestRequest) setChildren(problem, messageOf(error));
     }
@@ -135,6 +146,7 @@ export function indicatorField(draft, onChange) {
    */
   function showPreview({ rejected, vulnerabilities }, rows) {
     const cves = vulnerabilities.map(id => ({ id, isSelected: true }));
+
     const onConfirm = () => {
       confirmPaste(
         draft,
@@ -143,16 +155,19 @@ export function indicatorField(draft, onChange) {
       );
       clearText();
     };
+
     const confirm = h('button', {
       type: 'button',
       class: 'primary',
       onclick: onConfirm,
     });
+
     const renderConfirm = () => {
       const count = [...rows, ...cves].filter(row => row.isSelected).length;
       confirm.textContent = t('paste.confirm', { count });
       confirm.disabled = count === 0;
     };
+
     /**
      * @template {string} Flag
      * @param {Record<Flag, boolean>} row
@@ -169,6 +184,7 @@ export function indicatorField(draft, onChange) {
           renderConfirm();
         },
       });
+
     const found = pagedTable(
       t('paste.found'),
       [
@@ -201,6 +217,7 @@ export function indicatorField(draft, onChange) {
         ];
       },
     );
+
     const invalid = pagedTable(
       t('paste.rejected'),
       [t('paste.rejected'), t('common.reason')],
@@ -210,11 +227,14 @@ export function indicatorField(draft, onChange) {
         h('span', { class: 'warning' }, reason),
       ],
     );
+
     found.setItems(rows);
     invalid.setItems(rejected);
     renderConfirm();
+
     const hadFocus = document.activeElement === previewButton;
     previewButton.hidden = true;
+
     setChildren(
       review,
       h(
@@ -239,11 +259,13 @@ export function indicatorField(draft, onChange) {
         h('button', { type: 'button', onclick: clearText }, t('paste.discard')),
       ),
     );
+
     if (hadFocus) review.querySelector('input')?.focus();
   }
 
   previewButton.hidden = !draft.pasted.trim();
   renderAdded();
+
   return h(
     'div',
     { class: 'line', 'data-field': 'indicators' },

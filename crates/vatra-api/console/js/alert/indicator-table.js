@@ -36,6 +36,7 @@ export function indicatorTable(currentAlert) {
   let shown = all;
   /** @type {ReturnType<typeof sightingTotals>} */
   let sightings = new Map();
+
   /** The version of the alert whose indicators are loaded or loading. */
   let version = '';
   let isLoading = false;
@@ -43,6 +44,7 @@ export function indicatorTable(currentAlert) {
 
   const count = h('small');
   const status = h('p', { class: 'notice', role: 'status' });
+
   const filter = h('input', {
     name: 'filter',
     placeholder: t('indicators.filter'),
@@ -50,6 +52,7 @@ export function indicatorTable(currentAlert) {
     autocomplete: 'off',
     oninput: () => render(true),
   });
+
   const defanged = h('input', { type: 'checkbox', checked: true });
   const bulkButtons = [
     h('button', { onclick: () => copy(shown) }, t('indicators.copyAll')),
@@ -64,6 +67,7 @@ export function indicatorTable(currentAlert) {
       t('indicators.exportCsv'),
     ),
   ];
+
   const headings = [
     t('indicators.type'),
     t('indicators.value'),
@@ -72,6 +76,7 @@ export function indicatorTable(currentAlert) {
     t('field.sightings'),
     srOnly(t('indicators.actions')),
   ];
+
   const table = pagedTable(t('field.indicators'), headings, cells);
   const element = h(
     'section',
@@ -94,7 +99,9 @@ export function indicatorTable(currentAlert) {
    * @returns {Child[]}
    */
   function cells(item) {
-    const [value, usage] = [defangedValue(item), usageOf(currentAlert(), item)];
+    const value = defangedValue(item);
+    const usage = usageOf(currentAlert(), item);
+
     /**
      * @param {string} action
      * @param {() => void} onclick
@@ -110,6 +117,7 @@ export function indicatorTable(currentAlert) {
         },
         action,
       );
+
     return [
       item.type,
       [h('code', value), item.comment && h('small', h('bdi', item.comment))],
@@ -139,10 +147,8 @@ export function indicatorTable(currentAlert) {
           ),
       ],
       sightings.get(item.iid)?.map(total => {
-        const [{ member, count }, kind] = [
-          total,
-          label('sightingKind', total.kind),
-        ];
+        const { member, count } = total;
+        const kind = label('sightingKind', total.kind);
         return isPositive(total.kind)
           ? h('p', h('b', t('sighting.positive', { member, kind, count })))
           : h('small', t('sighting.negative', { member, kind }));
@@ -171,12 +177,16 @@ export function indicatorTable(currentAlert) {
     } catch {
       return toast(t('indicators.copyFailed'));
     }
+
     const others = items.filter(
       item => usageOf(currentAlert(), item) !== 'detection',
     ).length;
     const sentences = [t('indicators.copied', { count: items.length })];
-    if (others)
+
+    if (others) {
       sentences.push(t('indicators.copiedContext', { count: others }));
+    }
+
     toast(sentences.join(' '));
   }
 
@@ -202,14 +212,19 @@ export function indicatorTable(currentAlert) {
     count.textContent = filter.value
       ? t('indicators.filtered', { shown: shown.length, total: all.length })
       : formatNumber(alert.indicators_total);
-    for (const button of bulkButtons)
+
+    for (const button of bulkButtons) {
       button.disabled = isLoading || problem !== '' || !shown.length;
-    if (isLoading) patch(status, t('indicators.loading'));
-    else
+    }
+
+    if (isLoading) {
+      patch(status, t('indicators.loading'));
+    } else {
       patch(
         status,
         problem || (missing > 0 && t('indicators.missing', { count: missing })),
       );
+    }
   }
 
   /**
@@ -219,20 +234,33 @@ export function indicatorTable(currentAlert) {
   async function update(etag) {
     const { id, indicators = [], indicators_total: total } = currentAlert();
     const wanted = `${etag} ${total}`;
-    if (wanted === version && (isLoading || (!problem && all.length >= total)))
+    if (
+      wanted === version &&
+      (isLoading || (!problem && all.length >= total))
+    ) {
       return render();
-    [version, problem, isLoading] = [wanted, '', indicators.length < total];
+    }
+
+    version = wanted;
+    problem = '';
+    isLoading = indicators.length < total;
     if (!isLoading || !all.length) all = indicators;
     render();
+
     if (!isLoading || !etag) return;
+
     const result = await fetchAll('/alerts/{id}/indicators', {
       id,
       query: { limit: 1000 },
     }).catch(messageOf);
     if (version !== wanted) return;
-    if (typeof result === 'string')
+
+    if (typeof result === 'string') {
       problem = t('indicators.loadFailed', { reason: result });
-    else all = result;
+    } else {
+      all = result;
+    }
+
     isLoading = false;
     render();
   }

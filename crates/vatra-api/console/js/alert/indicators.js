@@ -7,6 +7,7 @@ import { now } from '../lib/time.js';
 const NETWORK_TYPE = /^(ip|domain|host|ur[il]|link|email)/;
 const EMBEDDED_ADDRESS = /\b[a-z]+:\/\/[^\s'"]+|\b\d{1,3}(\.\d{1,3}){3}\b/gi;
 const NO_AUTOMATION = ['no-automated-action', 'pap:amber', 'pap:red'];
+
 /** @type {(keyof Api<'Indicator'>)[]} */
 const CSV_FIELDS = [
   'type',
@@ -46,6 +47,7 @@ export function defangedValue(item) {
     item.value && NETWORK_TYPE.test(item.type)
       ? defang(text)
       : text.replace(EMBEDDED_ADDRESS, defang);
+
   return safe.replace(
     /\p{Cf}/gu,
     character => `\\u{${character.codePointAt(0)?.toString(16)}}`,
@@ -62,14 +64,17 @@ export function usageOf(alert, item) {
   if (
     item.to_ids === false ||
     alert.handling?.some(rule => NO_AUTOMATION.includes(rule))
-  )
+  ) {
     return 'context';
+  }
   if (alert.exercise) return 'exercise';
+
   // A missing bound parses as NaN, and every comparison with NaN is false.
   const hasExpired = [alert.expires, item.valid_until].some(
     time => Date.parse(time ?? '') <= now(),
   );
   if (alert.status !== 'active' || hasExpired) return 'ended';
+
   return Date.parse(item.valid_from ?? '') > now() ? 'pending' : 'detection';
 }
 
@@ -83,8 +88,10 @@ export function filterIndicators(alert, items, text) {
   /** @param {string} value */
   const fold = value =>
     value.toLowerCase().replace(/[[\]]/g, '').replaceAll('hxxp', 'http');
+
   const words = fold(text).split(/\s+/).filter(Boolean);
   if (!words.length) return items;
+
   return items.filter(item => {
     const row = fold(
       [
@@ -94,6 +101,7 @@ export function filterIndicators(alert, items, text) {
         label('usage', usageOf(alert, item)),
       ].join(' '),
     );
+
     return words.every(word => row.includes(word));
   });
 }
@@ -133,18 +141,21 @@ export function sightingTotals(alert) {
   const byIndicator = new Map();
   for (const [member, response] of Object.entries(alert.responses)) {
     for (const sighting of currentSightings(response)) {
-      const [kind, count, totals] = [
-        sightingKind(sighting),
-        sighting.count ?? 1,
-        byIndicator.get(sighting.of) ?? [],
-      ];
+      const kind = sightingKind(sighting);
+      const count = sighting.count ?? 1;
+      const totals = byIndicator.get(sighting.of) ?? [];
       const total = totals.find(
         item => item.member === member && item.kind === kind,
       );
-      if (total) total.count += count;
-      else byIndicator.set(sighting.of, [...totals, { member, kind, count }]);
+
+      if (total) {
+        total.count += count;
+      } else {
+        byIndicator.set(sighting.of, [...totals, { member, kind, count }]);
+      }
     }
   }
+
   return byIndicator;
 }
 
@@ -156,13 +167,12 @@ export function sightingTotals(alert) {
  */
 export function toList(alert, items) {
   const lines = items.map(item => {
-    const [usage, text] = [
-      usageOf(alert, item),
-      plainValue(item).replace(/[\n\r\u2028\u2029]+/g, ' '),
-    ];
+    const usage = usageOf(alert, item);
+    const text = plainValue(item).replace(/[\n\r\u2028\u2029]+/g, ' ');
     if (usage === 'detection' && text === item.value) return text;
     return `# ${usage === 'detection' ? item.type : usage}: ${text}`;
   });
+
   return `${[`# ${tlpText(alert.tlp)}`, ...lines].join('\n')}\n`;
 }
 
@@ -179,6 +189,7 @@ export function toCsv(alert, items) {
     `"${String(value)
       .replace(/(^|[;\t\r\n])(?=[ "]*[=+\-@＝＋－＠])/g, "$1'")
       .replaceAll('"', '""')}"`;
+
   const rows = items.map(item =>
     [
       ...CSV_FIELDS.map(field => item[field]),
@@ -186,6 +197,7 @@ export function toCsv(alert, items) {
       tlpText(alert.tlp),
     ].map(cell),
   );
+
   return [[...CSV_FIELDS, 'to_ids', 'tlp'], ...rows]
     .map(row => `${row.join(',')}\r\n`)
     .join('');

@@ -31,6 +31,7 @@ export const allowedTlpLevels = lowest =>
     TLP_LEVELS.indexOf(lowest ?? 'clear'),
     TLP_LEVELS.indexOf(currentUser().clearance) + 1,
   );
+
 /** @param {Tlp | null} tlp */
 export const needsAudience = tlp => ![null, 'clear', 'green'].includes(tlp);
 
@@ -48,6 +49,7 @@ export const audienceOptions = () =>
  */
 export function recipientsOf({ tlp = null, audience }) {
   if (!audience.length) return needsAudience(tlp) ? [] : otherMembers();
+
   const expanded = audience.flatMap(name =>
     name === '@all'
       ? members()
@@ -55,6 +57,7 @@ export function recipientsOf({ tlp = null, audience }) {
         ? (state.charter.groups[name.slice(1)] ?? [])
         : name,
   );
+
   return otherMembers().filter(member => expanded.includes(member));
 }
 
@@ -66,8 +69,10 @@ export function recipientsPreview(values) {
   const { tlp, severity, audience } = values;
   const recipients = recipientsOf(values);
   const count = otherMembers().length;
+
   // Flash alerts are sent ahead of any backlog on the link.
   const isFlash = severity === 'extreme' || severity === 'severe';
+
   /** @param {string} member */
   const delivery = member => {
     if (isUnreachable(member)) return unreachableLabel(member);
@@ -75,10 +80,12 @@ export function recipientsPreview(values) {
       ? t('recipients.immediate')
       : t('recipients.delayed');
   };
+
   const total =
     audience.length || needsAudience(tlp)
       ? rich('recipients.some', { selected: recipients.length, count })
       : rich('recipients.all', { count });
+
   return [
     h('h2', t('recipients.title')),
     tlp
@@ -184,6 +191,7 @@ export function openReaddressDialog(alert, etag) {
   // Only an operator may lower the label or add readers.
   const mayWiden = hasRole('operator');
   const mayAddReaders = mayWiden || !alert.audience;
+
   const options = audienceOptions().filter(
     name =>
       mayAddReaders ||
@@ -191,12 +199,14 @@ export function openReaddressDialog(alert, etag) {
         alert.audience?.includes(code),
       ),
   );
+
   const selected = (alert.audience ?? ['@all']).filter(code =>
     options.includes(code),
   );
   /** @type {{ tlp: Tlp, audience: string[], reason: string, open: string[] }} */
   const values = { tlp: alert.tlp, audience: selected, reason: '', open: [] };
-  const [summary, problem] = [h('div', { role: 'status' }), errorLine()];
+  const summary = h('div', { role: 'status' });
+  const problem = errorLine();
   const button = h(
     'button',
     { class: 'primary', type: 'button', onclick: send },
@@ -214,6 +224,7 @@ export function openReaddressDialog(alert, etag) {
     button.disabled = isUnsealed()
       ? needsAudience(values.tlp)
       : !values.audience.length;
+
     patch(
       summary,
       h(
@@ -232,12 +243,14 @@ export function openReaddressDialog(alert, etag) {
 
   async function send() {
     if (values.tlp === 'red' && !(await confirmRed(values))) return;
+
     const audience = isUnsealed() ? ['@federation'] : values.audience;
     const body = {
       tlp: values.tlp,
       audience,
       reason: values.reason.trim() || null,
     };
+
     try {
       const { data } = await request('POST', '/alerts/{id}/readdress', {
         id: alert.id,
@@ -245,6 +258,7 @@ export function openReaddressDialog(alert, etag) {
         headers: { 'If-Match': etag },
       });
       dialog.close();
+
       const leftOut =
         data.left_out &&
         t('readdress.leftOut', {
@@ -291,5 +305,6 @@ export function openReaddressDialog(alert, etag) {
       problem,
     ],
   );
+
   render();
 }

@@ -25,6 +25,7 @@ export function responseForm(id, currentAlert) {
   const draftKey = `answer.${id}`;
   const draft = /** @type {Entered} */ (loadItem(draftKey) ?? {});
   const problem = errorLine();
+
   /**
    * @param {keyof Entered} name
    * @param {string} caption
@@ -40,6 +41,7 @@ export function responseForm(id, currentAlert) {
         h('option', { value, selected: draft[name] === value }, render(value)),
       ),
     );
+
   /**
    * @param {keyof Entered} name
    * @param {string} caption
@@ -51,6 +53,7 @@ export function responseForm(id, currentAlert) {
       placeholder: caption,
       value: draft[name],
     });
+
   const form = h(
     'form',
     {
@@ -82,6 +85,7 @@ export function responseForm(id, currentAlert) {
     problem,
     h('button', { class: 'primary' }, t('response.send')),
   );
+
   const details = h(
     'details',
     { open: Object.keys(draft).length > 0 },
@@ -99,9 +103,12 @@ export function responseForm(id, currentAlert) {
   /** @param {Event} event */
   async function send(event) {
     event.preventDefault();
+
     const alert = currentAlert();
     if (!alert) return setChildren(problem, t('alert.loading'));
+
     const { outlook, text, ...rest } = enteredValues();
+
     // The API replaces `impact` as a whole, so its unchanged parts must be sent again.
     const impact = {
       ...alert.responses[ownMember()]?.impact,
@@ -109,6 +116,7 @@ export function responseForm(id, currentAlert) {
       ...(outlook && { outlook }),
       ...(text && { text }),
     };
+
     setChildren(problem);
     try {
       await sendResponse(alert, {
@@ -119,6 +127,7 @@ export function responseForm(id, currentAlert) {
     } catch (error) {
       return setChildren(problem, messageOf(error));
     }
+
     removeItem(draftKey);
     form.reset();
     details.open = false;

@@ -25,6 +25,7 @@ export function membersByImpact(alert) {
     ['affected', 'investigating', 'contained'].indexOf(
       alert.responses[member]?.assessment ?? '',
     ) + 1 || 9;
+
   return members()
     .filter(member => alert.audience?.includes(member) ?? true)
     .sort((a, b) => rank(a) - rank(b));
@@ -53,6 +54,7 @@ function responseDetails(response) {
       ? t('responses.titledAdvisory', { title, url })
       : t('responses.advisory', { url }),
   );
+
   return [
     response.impact?.text,
     response.note,
@@ -73,20 +75,24 @@ function responseDetails(response) {
  */
 export function responseTable(alert, reach, order) {
   const marks = reach ? marksOf(reach) : alert.members;
+
   /**
    * @param {string} member
    * @param {Api<'ResponseView'> | undefined} response
    */
   const acknowledgement = (member, response) => {
-    if (response?.acknowledged)
+    if (response?.acknowledged) {
       return [
         formatTime(response.acknowledged.at),
         h('small', response.acknowledged.by),
       ];
+    }
+
     return isUnreachable(member)
       ? h('span', { class: 'hatch since' }, unreachableLabel(member))
       : '–';
   };
+
   /** @param {string} member */
   const row = member => {
     const response = alert.responses[member];
@@ -112,12 +118,14 @@ export function responseTable(alert, reach, order) {
       h('td', response && responseDetails(response)),
     );
   };
+
   const columns = [
     t('common.member'),
     t('responses.status'),
     t('responses.acknowledged'),
     t('responses.details'),
   ];
+
   return h(
     'section',
     h(

@@ -27,8 +27,10 @@ const DELAY_THRESHOLD_MS = 60000;
  */
 export function deliverySection(alert, reach) {
   if (!reach) return null;
+
   /** @param {string} member */
   const reachOf = member => reach.members.find(item => item.member === member);
+
   /** @param {string} member */
   const canRead = member => reachOf(member)?.reads;
   const recipients = otherMembers().filter(canRead);
@@ -39,10 +41,12 @@ export function deliverySection(alert, reach) {
   const undelivered = recipients.filter(member => !reachOf(member)?.holds);
   const pending = undelivered.filter(member => !isUnreachable(member));
   const delivered = recipients.length - undelivered.length;
+
   /** @param {string} code */
   const callout = code => {
     const { people, number, tlp } = onDuty(code);
     const member = nameOf(code);
+
     return h(
       'p',
       { class: 'call hatch-edge', 'data-label': tlp },
@@ -64,6 +68,7 @@ export function deliverySection(alert, reach) {
       ),
     );
   };
+
   return h(
     'section',
     h('h2', t('delivery.title')),
@@ -112,6 +117,7 @@ export function relatedSection(alert, related) {
   const unavailable = related
     ? [...linked].filter(id => !items.some(item => item.id === id)).length
     : 0;
+
   /** @param {Api<'RelatedAlert'>} item */
   const row = item =>
     h(
@@ -136,6 +142,7 @@ export function relatedSection(alert, related) {
         ),
       ),
     );
+
   return h(
     'section',
     { class: 'related' },
@@ -166,6 +173,7 @@ export function relatedSection(alert, related) {
  * @param {Api<'HistoryOp'>} op
  */
 const fieldOf = op => (op.op === 'unknown' ? undefined : op.field);
+
 /** @param {Api<'HistoryOp'> | undefined} op */
 const writtenValue = op =>
   op?.op === 'set' || op?.op === 'add' ? op.value : undefined;
@@ -179,48 +187,60 @@ const fieldLabels = fields =>
 /** @param {Api<'HistoryItem'>} item */
 function describeChange({ member, section, action, ops }) {
   if (!ops.length) return rich('history.changed', { member });
+
   const fields = ops.map(fieldOf);
   const values = Object.fromEntries(
     ops.map(op => [fieldOf(op) ?? '', writtenValue(op)]),
   );
-  if (section.startsWith('part'))
+
+  if (section.startsWith('part')) {
     return rich('history.changedFields', {
       member,
       fields: fieldLabels(fields),
     });
+  }
   if (section === 'core') {
     const files = ops.filter(op => fieldOf(op) === 'attachments');
     const { name } = parseValue(files.at(0));
+
     if (
       action !== 'create' &&
       fields.every(field => field === 'attachments' || field === 'files')
     ) {
-      if (files.length && files.every(op => op.op === 'remove'))
+      if (files.length && files.every(op => op.op === 'remove')) {
         return rich('history.detached', { member });
-      if (files.length === 1 && typeof name === 'string')
+      }
+      if (files.length === 1 && typeof name === 'string') {
         return rich('history.attached', { member, name: h('bdi', name) });
+      }
+
       return rich('history.changedFields', {
         member,
         fields: t('field.attachments'),
       });
     }
+
     return action === 'create'
       ? rich('history.published', { member })
       : rich('history.changedFields', { member, fields: fieldLabels(fields) });
   }
   if (values.received_at) return rich('history.received', { member });
-  if (values.assessment)
+  if (values.assessment) {
     return rich('history.assessed', {
       member,
       status: statusLabel(String(values.assessment)),
     });
+  }
   if (values.acknowledged) return rich('history.acknowledged', { member });
+
   const entered = fields.filter(
     field => field !== 'seen_at' && field !== 'answered',
   );
   if (!entered.length) return rich('history.viewed', { member });
-  if (entered.every(field => field === 'cleared'))
+  if (entered.every(field => field === 'cleared')) {
     return rich('history.cleared', { member });
+  }
+
   return entered.every(field => field === 'note' || field === 'comments')
     ? rich('history.commented', { member })
     : rich('history.responded', { member, fields: fieldLabels(entered) });
@@ -298,12 +318,14 @@ export function historySection(items) {
       ),
       isEvent: item.section === 'core',
     }));
+
   const events = items
     .filter(item => item.section === 'core')
     .flatMap(item => timelineEvents(item).reverse());
   const entries = [...changes, ...events].sort(
     (a, b) => Date.parse(b.at) - Date.parse(a.at),
   );
+
   const rows = entries.map(({ at, delayMs, message, note, isEvent }) =>
     h(
       'li',
@@ -322,6 +344,7 @@ export function historySection(items) {
       ),
     ),
   );
+
   return (
     entries.length > 0 &&
     h(
@@ -350,6 +373,7 @@ export function detailsSection(alert) {
       h('dt', name),
       h('dd', value),
     ];
+
   /**
    * @template T
    * @param {T[] | undefined} items
@@ -357,12 +381,14 @@ export function detailsSection(alert) {
    */
   const lines = (items, render) =>
     (items ?? []).map(item => h('p', render(item)));
+
   /**
    * @param {string[] | undefined} items
    * @param {(item: string) => string} [render]
    */
   const joined = (items, render = String) =>
     (items ?? []).map(render).join(', ');
+
   return h(
     'section',
     h('h2', t('details.title')),

@@ -57,6 +57,7 @@ export function openTranslationDialog(alert, etag) {
   });
   const initial =
     tags.find(tag => translations.get(tag)?.outdated) ?? tags.at(0);
+
   const language = h('input', {
     name: 'language',
     value: initial,
@@ -64,12 +65,11 @@ export function openTranslationDialog(alert, etag) {
     oninput: load,
     ...languageProps,
   });
+
   const title = h('input', { name: 'title', required: true, maxlength: 256 });
   const body = h('textarea', { name: 'body', rows: 7 });
-  const [status, problem] = [
-    h('p', { class: 'stale', role: 'status' }),
-    errorLine(),
-  ];
+  const status = h('p', { class: 'stale', role: 'status' });
+  const problem = errorLine();
   const remove = h(
     'button',
     { type: 'button', onclick: () => send(null) },
@@ -80,16 +80,17 @@ export function openTranslationDialog(alert, etag) {
 
   function load() {
     const next = translations.get(language.value.trim());
+
     // Keep what the user has written when only the language is corrected.
     const isEdited =
       title.value !== (loaded?.title ?? '') ||
       body.value !== (loaded?.body ?? '');
-    if (!isEdited)
-      [title.value, body.value, loaded] = [
-        next?.title ?? '',
-        next?.body ?? '',
-        next,
-      ];
+    if (!isEdited) {
+      title.value = next?.title ?? '';
+      body.value = next?.body ?? '';
+      loaded = next;
+    }
+
     remove.hidden = !next;
     patch(status, next?.outdated && t('translation.review'));
   }
@@ -105,14 +106,17 @@ export function openTranslationDialog(alert, etag) {
         },
         headers: { 'If-Match': etag },
       });
+
       toast(t('form.updated'));
     });
+
   /** @param {Event} event */
   const onsubmit = event => {
     event.preventDefault();
     setChildren(problem);
     send({ title: title.value, body: body.value || undefined });
   };
+
   /**
    * @param {string} caption
    * @param {Child} control
@@ -156,5 +160,6 @@ export function openTranslationDialog(alert, etag) {
       ),
     ),
   );
+
   load();
 }

@@ -20,7 +20,9 @@ export const uploadListeners = new Set();
 let queue = Promise.resolve();
 
 const changed = () => {
-  for (const listener of uploadListeners) listener();
+  for (const listener of uploadListeners) {
+    listener();
+  }
 };
 
 /** @param {string} id */
@@ -48,6 +50,7 @@ export function discardUploads() {
 export function fileProblem({ name, size }) {
   if (size === 0) return t('files.empty', { name });
   if (size <= FILE_BYTES_MAX) return null;
+
   return t('files.tooLarge', {
     name,
     size: formatBytes(size),
@@ -71,7 +74,9 @@ async function send(item) {
   try {
     const content = await item.file.arrayBuffer();
     const sha256 = await hashOf(content);
+
     if (!uploads.has(item)) return;
+
     await sendFile(
       item.alert,
       { name, sha256 },
@@ -81,12 +86,15 @@ async function send(item) {
         changed();
       },
     );
+
     uploads.delete(item);
   } catch (error) {
     item.error = messageOf(error);
-    if (uploads.has(item))
+    if (uploads.has(item)) {
       toast(t('files.failed', { name, reason: item.error }));
+    }
   }
+
   changed();
 }
 
@@ -101,5 +109,6 @@ export function upload(id, files) {
     uploads.add(item);
     queue = queue.then(() => send(item));
   }
+
   changed();
 }

@@ -28,6 +28,7 @@ import { toast } from '../lib/toast.js';
 
 /** @param {Alert} alert */
 const isOthers = alert => alert.owner !== ownMember();
+
 /** @param {Alert} alert */
 const canEnd = alert =>
   alert.writers.includes(ownMember()) && statusOf(alert) === 'active';
@@ -41,8 +42,10 @@ const ending =
   ({ id, version }) =>
   async reason => {
     const { data, etag } = await request('GET', '/alerts/{id}', { id });
-    if (data.version.join() !== version.join())
+    if (data.version.join() !== version.join()) {
       throw new Error(t('selection.stale'));
+    }
+
     const body = reason ? { reason } : {};
     return request('POST', `/alerts/{id}/${action}`, {
       id,
@@ -113,6 +116,7 @@ export function selectionBar(selectedAlerts, select) {
     'aria-label': t('selection.label'),
     hidden: true,
   });
+
   /** @type {{ alert: Alert, reason: string }[]} */
   let failures = [];
   let isBusy = false;
@@ -130,6 +134,7 @@ export function selectionBar(selectedAlerts, select) {
       write: action.prepare(alert),
     }));
     const reason = h('input', { maxlength: 256, autocomplete: 'off' });
+
     if (action.question) {
       const titles = targets.map(({ alert }) =>
         h('li', h('code', alert.code), ' ', h('bdi', textOf(alert).title)),
@@ -145,8 +150,11 @@ export function selectionBar(selectedAlerts, select) {
       ]);
       if (!isConfirmed) return;
     }
-    [isBusy, failures] = [true, []];
+
+    isBusy = true;
+    failures = [];
     render();
+
     /** @type {NetworkError | null} */
     let outage = null;
     for (const { alert, write } of targets) {
@@ -162,6 +170,7 @@ export function selectionBar(selectedAlerts, select) {
         });
       }
     }
+
     isBusy = false;
     toast(
       t('selection.done', {
@@ -170,6 +179,7 @@ export function selectionBar(selectedAlerts, select) {
         count: targets.length,
       }),
     );
+
     select(failures.map(({ alert }) => alert.id));
   }
 
@@ -177,15 +187,18 @@ export function selectionBar(selectedAlerts, select) {
     const count = selectedAlerts().length;
     element.hidden = count === 0;
     if (!count && !isBusy) failures = [];
+
     /** @param {Action} action */
     const button = action => {
       const { length } = targetsOf(action);
       const props = { disabled: isBusy, onclick: () => run(action) };
+
       return (
         length > 0 &&
         h('button', props, action.name, ' ', h('i', formatNumber(length)))
       );
     };
+
     patch(
       element,
       h(

@@ -107,7 +107,9 @@ export function openBoard(main, { parameters, search }) {
   const empty = h('div', { class: 'empty' });
   const footer = h('div');
   const arrivals = h('button', { hidden: true, onclick: () => layOut() });
-  const [widths, head, body] = [h('colgroup'), h('thead'), h('tbody')];
+  const widths = h('colgroup');
+  const head = h('thead');
+  const body = h('tbody');
   const table = h('table', widths, head, body);
   const scroll = h('div', { class: 'scroll' }, table, empty, footer);
   const attention = attentionPanel();
@@ -122,11 +124,14 @@ export function openBoard(main, { parameters, search }) {
     if (isNew && needsFocus && document.activeElement === main) focusCurrent();
     if (isNew) needsFocus = false;
   });
+
   const found = liveSearch(isRepeat => {
     render(!isRepeat);
-    if (!isRepeat && found.result)
+    if (!isRepeat && found.result) {
       announce(t('search.found', { count: shown.size }));
+    }
   });
+
   const board = h(
     'section',
     { class: 'board', 'data-label': 'green' },
@@ -134,6 +139,7 @@ export function openBoard(main, { parameters, search }) {
     scroll,
     h('div', actions.element, readout),
   );
+
   table.style.setProperty('--members', String(columns.length));
   setChildren(
     main,
@@ -160,15 +166,14 @@ export function openBoard(main, { parameters, search }) {
     // With many unreachable members, their columns stay narrow and show only the time.
     const isNarrow = columns.filter(isUnreachable).length > 2;
     board.classList.toggle('narrow', isNarrow);
+
     /** @param {string} member */
     const width = member => {
       if (isUnreachable(member) && !isNarrow) return 'off';
-      return member === ownMember()
-        ? 'own'
-        : isObserver(member)
-          ? 'observer'
-          : 'other';
+      if (member === ownMember()) return 'own';
+      return isObserver(member) ? 'observer' : 'other';
     };
+
     /** @param {string} member */
     const note = member => {
       const { behind, since } = connectionOf(member);
@@ -184,17 +189,20 @@ export function openBoard(main, { parameters, search }) {
           srOnly(unreachableLabel(member)),
         );
       }
+
       return (
         behind.entries > 0 &&
         h('small', { class: 'late' }, `−${behind.entries}`)
       );
     };
+
     patch(
       widths,
       ['pick', 'age', 'title', wide.matches && 'latest', ...columns.map(width)]
         .filter(Boolean)
         .map(name => h('col', { class: name })),
     );
+
     patch(
       head,
       h(
@@ -227,6 +235,7 @@ export function openBoard(main, { parameters, search }) {
   /** Returns the alerts that the table should list, in order. */
   function listedAlerts() {
     if (!isSearching()) return [...page.alerts.values()];
+
     /** @param {Alert} alert */
     const hasEnded = alert => Number(statusOf(alert) !== 'active');
     return [...(found.result?.alerts.values() ?? [])]
@@ -242,6 +251,7 @@ export function openBoard(main, { parameters, search }) {
     for (const [id, alert] of shown) {
       const row = rows.get(id);
       if (row?.alert === alert && !isStale?.(id)) continue;
+
       const element = alertRow(
         id,
         alert,
@@ -249,9 +259,11 @@ export function openBoard(main, { parameters, search }) {
         wide.matches,
         recent.has(id),
       );
+
       if (row) patchRow(row.element, element);
       rows.set(id, { element: row?.element ?? element, alert });
     }
+
     renderSelection();
   }
 
@@ -261,6 +273,7 @@ export function openBoard(main, { parameters, search }) {
       const box = element.querySelector('input');
       if (box) box.checked = selected.has(id);
     }
+
     const checked = selected.size > 0 && selected.size === shown.size;
     Object.assign(required(head.querySelector('input')), {
       checked,
@@ -278,12 +291,13 @@ export function openBoard(main, { parameters, search }) {
 
   /** @param {string | null | undefined} id */
   function toggle(id) {
-    if (id)
+    if (id) {
       setSelection(
         selected.has(id)
           ? [...selected].filter(other => other !== id)
           : [...selected, id],
       );
+    }
   }
 
   /**
@@ -294,6 +308,7 @@ export function openBoard(main, { parameters, search }) {
     const { exercise, severity } = alert;
     const hasEnded = statusOf(alert) !== 'active';
     const isExercise = exercise && !(hasEnded && isSearching());
+
     const title = isExercise
       ? h('span', t('board.exerciseGroup', { name: exercise.name }))
       : hasEnded
@@ -303,6 +318,7 @@ export function openBoard(main, { parameters, search }) {
             h('span', label('severity', severity)),
             h('i', label('class', alert.class)),
           ];
+
     const colspan = columns.length + (wide.matches ? 4 : 3);
     return h(
       'tr',
@@ -325,22 +341,35 @@ export function openBoard(main, { parameters, search }) {
   /** Adds, moves and removes rows to match the listed alerts. `isNew` is true for another page or query. */
   function layOut(isNew = false) {
     clearTimeout(insertTimer);
+
     const added = isNew ? [] : deferredAlerts().map(alert => alert.id);
-    for (const id of added) recent.add(id);
+    for (const id of added) {
+      recent.add(id);
+    }
+
     if (added.length) {
       setTimeout(() => {
-        for (const id of added) recent.delete(id);
+        for (const id of added) {
+          recent.delete(id);
+        }
         renderRows(id => added.includes(id));
       }, NEW_BADGE_MS);
     }
+
     const alerts = listedAlerts();
     shown = new Map(alerts.map(alert => [alert.id, alert]));
+
     // An action must never apply to a row that the user cannot see.
     selected = new Set([...selected].filter(id => shown.has(id)));
-    for (const id of rows.keys()) if (!shown.has(id)) rows.delete(id);
-    [hadNextPage, state.boardOrder] = [page.next !== null, [...shown.keys()]];
+    for (const id of rows.keys()) {
+      if (!shown.has(id)) rows.delete(id);
+    }
+
+    hadNextPage = page.next !== null;
+    state.boardOrder = [...shown.keys()];
     renderHead();
     renderRows();
+
     let group = '';
     const elements = alerts.flatMap(alert => {
       const key = [
@@ -349,11 +378,13 @@ export function openBoard(main, { parameters, search }) {
       ];
       const previous = group;
       group = String(alert.exercise && !isSearching() ? key[0] : key);
+
       return [
         ...(group === previous ? [] : [headingRow(alert)]),
         required(rows.get(alert.id)).element,
       ];
     });
+
     reorder(body, elements);
     table.hidden = alerts.length === 0;
     renderControls();
@@ -362,8 +393,11 @@ export function openBoard(main, { parameters, search }) {
   /** Renders the listed alerts. Unless they are a new page or query, no row moves while the user is interacting. */
   function render(isNew = false) {
     if (isNew || !shown.size || !isInteracting()) return layOut(isNew);
-    for (const alert of listedAlerts())
+
+    for (const alert of listedAlerts()) {
       if (shown.has(alert.id)) shown.set(alert.id, alert);
+    }
+
     renderHead();
     renderRows();
     renderControls();
@@ -379,13 +413,16 @@ export function openBoard(main, { parameters, search }) {
 
   function pager() {
     const { offset, size, total, next, error } = page;
-    const [first, last] = [offset + 1, offset + size];
+    const first = offset + 1;
+    const last = offset + size;
+
     /** @param {number} step */
     const turn = step => {
       page.open(step);
       restart();
       main.focus({ preventScroll: true });
     };
+
     return [
       error &&
         h(
@@ -428,10 +465,11 @@ export function openBoard(main, { parameters, search }) {
 
   function emptyState() {
     if (!table.hidden || found.error || page.error) return null;
-    if (isSearching() && (!found.result || found.result.isBehind))
+    if (isSearching() && (!found.result || found.result.isBehind)) {
       return h('p', t('search.searching'));
+    }
     if (!isSearching() && !page.isLoaded) return h('p', t('board.loading'));
-    if (isSearching() || filterCount())
+    if (isSearching() || filterCount()) {
       return [
         h('p', isSearching() ? t('search.noMatches') : t('board.noMatches')),
         h(
@@ -440,6 +478,8 @@ export function openBoard(main, { parameters, search }) {
           t('board.clearFilters'),
         ),
       ];
+    }
+
     return [
       h('p', t('board.empty')),
       h('p', t('board.upToDate', { time: formatTime(now()) })),
@@ -457,8 +497,13 @@ export function openBoard(main, { parameters, search }) {
     found.setQuery(
       isSearching() ? { text: filters.text, scope: boardQuery() } : null,
     );
-    if (isSearching()) page.close();
-    else page.open();
+
+    if (isSearching()) {
+      page.close();
+    } else {
+      page.open();
+    }
+
     restart();
   }
 
@@ -485,9 +530,12 @@ export function openBoard(main, { parameters, search }) {
     const alerts = deferredAlerts();
     arrivals.hidden = alerts.length === 0;
     arrivals.className = '';
+
     if (!alerts.length) return;
+
     const [{ severity, owner, exercise }] = alerts;
     arrivals.className = `arrivals ${exercise ? 'exercise' : severity}`;
+
     patch(
       arrivals,
       severityIcon(severity),
@@ -515,7 +563,10 @@ export function openBoard(main, { parameters, search }) {
       .filter(alert => alert.owner !== ownMember() && alert.class !== 'bulk')
       .sort(byUrgency);
     if (!first) return;
-    const [member, { title }] = [nameOf(first.owner), textOf(first)];
+
+    const member = nameOf(first.owner);
+    const { title } = textOf(first);
+
     const sentences = [
       first.exercise
         ? t('board.announceExercise', { member, title })
@@ -525,8 +576,11 @@ export function openBoard(main, { parameters, search }) {
             title,
           }),
     ];
-    if (more.length)
+
+    if (more.length) {
       sentences.push(t('board.announceMore', { count: more.length }));
+    }
+
     announce(sentences.join(' '), first.class === 'flash' && !first.exercise);
   }
 
@@ -535,16 +589,22 @@ export function openBoard(main, { parameters, search }) {
     page.update(changes);
     found.update(changes);
     announceArrivals(changes);
+
     for (const [id, before] of shown) {
       const alert = changes.alerts.get(id);
       if (alert !== undefined) shown.set(id, alert && updated(before, alert));
     }
+
     const before = connectivity;
     connectivity = connectivityKey();
+
     const affectsAll = connectivity !== before || changes.isClaims;
     render();
-    if (affectsAll || changes.attention)
+
+    if (affectsAll || changes.attention) {
       renderRows(id => affectsAll || Boolean(changes.attention?.has(id)));
+    }
+
     if (affectsAll || changes.attention) attention.render();
   }
 
@@ -554,16 +614,19 @@ export function openBoard(main, { parameters, search }) {
     row?.querySelector('a')?.focus({ preventScroll: true });
     row?.scrollIntoView({ block: 'nearest' });
   }
+
   const focusCurrent = () => focusRow(current);
 
   /** @param {number} step */
   function move(step) {
     const ids = [...shown.keys()];
     const at = current ? ids.indexOf(current) : -1;
-    if (ids.length)
+
+    if (ids.length) {
       focusRow(
         ids[at < 0 ? 0 : Math.min(ids.length - 1, Math.max(0, at + step))],
       );
+    }
   }
 
   /** @param {string | null} id */
@@ -577,8 +640,10 @@ export function openBoard(main, { parameters, search }) {
     // The current alert is undefined if a filter has hidden it.
     const active = shownAlerts().filter(alert => statusOf(alert) === 'active');
     const alert = shown.get(current ?? '');
-    if (alert !== undefined && !active.some(other => other === alert))
+    if (alert !== undefined && !active.some(other => other === alert)) {
       return toast(t('board.inactive'));
+    }
+
     openResponseDialog(
       alert ?? active.find(isUnacknowledged) ?? active[0],
       focusCurrent,
@@ -587,10 +652,13 @@ export function openBoard(main, { parameters, search }) {
 
   /** @type {HTMLElement | null} */
   let describedCell = null;
+
   /** @param {HTMLElement | null} target */
   function showCellDetails(target) {
     if (target === describedCell) return;
+
     describedCell = target;
+
     const alert = shown.get(target?.closest('tr')?.dataset.id ?? '');
     const member = target?.dataset.member;
     setChildren(
@@ -607,6 +675,7 @@ export function openBoard(main, { parameters, search }) {
       location.hash = `#/alert/${id}`;
       return;
     }
+
     setCurrent(id);
     respond();
   }
@@ -615,16 +684,21 @@ export function openBoard(main, { parameters, search }) {
     rows.clear();
     layOut();
   };
+
   table.addEventListener('focusin', event => {
     const id = closestTo(event, 'tr')?.dataset.id;
     if (id && id !== current) setCurrent(id);
   });
   table.addEventListener('focusout', scheduleInsert);
+
   table.addEventListener('change', event => {
-    if (closestTo(event, 'thead'))
+    if (closestTo(event, 'thead')) {
       setSelection(selected.size ? [] : [...shown.keys()]);
-    else toggle(closestTo(event, 'tr')?.dataset.id);
+    } else {
+      toggle(closestTo(event, 'tr')?.dataset.id);
+    }
   });
+
   scroll.addEventListener('pointerenter', () => {
     isPointerInside = true;
   });
@@ -656,8 +730,10 @@ export function openBoard(main, { parameters, search }) {
         focusCurrent();
       },
       Escape: () => {
-        if (document.activeElement instanceof HTMLElement)
+        if (document.activeElement instanceof HTMLElement) {
           document.activeElement.blur();
+        }
+
         current = null;
         setSelection([]);
       },

@@ -24,6 +24,7 @@ import { HOUR_MS, now } from '../lib/time.js';
  */
 const anyResponse = (field, value) => alert =>
   Object.values(alert.responses).some(response => response[field] === value);
+
 /** @type {Record<string, (alert: Alert) => boolean>} */
 const RESPONSE_FILTERS = {
   unacknowledged: isUnacknowledged,
@@ -32,6 +33,7 @@ const RESPONSE_FILTERS = {
   conflicts: alert =>
     Object.keys(alert.conflicts).length > 0 || alert.cancel_disputed,
 };
+
 /** @type {Record<string, number>} */
 const PERIOD_HOURS = {
   '1h': 1,
@@ -70,13 +72,16 @@ const NONE = {
   owner: '',
   realm: '',
 };
+
 const NAMES = /** @type {FilterName[]} */ (Object.keys(NONE));
 
 /** The active filters. The search text is not in the URL, because the browser's history would keep it. */
 export const filters = { ...NONE, text: '' };
 export const isSearching = () => filters.text.trim() !== '';
+
 export const filterCount = () =>
   NAMES.filter(name => name !== 'view' && filters[name]).length;
+
 export const clearFilters = (view = '') =>
   Object.assign(filters, NONE, { view, text: '' });
 
@@ -94,9 +99,10 @@ export function boardHash() {
  */
 export function readFilters(parameters) {
   const options = filterOptions();
-  for (const name of NAMES)
+  for (const name of NAMES) {
     filters[name] =
       options[name].find(value => value === parameters.get(name)) ?? '';
+  }
 }
 
 /**
@@ -111,6 +117,7 @@ export function searchBoard(text) {
 /** @returns {string[]} */
 function listedClasses() {
   if (filters.class) return [filters.class];
+
   // A search covers all views.
   return CLASSES.filter(
     name => isSearching() || (name === 'bulk') === (filters.view === 'feeds'),
@@ -140,6 +147,7 @@ export function boardQuery() {
         .map(item => item.code)
         .filter(code => code !== ownMember())
     : [];
+
   return {
     class: listedClasses().join(),
     status: listedStatuses().join(),
@@ -172,6 +180,7 @@ export const asOfNow = query => ({
  */
 export function matches(alert) {
   const { show, severity, kind, tlp, sector, owner, realm } = filters;
+
   /** @param {string} value */
   const rank = value => /** @type {string[]} */ (SEVERITIES).indexOf(value);
   return (

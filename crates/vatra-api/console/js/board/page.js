@@ -65,20 +65,31 @@ export function boardPage(onLoad) {
     const showsArrivals = !filters.view && !position.starts.length;
     const arrived = [];
     let isRelevant = false;
+
     for (const [id, alert] of changes.alerts) {
       const before = page.alerts.get(id);
       const isMatch = alert !== null && matches(alert);
       isRelevant ||= isMatch || Boolean(before) || !alert;
-      if (!isMatch) page.alerts.delete(id);
-      else if (before) page.alerts.set(id, updated(before, alert));
-      else if (showsArrivals && changes.arrived.has(id)) arrived.push(alert);
+
+      if (!isMatch) {
+        page.alerts.delete(id);
+      } else if (before) {
+        page.alerts.set(id, updated(before, alert));
+      } else if (showsArrivals && changes.arrived.has(id)) {
+        arrived.push(alert);
+      }
     }
+
     if (!isRelevant) return false;
+
     setAlerts([...arrived.reverse(), ...page.alerts.values()]);
+
     // The next refresh restores the size of the page. Until then, bound its growth during a burst.
     const limit = (needsScan() ? SCAN_ROWS : PAGE_ROWS) + 2 * PAGE_ROWS;
-    for (const id of [...page.alerts.keys()].slice(limit))
+    for (const id of [...page.alerts.keys()].slice(limit)) {
       page.alerts.delete(id);
+    }
+
     return true;
   }
 
@@ -92,6 +103,7 @@ export function boardPage(onLoad) {
     /** @type {Changes[]} */
     const missed = [];
     concurrent = missed;
+
     const query = {
       ...asOfNow(boardQuery()),
       realm,
@@ -100,10 +112,12 @@ export function boardPage(onLoad) {
       grouped: filters.view === 'feeds' || undefined,
       newest_first: filters.view === 'ended' || undefined,
     };
+
     const { data } = await request('GET', '/board', { query }).finally(() => {
       if (concurrent === missed) concurrent = null;
     });
     if (sent !== generation) return null;
+
     const alerts = data.items
       .map(withDefaults)
       .filter(alert => !filters.show || matches(alert))
@@ -114,36 +128,47 @@ export function boardPage(onLoad) {
             old => JSON.stringify(old) === JSON.stringify(alert),
           ) ?? alert,
       );
+
     setAlerts([
       ...alerts,
       ...[...page.alerts.values()].filter(
         old => !old.exercise === (realm === 'exercise'),
       ),
     ]);
-    for (const changes of missed) if (apply(changes)) refresh();
-    for (const alert of page.alerts.values()) remember(alert);
+
+    for (const changes of missed) {
+      if (apply(changes)) refresh();
+    }
+
+    for (const alert of page.alerts.values()) {
+      remember(alert);
+    }
+
     return data;
   }
 
   async function load() {
-    const [sent, isNew] = [generation, !page.isLoaded];
+    const sent = generation;
+    const isNew = !page.isLoaded;
     const start = position.starts.at(-1);
+
     try {
       const data = await fetchRealm(filters.realm || 'ops', start?.cursor);
       if (!data) return;
+
       const { total, next, items } = data;
-      Object.assign(page, {
-        total,
-        next,
-        offset: start?.offset ?? 0,
-        size: items.length,
-        isLoaded: true,
-        error: null,
-      });
+      page.total = total;
+      page.next = next;
+      page.offset = start?.offset ?? 0;
+      page.size = items.length;
+      page.isLoaded = true;
+      page.error = null;
       onLoad(isNew);
+
       // Exercise alerts follow the real ones on every page, and must not delay them.
       const extra = !filters.realm && (await fetchRealm('exercise'));
       if (!extra) return;
+
       page.hasMoreExercises = extra.next !== null;
       onLoad(isNew && extra.items.length > 0);
     } catch (error) {
@@ -182,13 +207,17 @@ export function boardPage(onLoad) {
     refresh,
     /** Loads the page for the current filters. `step` is 1 for the next page, and -1 for the previous one. */
     open(step = 0) {
-      if (position.hash !== boardHash())
+      if (position.hash !== boardHash()) {
         position = { hash: boardHash(), starts: [] };
-      if (step > 0 && page.next)
+      }
+
+      if (step > 0 && page.next) {
         position.starts.push({
           cursor: page.next,
           offset: page.offset + page.size,
         });
+      }
+
       if (step < 0) position.starts.pop();
       page.close();
       isOpen = true;
@@ -198,6 +227,7 @@ export function boardPage(onLoad) {
     /** @param {Changes} changes */
     update(changes) {
       if (!isOpen) return;
+
       if (changes.alerts.size) concurrent?.push(changes);
       const isStale =
         changes.isReloaded ||
@@ -208,14 +238,13 @@ export function boardPage(onLoad) {
     close() {
       generation += 1;
       isOpen = false;
-      Object.assign(page, {
-        alerts: new Map(),
-        next: null,
-        hasMoreExercises: false,
-        isLoaded: false,
-        error: null,
-      });
+      page.alerts = new Map();
+      page.next = null;
+      page.hasMoreExercises = false;
+      page.isLoaded = false;
+      page.error = null;
     },
   };
+
   return page;
 }

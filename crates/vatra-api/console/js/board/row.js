@@ -38,6 +38,7 @@ export function columnClass(member) {
     isUnreachable(member) && 'hatch',
     isObserver(member) && 'observer',
   ];
+
   return ['cell', ...kinds.filter(Boolean)].join(' ');
 }
 
@@ -48,15 +49,18 @@ export function columnClass(member) {
 function statusCell(alert, member) {
   const status = statusAt(alert, member);
   const needsAck = member === ownMember() && isUnacknowledged(alert);
+
   const prompt = () =>
     readOnlyReason(alert)
       ? h('span', { class: 'unacknowledged' }, statusIcon(status))
       : h('kbd', { class: 'ack', 'aria-hidden': 'true' }, 'a');
+
   const description = [
     statusLabel(status),
     needsAck && t('filter.unacknowledged'),
     isUnreachable(member) && unreachableLabel(member),
   ];
+
   return h(
     'td',
     { class: columnClass(member), 'data-member': member },
@@ -99,6 +103,7 @@ function latestResponseCell(alert) {
       .sort(([, a], [, b]) => b.modified_at.localeCompare(a.modified_at))[0] ??
     [];
   if (!response) return h('td', { class: 'latest' });
+
   const text =
     response.note ?? response.impact?.text ?? response.assistance_text;
   return h(
@@ -133,6 +138,7 @@ function tags(alert, text) {
     (sum, item) => sum + (item.comments?.length ?? 0),
     0,
   );
+
   return [
     outdatedTag(text),
     claim && h('b', { class: 'tag' }, t('tag.assigned', { name: claim.by })),
@@ -211,6 +217,7 @@ export function alertRow(id, alert, columns, isWide, isNew) {
       ),
     );
   }
+
   const text = textOf(alert);
   const prefix = t('board.rowLabel', {
     severity: label('severity', alert.severity),
@@ -221,6 +228,7 @@ export function alertRow(id, alert, columns, isWide, isNew) {
     ...alert.sectors.map(sector => label('sector', sector)),
   ];
   const ended = statusOf(alert) !== 'active';
+
   return h(
     'tr',
     {
@@ -294,21 +302,29 @@ export function patchRow(row, updated) {
   updated
     .querySelector('details')
     ?.toggleAttribute('open', row.querySelector('details[open]') !== null);
+
   const cells = /** @type {HTMLElement[]} */ ([...updated.children]);
   for (const [index, next] of cells.entries()) {
     const old = /** @type {HTMLElement | undefined} */ (row.children[index]);
     old?.classList.remove('changed');
     if (!old) row.append(next);
+
     if (!old || old.isEqualNode(next)) continue;
+
     const hadFocus = old.contains(document.activeElement);
     const isSameMember =
       next.dataset.member && next.dataset.member === old.dataset.member;
-    if (isSameMember && old.textContent !== next.textContent)
+    if (isSameMember && old.textContent !== next.textContent) {
       next.classList.add('changed');
+    }
+
     old.replaceWith(next);
     if (hadFocus) next.querySelector('a')?.focus({ preventScroll: true });
   }
-  while (row.children.length > cells.length) row.lastElementChild?.remove();
+
+  while (row.children.length > cells.length) {
+    row.lastElementChild?.remove();
+  }
 }
 
 /**
@@ -318,10 +334,9 @@ export function patchRow(row, updated) {
  */
 export function describeCell(alert, code) {
   const response = alert.responses[code];
-  const [member, status] = [
-    `${code} ${nameOf(code)}`,
-    statusLabel(statusAt(alert, code)),
-  ];
+  const member = `${code} ${nameOf(code)}`;
+  const status = statusLabel(statusAt(alert, code));
+
   return [
     isUnreachable(code)
       ? t('board.lastKnownStatus', { member, status })

@@ -17,6 +17,7 @@ function cells({ value, normalised, reported_by, sighted_by, total, alerts }) {
   const negative = alerts
     .flatMap(alert => alert.sightings ?? [])
     .filter(sighting => !sighting.positive);
+
   /** @param {boolean} isFalsePositive */
   const membersWith = isFalsePositive =>
     formatList([
@@ -26,7 +27,10 @@ function cells({ value, normalised, reported_by, sighted_by, total, alerts }) {
           .map(item => item.member),
       ),
     ]);
-  const [harmless, absent] = [membersWith(true), membersWith(false)];
+
+  const harmless = membersWith(true);
+  const absent = membersWith(false);
+
   // The matches are ordered by relation, so the first is the closest.
   const [{ relation, covered_by }] = alerts;
   return [
@@ -57,12 +61,14 @@ function cells({ value, normalised, reported_by, sighted_by, total, alerts }) {
 export function searchSummary() {
   const warnings = h('div', { class: 'notice', role: 'status' });
   const caption = h('p');
+
   const headings = [
     t('indicators.value'),
     t('search.reportedBy'),
     t('search.sightedBy'),
     t('search.alerts'),
   ];
+
   const table = pagedTable(t('search.lookup'), headings, cells);
   const element = h(
     'div',
@@ -71,17 +77,20 @@ export function searchSummary() {
     caption,
     table.element,
   );
+
   return {
     element,
     /** @param {{ result: SearchResult | null, error: string | null }} search */
     render({ result, error }) {
       const { lookup, values = [] } = result ?? {};
+
       // A single term such as `node.js` is not a mistyped value if it was found in a text.
       const unrecognised =
         values.length > 1 || !result?.alerts.size
           ? (lookup?.unrecognised ?? [])
           : [];
       const examples = unrecognised.slice(0, UNRECOGNISED_MAX).join(', ');
+
       patch(
         warnings,
         error &&
@@ -97,6 +106,7 @@ export function searchSummary() {
             }),
           ),
       );
+
       patch(
         caption,
         lookup &&
@@ -109,6 +119,7 @@ export function searchSummary() {
             }),
           ],
       );
+
       table.setItems(lookup?.items ?? []);
       element.dataset.label = lookup?.tlp ?? 'green';
       element.hidden = !warnings.hasChildNodes() && !caption.hasChildNodes();

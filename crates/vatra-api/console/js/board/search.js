@@ -30,6 +30,7 @@ const isValue = term =>
 export function planSearch(input) {
   const text = input.trim();
   if (/["«»“”„]/.test(text)) return { text, values: [] };
+
   // A URL can contain commas and semicolons.
   const terms = text
     .split(/\s+/)
@@ -37,7 +38,9 @@ export function planSearch(input) {
       /\/\/|\/\]/.test(term) ? term.replace(/[,;]$/, '') : term.split(/[,;]/),
     )
     .filter(Boolean);
+
   const count = terms.filter(isValue).length;
+
   // A text search requires all terms, but a list of values asks about each of them.
   const isList = count > 1 && count > terms.length / 2;
   const isSingleValue = count === 1 && terms.length === 1;
@@ -47,8 +50,10 @@ export function planSearch(input) {
   ) {
     return { values: [...new Set(terms)] };
   }
+
   const last = input.split(/\s/).at(-1) ?? '';
   const isTyping = /^[\p{L}\p{N}'’-]{2,}$/u.test(last) && !isValue(last);
+
   return {
     text: isTyping ? `${text}*` : text,
     id: ID_OR_CODE.test(text) ? text : undefined,
@@ -67,16 +72,20 @@ async function fetchResult({ text: input, scope }) {
     realm: scope.realm ?? 'ops,exercise',
     limit: RESULTS_MAX,
   };
+
   /** @param {BoardQuery} query */
   const list = async query =>
     (await request('GET', '/board', { query: { ...common, ...query } })).data;
+
   // Separate requests, so that ended alerts cannot displace active ones.
   const statuses = scope.status?.startsWith('active,')
     ? ['active', scope.status.replace('active,', '')]
     : [scope.status];
+
   // An exercise must not make a value look reported or sighted, so the lookup covers only real alerts.
   const lookUp = async () =>
     (await request('POST', '/indicators/lookup', { body: { values } })).data;
+
   const [lookup, pages] = await Promise.all([
     values.length ? lookUp() : null,
     Promise.all([
@@ -84,10 +93,12 @@ async function fetchResult({ text: input, scope }) {
       ...(id ? [list({ id })] : []),
     ]),
   ]);
+
   const listed = text ? [] : (lookup?.items ?? []);
   const matched = new Set(
     listed.flatMap(item => item.alerts.map(alert => alert.id)),
   );
+
   // The cache cannot tell whether an alert changed within a period.
   const cached = scope.since
     ? []
@@ -100,10 +111,12 @@ async function fetchResult({ text: input, scope }) {
       unknown.slice(0, FETCHES_MAX).map(id => list({ id })),
     )),
   );
+
   const alerts = [
     ...cached,
     ...pages.flatMap(page => page.items).map(withDefaults),
   ];
+
   return {
     alerts: new Map(alerts.map(alert => [alert.id, alert])),
     values,
@@ -136,16 +149,23 @@ export function liveSearch(onResult) {
     const sent = query;
     clearTimeout(timer);
     isBusy = sent !== null;
+
     if (!sent) return;
+
     timer = setTimeout(async () => {
       isStale = false;
+
       const outcome = await fetchResult(sent).catch(messageOf);
       if (query !== sent) return;
+
       [search.result, search.error] =
         typeof outcome === 'string' ? [null, outcome] : [outcome, null];
       isBusy = false;
-      if (isStale || !search.result || search.result.isBehind)
+
+      if (isStale || !search.result || search.result.isBehind) {
         schedule(REPEAT_MS, true);
+      }
+
       onResult(isRepeat);
     }, delayMs);
   }
@@ -159,7 +179,10 @@ export function liveSearch(onResult) {
      */
     setQuery(wanted) {
       if (JSON.stringify(wanted) === JSON.stringify(query)) return;
-      [query, search.result, search.error] = [wanted, null, null];
+
+      query = wanted;
+      search.result = null;
+      search.error = null;
       schedule(DEBOUNCE_MS, false);
     },
     /**
@@ -168,14 +191,23 @@ export function liveSearch(onResult) {
      */
     update({ alerts, isReloaded }) {
       if (!alerts.size && !isReloaded) return;
+
       for (const [id, before] of search.result?.alerts ?? []) {
         const alert = alerts.get(id);
-        if (alert) search.result?.alerts.set(id, updated(before, alert));
-        else if (alert === null) search.result?.alerts.delete(id);
+        if (alert) {
+          search.result?.alerts.set(id, updated(before, alert));
+        } else if (alert === null) {
+          search.result?.alerts.delete(id);
+        }
       }
-      if (isBusy) isStale = true;
-      else schedule(REPEAT_MS, true);
+
+      if (isBusy) {
+        isStale = true;
+      } else {
+        schedule(REPEAT_MS, true);
+      }
     },
   };
+
   return search;
 }

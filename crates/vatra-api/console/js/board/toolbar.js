@@ -41,6 +41,7 @@ export function boardToolbar(arrivals, onChange, onReset) {
   const views = VIEWS.map(([view, name]) =>
     h('button', { 'data-view': view, onclick: () => onReset(view) }, name),
   );
+
   const menus = MENUS.map(([name, caption, labelOf]) =>
     h(
       'select',
@@ -56,6 +57,7 @@ export function boardToolbar(arrivals, onChange, onReset) {
       options[name].map(value => h('option', { value }, labelOf(value))),
     ),
   );
+
   const reset = h(
     'button',
     { class: 'quiet', onclick: () => onReset(filters.view) },
@@ -71,6 +73,7 @@ export function boardToolbar(arrivals, onChange, onReset) {
     menus,
     reset,
   );
+
   // Only a narrow screen shows this button.
   const toggle = h('button', {
     class: 'quiet toggle',
@@ -81,6 +84,7 @@ export function boardToolbar(arrivals, onChange, onReset) {
         String(row.classList.toggle('open')),
       ),
   });
+
   const publish = h(
     'a',
     { class: 'button', href: '#/publish' },
@@ -103,17 +107,20 @@ export function boardToolbar(arrivals, onChange, onReset) {
       row,
     ),
     render() {
-      for (const button of views)
+      for (const button of views) {
         button.setAttribute(
           'aria-pressed',
           String(!isSearching() && button.dataset.view === filters.view),
         );
+      }
+
       for (const [index, [name]] of MENUS.entries()) {
         const menu = menus[index];
         if (menu.value !== filters[name]) menu.value = filters[name];
         menu.classList.toggle('set', filters[name] !== '');
         menu.hidden = name === 'realm' && !filters.realm && !exercises().length;
       }
+
       patch(
         toggle,
         t('filter.label'),

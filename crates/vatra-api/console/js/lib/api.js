@@ -73,8 +73,10 @@ export class ApiError extends Error {
         .join(' '),
     );
     this.status = response.status;
+
     /** The top-level field that is invalid: `countries` for `countries[0]`. */
     this.field = problem.field?.match(/^\w+/)?.[0] ?? null;
+
     /** For status 412: the current record and its ETag. */
     this.current = problem.current ?? null;
     this.etag = response.headers.get('etag');
@@ -105,6 +107,7 @@ function urlOf(path, { id = '', query = {} }) {
     parameters.map(([name, value]) => [name, String(value)]),
   ).toString();
   const root = path.split('/')[1] === 'login' ? '' : ROOT;
+
   return `${root}${path.replace(/\{\w+\}/, encodeURIComponent(id))}${search && `?${search}`}`;
 }
 
@@ -133,7 +136,9 @@ async function send(method, url, { body, headers = {} }, signal) {
   } catch {
     throw new NetworkError();
   }
+
   if (response.ok) return response;
+
   throw errorOf(response, await response.json().catch(() => null), sentToken);
 }
 
@@ -146,9 +151,12 @@ async function send(method, url, { body, headers = {} }, signal) {
 function errorOf(response, problem, sentToken) {
   // A gateway error without a problem document comes from a proxy that cannot reach the node.
   if (!problem && response.status >= 502) return new NetworkError();
+
   // A late 401 for a previous token must not end the current session.
-  if (response.status === 401 && sentToken !== null && sentToken === token)
+  if (response.status === 401 && sentToken !== null && sentToken === token) {
     onUnauthorized();
+  }
+
   return new ApiError(response, problem ?? {});
 }
 
@@ -163,6 +171,7 @@ export async function fetchFile(url) {
     {},
     AbortSignal.timeout(TRANSFER_TIMEOUT_MS),
   );
+
   return response.blob().catch(() => Promise.reject(new NetworkError()));
 }
 
@@ -176,28 +185,35 @@ export async function fetchFile(url) {
  */
 export const sendFile = (id, query, content, onProgress) =>
   new Promise((resolve, reject) => {
-    const [transfer, sentToken] = [new XMLHttpRequest(), token];
+    const transfer = new XMLHttpRequest();
+    const sentToken = token;
     transfer.open('POST', urlOf('/alerts/{id}/attachments', { id, query }));
-    for (const [name, value] of Object.entries(authHeaders()))
+
+    for (const [name, value] of Object.entries(authHeaders())) {
       transfer.setRequestHeader(name, value);
+    }
+
     transfer.setRequestHeader(
       'Content-Type',
       content.type || 'application/octet-stream',
     );
-    Object.assign(transfer, {
-      responseType: 'json',
-      timeout: TRANSFER_TIMEOUT_MS,
-    });
+    transfer.responseType = 'json';
+    transfer.timeout = TRANSFER_TIMEOUT_MS;
     transfer.upload.onprogress = event => onProgress(event.loaded);
+
     transfer.onloadend = () => {
       const { status, response } = transfer;
-      if (status === 0) reject(new NetworkError());
-      else if (status < 300) resolve();
-      else
+      if (status === 0) {
+        reject(new NetworkError());
+      } else if (status < 300) {
+        resolve();
+      } else {
         reject(
           errorOf({ status, headers: new Headers() }, response, sentToken),
         );
+      }
     };
+
     transfer.send(content);
   });
 
@@ -218,6 +234,7 @@ async function exchange(
     parts,
     AbortSignal.timeout(timeoutMs),
   );
+
   setClock(Date.parse(response.headers.get('date') ?? ''));
   try {
     return { data: await response.json(), etag: response.headers.get('etag') };
@@ -272,7 +289,10 @@ export async function* fetchPages(path, options) {
  */
 export async function fetchAll(path, options) {
   const items = [];
-  for await (const page of fetchPages(path, options)) items.push(...page);
+  for await (const page of fetchPages(path, options)) {
+    items.push(...page);
+  }
+
   return items;
 }
 
@@ -293,6 +313,7 @@ export async function* streamEvents(query, signal) {
       AbortSignal.any([signal, timeout.signal]),
     );
     if (!response.body) return;
+
     const reader = response.body
       .pipeThrough(new TextDecoderStream())
       .getReader();
@@ -302,11 +323,16 @@ export async function* streamEvents(query, signal) {
         .read()
         .catch(() => ({ done: true, value: '' }));
       if (done) return;
+
       clearTimeout(timer);
       timer = setTimeout(() => timeout.abort(), STREAM_TIMEOUT_MS);
+
       const lines = (partialLine + value).split('\n');
       partialLine = lines.pop() ?? '';
-      for (const line of lines) if (line) yield JSON.parse(line);
+
+      for (const line of lines) {
+        if (line) yield JSON.parse(line);
+      }
     }
   } finally {
     clearTimeout(timer);

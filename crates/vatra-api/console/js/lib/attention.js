@@ -44,6 +44,7 @@ export const identityOf = ({ alert, key }) => `${alert} ${key}`;
 export function addedItems(previous, next, previousAt) {
   const identities = new Set(previous.items.map(identityOf));
   const alerts = new Set(previous.items.map(item => item.alert));
+
   // When items are cleared from a truncated list, older ones take their place.
   /** @param {AttentionItem} item */
   const wasOmitted = ({ kind, alert, at }) =>
@@ -51,6 +52,7 @@ export function addedItems(previous, next, previousAt) {
     kind === 'new' &&
     !alerts.has(alert) &&
     Date.parse(at) < previousAt - 60000;
+
   return next.items.filter(
     item => !identities.has(identityOf(item)) && !wasOmitted(item),
   );
@@ -82,11 +84,10 @@ export function itemText({ alert, title }) {
  */
 export function headline(item) {
   const member = item.member ?? item.owner;
-  const [severity, status] = [
-    label('severity', item.severity),
-    label('alertStatus', item.status),
-  ];
+  const severity = label('severity', item.severity);
+  const status = label('alertStatus', item.status);
   const isActive = item.status === 'active';
+
   switch (item.kind) {
     case 'new':
       return isActive
@@ -120,8 +121,10 @@ export function headline(item) {
 
 /** @param {Api<'DiffSpan'>} span */
 function diffSpan({ change, text }) {
-  if (change === 'removed')
+  if (change === 'removed') {
     return h('del', srOnly(`${t('attention.removed')} `), text);
+  }
+
   return change === 'added'
     ? h('ins', srOnly(`${t('attention.added')} `), text)
     : text;
@@ -132,8 +135,9 @@ function diffSpan({ change, text }) {
  * @param {AttentionItem} item
  */
 export function itemDetail({ kind, diff, text, phone }) {
-  if (phone)
+  if (phone) {
     return rich('attention.call', { number: phoneLink(phone, 'link') });
+  }
   if (kind === 'overdue' || kind === 'undelivered') return t('member.noPhone');
   if (diff?.length) return h('bdi', diff.map(diffSpan));
   return text ? h('bdi', text) : null;

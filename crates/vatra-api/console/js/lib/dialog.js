@@ -15,9 +15,11 @@ export function openDialog(props, children, onClose) {
     dialog.remove();
     onClose?.();
   };
+
   const dialog = h('dialog', { ...props, onclose: close }, children);
   document.body.append(dialog);
   dialog.showModal();
+
   return dialog;
 }
 
@@ -67,8 +69,10 @@ export async function submit(
   staleMessage = t('end.stale'),
 ) {
   if (dialog.classList.contains('busy')) return;
+
   dialog.classList.add('busy');
   setChildren(problem);
+
   try {
     await write();
     dialog.close();

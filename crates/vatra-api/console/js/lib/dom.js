@@ -8,8 +8,9 @@ const SVG_NAMESPACE = 'http://www.w3.org/2000/svg';
  * @param {T | null | undefined} value
  */
 export function required(value) {
-  if (value === null || value === undefined)
+  if (value === null || value === undefined) {
     throw new TypeError('a required value is missing');
+  }
   return value;
 }
 
@@ -44,19 +45,23 @@ const isProps = value => value?.constructor === Object;
 function build(element, first, rest) {
   for (const [name, value] of Object.entries(isProps(first) ? first : {})) {
     if (value === undefined || value === null || value === false) continue;
-    if (name.startsWith('on'))
+
+    if (name.startsWith('on')) {
       element.addEventListener(
         name.slice(2),
         /** @type {EventListener} */ (value),
       );
-    else if (
+    } else if (
       name in element &&
       typeof value !== 'string' &&
       typeof value !== 'number'
-    )
+    ) {
       Object.assign(element, { [name]: value });
-    else element.setAttribute(name, value === true ? '' : String(value));
+    } else {
+      element.setAttribute(name, value === true ? '' : String(value));
+    }
   }
+
   element.append(...flatten(isProps(first) ? rest : [first, ...rest]));
   return element;
 }
@@ -122,13 +127,20 @@ export function patch(element, ...children) {
   );
   next.forEach((child, index) => {
     const old = element.childNodes[index];
-    if (!old) element.append(child);
-    else if (old === child || old.isEqualNode(child)) return;
-    else if (isSameContainer(old, child))
+    if (!old) {
+      element.append(child);
+    } else if (old === child || old.isEqualNode(child)) {
+      return;
+    } else if (isSameContainer(old, child)) {
       patch(/** @type {Element} */ (old), ...child.childNodes);
-    else old.replaceWith(child);
+    } else {
+      old.replaceWith(child);
+    }
   });
-  while (element.childNodes.length > next.length) element.lastChild?.remove();
+
+  while (element.childNodes.length > next.length) {
+    element.lastChild?.remove();
+  }
 }
 
 /**
@@ -138,12 +150,17 @@ export function patch(element, ...children) {
  */
 export function reorder(element, children) {
   const wanted = new Set(children);
-  for (const child of [...element.children])
+  for (const child of [...element.children]) {
     if (!wanted.has(child)) child.remove();
+  }
+
   let cursor = element.firstElementChild;
   for (const child of children) {
-    if (child === cursor) cursor = child.nextElementSibling;
-    else element.insertBefore(child, cursor);
+    if (child === cursor) {
+      cursor = child.nextElementSibling;
+    } else {
+      element.insertBefore(child, cursor);
+    }
   }
 }
 

@@ -4,6 +4,7 @@
 export const SEVERITIES = ['extreme', 'severe', 'moderate', 'minor', 'unknown'];
 /** @type {Api<'Class'>[]} */
 export const CLASSES = ['flash', 'priority', 'routine', 'bulk'];
+
 export const STATUSES = [
   'active',
   'resolved',
@@ -11,14 +12,17 @@ export const STATUSES = [
   'cancelled',
   'expired',
 ];
+
 /** @type {Tlp[]} */
 export const TLP_LEVELS = ['clear', 'green', 'amber', 'amber+strict', 'red'];
+
 /**
  * Returns the strictest of the given TLP labels, or undefined if there is none.
  * @param {(Tlp | null | undefined)[]} labels
  */
 export const strictestTlp = labels =>
   TLP_LEVELS.findLast(level => labels.includes(level));
+
 /** @type {Api<'AlertKind'>[]} */
 export const KINDS = [
   'incident',
@@ -29,6 +33,7 @@ export const KINDS = [
   'advisory',
   'request',
 ];
+
 /** @type {Api<'Sector'>[]} */
 export const SECTORS = [
   'energy',
@@ -54,6 +59,7 @@ export const SECTORS = [
   'media',
   'postal',
 ];
+
 /** @type {Api<'Assessment'>[]} */
 export const ASSESSMENTS = [
   'not-affected',
@@ -62,8 +68,10 @@ export const ASSESSMENTS = [
   'contained',
   'recovered',
 ];
+
 /** @type {Api<'Urgency'>[]} */
 export const URGENCIES = ['immediate', 'expected', 'future', 'past', 'unknown'];
+
 /** @type {Api<'Certainty'>[]} */
 export const CERTAINTIES = [
   'observed',
@@ -72,6 +80,7 @@ export const CERTAINTIES = [
   'unlikely',
   'unknown',
 ];
+
 /** @type {Api<'Action'>[]} */
 export const ACTIONS = [
   'acknowledge-by',
@@ -80,10 +89,12 @@ export const ACTIONS = [
   'isolate',
   'monitor',
 ];
+
 /** @type {Api<'Outlook'>[]} */
 export const OUTLOOKS = ['improving', 'stable', 'worsening'];
 /** @type {Api<'Assistance'>[]} */
 export const ASSISTANCE = ['requested', 'offered', 'none'];
+
 /** @type {Api<'SightingKind'>[]} */
 export const SIGHTING_KINDS = [
   'seen',
@@ -91,6 +102,7 @@ export const SIGHTING_KINDS = [
   'false-positive',
   'not-seen',
 ];
+
 /** @type {Api<'ContactRole'>[]} */
 export const CONTACT_ROLES = [
   'duty-officer',
@@ -101,6 +113,7 @@ export const CONTACT_ROLES = [
   'press',
   'exercise',
 ];
+
 /** @type {Api<'PhoneUsage'>[]} */
 export const PHONE_USAGES = [
   'voice',
@@ -109,6 +122,7 @@ export const PHONE_USAGES = [
   'satellite',
   'fax',
 ];
+
 /** @type {Api<'ShiftDuty'>[]} */
 export const SHIFT_DUTIES = ['primary', 'backup'];
 export const ROLES = ['subscriber', 'contributor', 'operator', 'admin'];

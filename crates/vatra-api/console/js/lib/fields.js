@@ -27,9 +27,12 @@ export const VALUE_LABELS = {
  */
 export function fieldValueLabel(field, value) {
   if (value === null || value === undefined) return t('common.emptyValue');
+
   const text = String(value);
-  if (/^\d{4}-\d\d-\d\dT/.test(text))
+  if (/^\d{4}-\d\d-\d\dT/.test(text)) {
     return t('time.utc', { time: text.slice(0, 16).replace('T', ' ') });
+  }
+
   return VALUE_LABELS[field]?.(text) ?? text;
 }
 
@@ -62,8 +65,10 @@ export function controls(values, onChange) {
     Object.assign(values, { [field]: value });
     onChange();
   };
+
   /** @param {string} field */
   const listOf = field => /** @type {string[]} */ (values[field]);
+
   /**
    * @param {string} field
    * @param {string} value
@@ -78,6 +83,7 @@ export function controls(values, onChange) {
       disabled,
       onchange: () => onInput(field, value),
     });
+
   /**
    * @param {string} field
    * @param {string} value
@@ -93,6 +99,7 @@ export function controls(values, onChange) {
         onInput(field, event.target.checked ? [...others, value] : others);
       },
     });
+
   return {
     /**
      * @param {FieldOf<Values, string>} field
@@ -233,11 +240,15 @@ export function showFieldError(form, error) {
   const previous = form.querySelector('.invalid');
   previous?.classList.remove('invalid');
   previous?.querySelector('.problem')?.remove();
-  for (const name of ['aria-invalid', 'aria-describedby'])
+
+  for (const name of ['aria-invalid', 'aria-describedby']) {
     form.querySelector(`[${name}]`)?.removeAttribute(name);
+  }
+
   const row =
     error?.field && form.querySelector(`[data-field="${error.field}"]`);
   if (!error || !row) return false;
+
   row.classList.add('invalid');
   row.lastElementChild?.append(
     h(
@@ -246,13 +257,16 @@ export function showFieldError(form, error) {
       error.message,
     ),
   );
+
   const details = row.closest('details');
   if (details) details.open = true;
+
   const control = /** @type {HTMLElement} */ (
     row.querySelector('input, textarea')
   );
   control.setAttribute('aria-invalid', 'true');
   control.setAttribute('aria-describedby', 'field-error');
   control.focus();
+
   return true;
 }

@@ -53,8 +53,10 @@ export const formatNumber = number => numberFormat.format(number);
  */
 export function formatBytes(bytes) {
   if (bytes < 1024) return t('size.bytes', { size: bytes });
-  if (bytes < 1024 ** 2)
+  if (bytes < 1024 ** 2) {
     return t('size.kibibytes', { size: Math.round(bytes / 1024) });
+  }
+
   return t('size.mebibytes', {
     size: Math.ceil((bytes / 1024 ** 2) * 10) / 10,
   });
@@ -109,6 +111,7 @@ function template(key, { count }) {
     console.error(`missing message: ${key}`);
     return key;
   }
+
   return typeof message === 'string'
     ? message
     : (message[pluralRules.select(Number(count))] ?? message.other);
@@ -122,6 +125,7 @@ function interpolate(text, params) {
   /** @param {Child} value */
   const format = value =>
     typeof value === 'number' ? formatNumber(value) : value;
+
   // Splitting on a capture group puts the placeholder names at the odd indexes.
   return text
     .split(/\{(\w+)\}/)

@@ -20,6 +20,7 @@ export function severityIcon(severity) {
       class: n < level ? 'on' : 'off',
     }),
   );
+
   return svg(
     'svg',
     {
@@ -84,8 +85,10 @@ export const sealedBadge = audience =>
 // Circles show delivery status. Squares show the member's own assessment.
 const ring = () => svg('circle', { cx: 8, cy: 8, r: 5.5 });
 const box = () => svg('rect', { x: 2.5, y: 2.5, width: 11, height: 11, rx: 2 });
+
 /** @param {string} d */
 const path = d => svg('path', { d });
+
 /** @type {Record<string, () => SVGElement[]>} */
 const STATUS_SHAPES = {
   missing: () => [svg('circle', { cx: 8, cy: 8, r: 5.5, class: 'dash' })],
@@ -123,6 +126,7 @@ const STATUS_SHAPES = {
   outside: () => [path('M6.5 8h3')],
   'not-affected': () => [box(), path('M5.5 8h5')],
 };
+
 export const MEMBER_STATUSES = Object.keys(STATUS_SHAPES);
 
 /** @param {string} status */

@@ -19,20 +19,25 @@ export function languageName(tag) {
 export function textOf({ title, body, lang, translations = {} }) {
   const original = { title, body, lang, isTranslated: false, isForeign: false };
   if (!lang) return original;
+
   for (const preferred of preferredLanguages()) {
     if (primarySubtag(lang) === preferred) return original;
+
     const tags = Object.keys(translations).filter(
       other => primarySubtag(other) === preferred,
     );
     const tag = tags.find(other => !translations[other].outdated) ?? tags.at(0);
     if (!tag) continue;
+
     const translation = translations[tag];
-    if (translation.outdated)
+    if (translation.outdated) {
       return {
         ...original,
         isForeign: true,
         outdated: { ...translation, lang: tag },
       };
+    }
+
     return {
       title: translation.title,
       body: translation.body ?? body,
@@ -41,5 +46,6 @@ export function textOf({ title, body, lang, translations = {} }) {
       isForeign: false,
     };
   }
+
   return { ...original, isForeign: true };
 }

@@ -60,10 +60,12 @@ function requestLeadership(signal) {
  */
 function untilHidden(signal) {
   const hidden = new AbortController();
+
   const check = () =>
     setTimeout(() => {
       if (!needsStream()) hidden.abort();
     }, HIDDEN_GRACE_MS);
+
   document.addEventListener('visibilitychange', check, {
     signal: AbortSignal.any([signal, hidden.signal]),
   });
@@ -84,12 +86,10 @@ export async function start() {
     request('GET', '/status'),
     request('GET', '/charter'),
   ]);
-  [state.me, state.status, state.charter, state.offlineSince] = [
-    me.data,
-    status.data,
-    charter.data,
-    null,
-  ];
+  state.me = me.data;
+  state.status = status.data;
+  state.charter = charter.data;
+  state.offlineSince = null;
   running = new AbortController();
   requestLeadership(running.signal);
   pollStatus(running.signal);
@@ -99,17 +99,13 @@ export async function start() {
 export function stop() {
   running?.abort();
   running = null;
-  Object.assign(state, {
-    me: null,
-    alerts: new Map(),
-    boardOrder: [],
-    contacts: new Map(),
-  });
-  Object.assign(state, {
-    attention: null,
-    attentionError: null,
-    exercises: null,
-  });
+  state.me = null;
+  state.alerts = new Map();
+  state.boardOrder = [];
+  state.contacts = new Map();
+  state.attention = null;
+  state.attentionError = null;
+  state.exercises = null;
 }
 
 /** @param {AbortSignal} signal */
@@ -117,12 +113,14 @@ async function pollStatus(signal) {
   while (!signal.aborted) {
     await sleep(state.offlineSince ? RETRY_MS : STATUS_INTERVAL_MS);
     if (signal.aborted || !needsStream()) continue;
+
     await refreshStatus();
     if (
       state.attentionError ||
       Math.abs(now() - attentionAt) >= ATTENTION_INTERVAL_MS
-    )
+    ) {
       refreshAttention();
+    }
   }
 }
 
@@ -132,7 +130,9 @@ export async function refreshStatus() {
     const { data } = await request('GET', '/status', {
       timeoutMs: STATUS_TIMEOUT_MS,
     });
-    [state.status, state.offlineSince] = [data, null];
+    state.status = data;
+    state.offlineSince = null;
+
     if (data.charter_epoch !== state.charter.epoch) {
       state.charter = (await request('GET', '/charter')).data;
       emit(changes => {
@@ -140,14 +140,18 @@ export async function refreshStatus() {
       });
     }
   } catch (error) {
-    if (!(error instanceof NetworkError || error instanceof ApiError))
+    if (!(error instanceof NetworkError || error instanceof ApiError)) {
       throw error;
+    }
+
     if (
       error instanceof NetworkError &&
       performance.now() - lastEventAt > ONLINE_GRACE_MS
-    )
+    ) {
       state.offlineSince ??= now();
+    }
   }
+
   emit(changes => {
     changes.isStatus = true;
   });
@@ -162,6 +166,7 @@ async function followStream(signal) {
       await sleep(RETRY_MS / 4);
       continue;
     }
+
     let hasTimedOut = true;
     const hidden = untilHidden(signal);
     try {
@@ -172,11 +177,13 @@ async function followStream(signal) {
         status_changes: true,
         realm: REALMS,
       };
+
       for await (const event of streamEvents(
         query,
         AbortSignal.any([signal, hidden]),
       )) {
         if (signal.aborted) return;
+
         // Load the snapshot after the stream has opened, so that no change is missed between the two.
         if (cursor === null || event.type === 'vatra.reset') {
           state.alerts.clear();
@@ -190,23 +197,27 @@ async function followStream(signal) {
             changes.isReloaded = true;
           });
         }
-        [state.streamError, hasTimedOut, lastEventAt] = [
-          null,
-          false,
-          performance.now(),
-        ];
+
+        state.streamError = null;
+        hasTimedOut = false;
+        lastEventAt = performance.now();
         applyEvent(event);
         cursor = event.cursor ?? cursor;
       }
     } catch (error) {
       // Report any failure, because the user must know that updates have stopped. The loop then retries.
-      if (!(error instanceof NetworkError))
-        [state.streamError, hasTimedOut] = [messageOf(error), false];
+      if (!(error instanceof NetworkError)) {
+        state.streamError = messageOf(error);
+        hasTimedOut = false;
+      }
     }
+
     if (signal.aborted) return;
     if (hidden.aborted) continue;
+
     lastEventAt = -Infinity;
     if (hasTimedOut) state.streamError = t('error.streamTimeout');
+
     // Check at once whether the node is down, so that the page does not look live until the next poll.
     await refreshStatus();
     await sleep(RETRY_MS);
@@ -214,32 +225,39 @@ async function followStream(signal) {
 }
 
 async function loadAttention() {
-  const [session, requestedAt] = [running, now()];
+  const session = running;
+  const requestedAt = now();
+
   if (!session || state.offlineSince) return;
+
   const outcome = await request('GET', '/attention').then(
     ({ data }) => data,
     messageOf,
   );
   if (session !== running) return;
-  const [previous, hadError] = [state.attention, state.attentionError !== null];
+
+  const previous = state.attention;
+  const hadError = state.attentionError !== null;
+
   if (typeof outcome === 'string') {
     state.attentionError = outcome;
     return emit(changes => {
       changes.attention ??= new Set();
     });
   }
+
   const added = previous ? addedItems(previous, outcome, attentionAt) : [];
   const hasNewDrafts =
     previous &&
     outcome.inbox?.some(
       ({ by }) => !previous.inbox?.some(item => item.by === by),
     );
-  [state.attention, state.attentionError, attentionAt] = [
-    outcome,
-    null,
-    requestedAt,
-  ];
+  state.attention = outcome;
+  state.attentionError = null;
+  attentionAt = requestedAt;
+
   if (!hadError && JSON.stringify(previous) === JSON.stringify(outcome)) return;
+
   // Only a changed instruction affects the row of an alert.
   const rows = [...(previous?.items ?? []), ...outcome.items].filter(
     item => item.kind === 'instruction_changed',
@@ -265,7 +283,9 @@ export const refreshAttention = throttled(loadAttention, {
 export async function loadExercises() {
   const session = running;
   const { items } = (await request('GET', '/exercises')).data;
+
   if (session !== running) return;
+
   state.exercises = items.filter(item => item.running);
   emit(() => {});
 }
@@ -284,6 +304,7 @@ const refreshExercises = throttled(
 async function loadContacts(signal) {
   const contacts = await fetchAll('/contacts', { query: { status: 'active' } });
   if (signal.aborted) return;
+
   state.contacts = new Map(contacts.map(contact => [contact.id, contact]));
   emit(changes => {
     changes.isContacts = true;
@@ -305,21 +326,25 @@ function applyEvent({ type, subject, data, recordedtime }) {
     refreshStatus();
     refreshAttention();
   } else if (type === 'vatra.reach.changed') {
-    if (attentionItems().some(item => item.kind === 'undelivered'))
+    if (attentionItems().some(item => item.kind === 'undelivered')) {
       refreshAttention();
+    }
+
     emit(changes => {
       changes.isReach = true;
     });
-  } else if (type === 'vatra.claims.changed') loadClaims().catch(() => null);
-  else if (subject && /^vatra\.(exercise\.)?alert\./.test(type))
+  } else if (type === 'vatra.claims.changed') {
+    loadClaims().catch(() => null);
+  } else if (subject && /^vatra\.(exercise\.)?alert\./.test(type)) {
     applyAlert(
       subject,
       type,
       /** @type {ReceivedAlert} */ (data),
       recordedtime ?? undefined,
     );
-  else if (subject && type.startsWith('vatra.contact.'))
+  } else if (subject && type.startsWith('vatra.contact.')) {
     applyContact(subject, /** @type {Api<'StoredContactView'>} */ (data));
+  }
 }
 
 /**
@@ -331,16 +356,25 @@ function applyEvent({ type, subject, data, recordedtime }) {
 function applyAlert(id, type, data, receivedAt) {
   const before = state.alerts.get(id);
   const isCreated = type.endsWith('.created');
+
   // For an alert that we may no longer read, the event contains little more than the ID.
   const alert =
     data.title === undefined
       ? null
       : updated(before, withDefaults({ received_at: receivedAt, ...data }));
-  if (!alert) state.alerts.delete(id);
-  else if (before || alert.class !== 'bulk') remember(alert);
+
+  if (!alert) {
+    state.alerts.delete(id);
+  } else if (before || alert.class !== 'bulk') {
+    remember(alert);
+  }
+
   if (type.startsWith('vatra.exercise.')) {
     if (!alert || alert.external_id === 'exercise') refreshExercises();
-  } else if (!(isCreated && alert?.class === 'bulk')) refreshAttention();
+  } else if (!(isCreated && alert?.class === 'bulk')) {
+    refreshAttention();
+  }
+
   emit(changes => {
     changes.alerts.set(id, alert);
     if (isCreated) changes.arrived.add(id);
@@ -352,8 +386,12 @@ function applyAlert(id, type, data, receivedAt) {
  * @param {Api<'StoredContactView'>} data
  */
 function applyContact(id, data) {
-  if (data.status === 'active' && !data.expired) state.contacts.set(id, data);
-  else state.contacts.delete(id);
+  if (data.status === 'active' && !data.expired) {
+    state.contacts.set(id, data);
+  } else {
+    state.contacts.delete(id);
+  }
+
   // Items contain the number to call.
   refreshAttention();
   emit(changes => {

@@ -36,7 +36,9 @@ export function parseBlocks(text) {
     } else if (line.trim() === '') {
       open = undefined;
     } else {
-      const [item, heading] = [LIST_ITEM.exec(line), HEADING.exec(line)];
+      const item = LIST_ITEM.exec(line);
+      const heading = HEADING.exec(line);
+
       const kind = item
         ? item[1]
           ? 'numbered'
@@ -44,16 +46,19 @@ export function parseBlocks(text) {
         : heading
           ? 'heading'
           : 'paragraph';
+
       if (open?.kind !== kind) {
         open = { kind, lines: [] };
         blocks.push(open);
       }
+
       open.lines.push({
         text: item?.[2] ?? heading?.[1] ?? line,
         ...(item?.[1] && { number: Number(item[1]) }),
       });
     }
   }
+
   return blocks;
 }
 
@@ -66,8 +71,9 @@ const inline = line => inlineCode(line, bold);
 
 /** @param {Block} block */
 function render({ kind, lines }) {
-  if (kind === 'code')
+  if (kind === 'code') {
     return h('pre', h('code', lines.map(line => line.text).join('\n')));
+  }
   if (kind === 'bullets' || kind === 'numbered') {
     // Items keep their numbers, because people refer to steps by number.
     const items = lines.map(({ text, number }) =>
@@ -75,10 +81,12 @@ function render({ kind, lines }) {
     );
     return h(kind === 'bullets' ? 'ul' : 'ol', items);
   }
+
   const content = lines.map(({ text }, index) => [
     index > 0 && h('br'),
     inline(text),
   ]);
+
   // An author's headings are not part of the page's outline.
   return h('p', kind === 'heading' ? h('b', content) : content);
 }

@@ -12,8 +12,9 @@ import { isRestricted, tlpBadge } from './icons.js';
  * @param {AlertText} text
  */
 export function externalTitle(alert, { title, outdated }) {
-  if (isRestricted(alert))
+  if (isRestricted(alert)) {
     return t('alert.restrictedTitle', { code: alert.code });
+  }
   return outdated ? t('translation.outdatedTitle', { title }) : title;
 }
 
@@ -27,15 +28,21 @@ export function markPrintedPages(main) {
   const [header, footer] = ['head', 'tail'].map(side =>
     h('p', { class: `marking ${side}`, 'aria-hidden': 'true' }),
   );
+
   function update() {
     const tlp =
       TLP_LEVELS.findLast(level =>
         main.querySelector(`[data-label="${level}"]`),
       ) ?? 'green';
-    for (const marking of [header, footer]) patch(marking, tlpBadge(tlp));
+
+    for (const marking of [header, footer]) {
+      patch(marking, tlpBadge(tlp));
+    }
+
     if (!header.isConnected) main.prepend(header);
     if (!footer.isConnected) main.append(footer);
   }
+
   new MutationObserver(update).observe(main, {
     childList: true,
     subtree: true,

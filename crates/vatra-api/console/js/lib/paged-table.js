@@ -30,6 +30,7 @@ export function pagedTable(name, headings, cells) {
     t('pager.next'),
   );
   const pager = h('p', { class: 'pager' }, range, previous, next);
+
   const head = h(
     'thead',
     h(
@@ -37,6 +38,7 @@ export function pagedTable(name, headings, cells) {
       headings.map(heading => h('th', { scope: 'col' }, heading)),
     ),
   );
+
   const element = h(
     'div',
     { class: 'paged', hidden: true },
@@ -47,6 +49,7 @@ export function pagedTable(name, headings, cells) {
   /** @param {number} start */
   function show(start) {
     first = start < items.length ? start : 0;
+
     const last = Math.min(items.length, first + PAGE_ROWS);
     patch(
       body,
@@ -57,6 +60,7 @@ export function pagedTable(name, headings, cells) {
         ),
       ),
     );
+
     range.textContent = t('pager.range', {
       first: first + 1,
       last,

@@ -38,9 +38,11 @@ export function firstGap(shifts, start, end) {
     .sort(([a], [b]) => a - b);
   let coveredUntil = start;
   for (const [from, to] of periods) {
-    if (from > coveredUntil)
+    if (from > coveredUntil) {
       return coveredUntil < end ? { from: coveredUntil, to: from } : null;
+    }
     coveredUntil = Math.max(coveredUntil, to);
   }
+
   return coveredUntil < end ? { from: coveredUntil, to: null } : null;
 }

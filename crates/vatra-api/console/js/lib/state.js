@@ -13,11 +13,13 @@ const ROLE_CALL_ORDER = [
   'liaison',
   'technical',
 ];
+
 const PHONE_CALL_ORDER = ['emergency', 'voice', 'mobile', 'satellite'];
 /** Maximum number of alerts in `state.alerts`. */
 const CACHED_ALERTS_MAX = 500;
 /** A contact must be verified again after this time. `vatra doctor` uses the same interval. */
 const VERIFICATION_INTERVAL_MS = 182 * DAY_MS;
+
 /** The kinds of attention item that an acknowledgement removes. */
 export const ACKNOWLEDGEABLE_KINDS = [
   'new',
@@ -48,6 +50,7 @@ const state = {
   /** Assignments at this site, by alert ID. */
   claims: /** @type {Map<string, Api<'ClaimedAlert'>>} */ (new Map()),
 };
+
 export default state;
 
 /** Returns the signed-in user. Throws if there is no session. */
@@ -82,6 +85,7 @@ export function readOnlyReason(alert) {
   if (alert && isObserver(ownMember())) return t('error.observer');
   if (alert && !mayAddress(alert.audience)) return t('error.audienceForbidden');
   if (store.state === 'ok') return null;
+
   return store.reason
     ? t('error.readOnlyNodeWithReason', { node, reason: store.reason })
     : t('error.readOnlyNode', { node });
@@ -94,6 +98,7 @@ export function members() {
   /** @param {Api<'MemberInfo'>} item */
   const rank = item =>
     item.code === ownMember() ? 0 : item.role === 'observer' ? 2 : 1;
+
   return [...state.charter.members]
     .sort((a, b) => rank(a) - rank(b) || a.code.localeCompare(b.code))
     .map(item => item.code);
@@ -105,13 +110,16 @@ export const otherMembers = () =>
 /** @param {string} member */
 const charterEntry = member =>
   state.charter.members.find(item => item.code === member);
+
 /** @param {string} member */
 export const isObserver = member => charterEntry(member)?.role === 'observer';
+
 /**
  * Returns the name from the charter, such as `Ukraine, CERT-UA`.
  * @param {string} member
  */
 export const fullNameOf = member => charterEntry(member)?.name || member;
+
 /**
  * Returns the first part of the name, such as `Ukraine`.
  * @param {string} member
@@ -130,6 +138,7 @@ export const connectionOf = member =>
     behind: { entries: 0 },
     nodes: [],
   };
+
 /** @param {string} member */
 export const isUnreachable = member =>
   connectionOf(member).reachability === 'unreachable';
@@ -181,8 +190,10 @@ export const updated = (before, alert) =>
 export function remember(alert) {
   state.alerts.delete(alert.id);
   state.alerts.set(alert.id, alert);
-  if (state.alerts.size > CACHED_ALERTS_MAX)
+
+  if (state.alerts.size > CACHED_ALERTS_MAX) {
     state.alerts.delete(required(state.alerts.keys().next().value));
+  }
 }
 
 /**
@@ -214,8 +225,10 @@ export function progressOf(
   { owner, audience, members: marks, responses },
   member,
 ) {
-  if (audience && !audience.includes(member))
+  if (audience && !audience.includes(member)) {
     return { mark: 'outside', assessment: null };
+  }
+
   const response = responses[member];
   const delivery =
     member === owner
@@ -223,6 +236,7 @@ export function progressOf(
       : member === ownMember()
         ? 'received'
         : (marks[member]?.mark ?? 'missing');
+
   // A member that acknowledged a lower severity may not have received the change yet.
   const mark = response?.outdated
     ? delivery === 'missing'
@@ -233,6 +247,7 @@ export function progressOf(
       : response?.seen_at
         ? 'seen'
         : delivery;
+
   return { mark, assessment: response?.assessment ?? null };
 }
 
@@ -243,6 +258,7 @@ export function progressOf(
 export function needsAcknowledgement({ id, responses }) {
   const response = responses[ownMember()];
   if (!response?.acknowledged || response.outdated) return true;
+
   return Boolean(
     state.attention?.items.some(
       item => item.alert === id && item.kind === 'instruction_changed',
@@ -295,30 +311,36 @@ export const needsVerification = contact =>
  */
 export function onDuty(member) {
   const at = now();
+
   // A missing bound parses as NaN, and every comparison with NaN is false.
   /** @param {Contact} contact */
   const isValid = ({ valid_from: from, valid_until: until }) =>
     !(Date.parse(from ?? '') > at || Date.parse(until ?? '') <= at);
+
   /** @param {Contact | undefined} item */
   const currentShifts = item =>
     (item?.shifts ?? []).filter(
       shift => Date.parse(shift.from) <= at && at < Date.parse(shift.to),
     );
+
   /** @param {Contact} item */
   const rank = item =>
     (currentShifts(item).length ? 0 : 10) +
     (ROLE_CALL_ORDER.indexOf(item.role ?? '') + 1 ||
       ROLE_CALL_ORDER.length + 1);
+
   const contact = [...state.contacts.values()]
     .filter(
       item => item.owner === member && item.phones?.length && isValid(item),
     )
     .sort((a, b) => rank(a) - rank(b))
     .at(0);
+
   /** @param {Api<'Phone'>} phone */
   const phoneRank = phone =>
     PHONE_CALL_ORDER.indexOf(phone.usage ?? 'voice') + 1 ||
     PHONE_CALL_ORDER.length + 1;
+
   /**
    * @param {Contact | undefined} item
    * @param {string} [person]
@@ -327,6 +349,7 @@ export function onDuty(member) {
     [...(item?.phones ?? [])]
       .sort((a, b) => phoneRank(a) - phoneRank(b))
       .map(phone => ({ ...phone, person }));
+
   const people = currentShifts(contact)
     .sort((a, b) => Number(a.duty === 'backup') - Number(b.duty === 'backup'))
     .map(({ person, to }) => {
@@ -338,7 +361,9 @@ export function onDuty(member) {
         phones: phonesOf(entry, entry?.name),
       };
     });
+
   const [first, ...others] = people.map(person => person.phones);
+
   // Calling order: the person on shift, the desk, the backups, then all fax numbers.
   const phones = [...(first ?? []), ...phonesOf(contact), ...others.flat()]
     .filter(
@@ -346,6 +371,7 @@ export function onDuty(member) {
         all.findIndex(other => other.number === phone.number) === index,
     )
     .sort((a, b) => Number(a.usage === 'fax') - Number(b.usage === 'fax'));
+
   const tlp = strictestTlp([contact, ...people].map(item => item?.tlp));
   return { contact, people, phones, tlp, number: phones.at(0)?.number ?? null };
 }
@@ -373,14 +399,21 @@ export function emit(record) {
     pendingChanges = { alerts: new Map(), arrived: new Set(), addedItems: [] };
     setTimeout(flush, Math.max(0, nextFlushAt - performance.now()));
   }
+
   record(pendingChanges);
 }
 
 function flush() {
   const changes = required(pendingChanges);
   pendingChanges = null;
+
   const startedAt = performance.now();
-  if (state.me) for (const listener of listeners) listener(changes);
+  if (state.me) {
+    for (const listener of listeners) {
+      listener(changes);
+    }
+  }
+
   const endedAt = performance.now();
   nextFlushAt = 2 * endedAt - startedAt;
 }

@@ -18,6 +18,7 @@ export function throttled(task, { delayMs = 0, pauseMs, factor }) {
   async function run() {
     const startedAt = performance.now();
     isRequested = false;
+
     try {
       await task();
     } finally {
@@ -28,6 +29,7 @@ export function throttled(task, { delayMs = 0, pauseMs, factor }) {
           PAUSE_MAX_MS,
           Math.max(pauseMs, (endedAt - startedAt) * factor),
         );
+
       isScheduled = false;
       if (isRequested) request();
     }

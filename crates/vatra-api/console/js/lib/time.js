@@ -28,12 +28,16 @@ export const pad = number => String(number).padStart(2, '0');
  */
 export function formatTime(timestamp) {
   if (!timestamp) return '–';
+
   const at = new Date(timestamp);
   const time = `${pad(at.getUTCHours())}:${pad(at.getUTCMinutes())}`;
+
   if (
     at.toISOString().slice(0, 10) === new Date(now()).toISOString().slice(0, 10)
-  )
+  ) {
     return time;
+  }
+
   const year =
     at.getUTCFullYear() === new Date(now()).getUTCFullYear()
       ? undefined
@@ -43,6 +47,7 @@ export function formatTime(timestamp) {
     Math.abs(now() - at.getTime()) < 6 * DAY_MS
       ? { weekday: 'short' }
       : { day: 'numeric', month: 'short', year };
+
   return t('time.dayAndTime', {
     day: at.toLocaleDateString(LOCALE, { ...style, timeZone: 'UTC' }),
     time,
@@ -104,6 +109,7 @@ export const formatSeconds = seconds =>
 export function localTime(zone, at = now()) {
   // Without a zone, `Intl` would use the browser's.
   if (!zone) return null;
+
   try {
     // The locale is fixed because the parts are parsed below.
     const parts = new Intl.DateTimeFormat('en-GB', {
@@ -112,9 +118,11 @@ export function localTime(zone, at = now()) {
       minute: '2-digit',
       timeZoneName: 'shortOffset',
     }).formatToParts(at);
+
     /** @param {string} type */
     const part = type => parts.find(item => item.type === type)?.value ?? '';
     const hour = Number(part('hour'));
+
     return {
       time: `${part('hour')}:${part('minute')}`,
       offset: part('timeZoneName').replace('GMT', 'UTC'),

@@ -25,6 +25,7 @@ async function changeLinks(writing, successMessage) {
   } catch (error) {
     toast(messageOf(error));
   }
+
   await refreshStatus();
 }
 
@@ -34,9 +35,11 @@ const heal = () =>
 /** @param {Event & { target: HTMLFormElement }} event */
 function start(event) {
   event.preventDefault();
+
   const data = new FormData(event.target);
   const selected = data.getAll('member').map(String);
   if (!selected.length) return toast(t('drill.membersRequired'));
+
   const body = {
     members: selected,
     seconds: Number(data.get('seconds')),
@@ -52,6 +55,7 @@ function start(event) {
 export function drillControls() {
   const running = h('section', { class: 'drill' });
   const others = otherMembers();
+
   const form = h(
     'form',
     { class: 'drill', onsubmit: start },
@@ -90,14 +94,17 @@ export function drillControls() {
   function render() {
     const [cut] = state.status.cuts;
     form.hidden = Boolean(cut) || !hasRole('operator');
+
     if (!cut) {
       return patch(
         running,
         !hasRole('operator') && h('p', { class: 'hint' }, t('drill.forbidden')),
       );
     }
+
     const { members, by: name, reason } = cut;
     const time = formatTime(cut.until);
+
     patch(
       running,
       h('h2', t('drill.running')),

@@ -34,6 +34,7 @@ function condition({ paused, failing, node }, healthy) {
     (failing &&
       t('integrations.failing', { time: formatTime(failing.since) })) ||
     (!node && t('integrations.noNode'));
+
   return [
     detail(
       t('field.status'),
@@ -47,6 +48,7 @@ function condition({ paused, failing, node }, healthy) {
 /** @param {Api<'NamedSubscription'>} subscription */
 function sinkItem({ name, sink, paused, behind }) {
   if (!sink) return null;
+
   const letters = Object.entries(sink.dead_letters);
   return h(
     'li',
@@ -95,6 +97,7 @@ function sourceItem(source, onPoll) {
     problems,
     last_poll: counts,
   } = source;
+
   return h(
     'li',
     { 'data-source': name, 'data-label': problems.length > 0 && source.tlp },
@@ -166,12 +169,12 @@ const section = (title, items) =>
  */
 export function openIntegrations(main) {
   let isClosed = false;
+
   /** The names of the sources whose poll was requested here and has not ended. */
   const requested = new Set();
-  const [content, problem] = [
-    h('div', h('p', { class: 'hint' }, t('common.loading'))),
-    errorLine(),
-  ];
+  const content = h('div', h('p', { class: 'hint' }, t('common.loading')));
+  const problem = errorLine();
+
   setChildren(
     main,
     h(
@@ -199,6 +202,7 @@ export function openIntegrations(main) {
         ),
       );
     }
+
     // A response to an earlier request says nothing about a poll that starts meanwhile.
     const awaited = [...requested];
     const result = await Promise.all([
@@ -206,14 +210,15 @@ export function openIntegrations(main) {
       request('GET', '/sources'),
     ]).catch(messageOf);
     if (typeof result === 'string') return patch(problem, result);
-    const [subscriptions, sources] = [
-      result[0].data.items,
-      result[1].data.items,
-    ];
+
+    const subscriptions = result[0].data.items;
+    const sources = result[1].data.items;
     for (const name of awaited) {
       const source = sources.find(item => item.name === name);
       if (source?.pending && source.polled_by) continue;
+
       requested.delete(name);
+
       const hasSucceeded = source && !source.pending && !source.failing;
       toast(
         hasSucceeded
@@ -221,6 +226,7 @@ export function openIntegrations(main) {
           : t('integrations.pollFailed', { name }),
       );
     }
+
     patch(problem);
     patch(
       content,
@@ -233,6 +239,7 @@ export function openIntegrations(main) {
         sources.map(source => sourceItem(source, poll)),
       ),
     );
+
     if (requested.size) refresh();
   }
 
@@ -250,6 +257,7 @@ export function openIntegrations(main) {
   /** @type {() => void} */
   const refresh = throttled(load, { pauseMs: 1000, factor: 4 });
   refresh();
+
   return {
     title: t('integrations.title'),
     tab: '#/mesh',

@@ -24,6 +24,7 @@ function summary() {
   const others = otherMembers();
   const reachable = others.filter(member => !isUnreachable(member)).length;
   const { name, store, digest } = state.status;
+
   return h(
     'p',
     { class: 'sum' },
@@ -48,6 +49,7 @@ function linkLabel(peer) {
   if (peer.isUp) return t('mesh.connected');
   if (peer.isUnreachable) return t('member.unreachable');
   if (!peer.relays.length) return t('mesh.relayed');
+
   return t('mesh.relayedVia', {
     members: formatList(peer.relays.map(relay => relay.id)),
   });
@@ -59,12 +61,14 @@ function linkLabel(peer) {
  * @param {number | null} [eta]
  */
 function backlog(entries, eta) {
-  if (!entries)
+  if (!entries) {
     return h(
       'span',
       { class: 'none' },
       entries === 0 ? '0' : t('mesh.unknown'),
     );
+  }
+
   return [
     h('b', formatNumber(entries)),
     h(
@@ -84,6 +88,7 @@ function peerRow(peer) {
       : rtt < 10
         ? Math.round(rtt * 10) / 10
         : Math.round(rtt);
+
   const cost = peer.cost ? label('linkCost', peer.cost) : '–';
   return h(
     'tr',
@@ -130,6 +135,7 @@ function table(peers) {
   /** @param {Peer} peer */
   const rank = peer =>
     peer.isUnreachable ? 0 : !peer.isUp || peer.behind.entries ? 1 : 2;
+
   return h(
     'table',
     { class: 'members' },
@@ -185,6 +191,7 @@ export function openMesh(main) {
   const report = h('div');
   const drill = drillControls();
   let isClosed = false;
+
   const left = h(
     'div',
     h('h1', { class: 'sr' }, t('mesh.title')),
@@ -192,20 +199,25 @@ export function openMesh(main) {
     radarLegend(),
     drill.element,
   );
+
   const page = h('div', { class: 'mesh' }, left, report);
   setChildren(main, page);
 
   async function load() {
     drill.render();
+
     const requests = Promise.all([
       request('GET', '/mesh'),
       hasRole('operator') && request('GET', '/doctor'),
     ]);
+
     // On failure, keep the previous data. The status bar reports that the node is offline.
     const [mesh, doctor] = await requests.catch(() => []);
     if (isClosed || !mesh) return;
+
     const topology = peersOf(mesh.data);
     patch(map, radar(topology));
+
     patch(
       report,
       summary(),
@@ -232,6 +244,7 @@ export function openMesh(main) {
       );
     }
   }
+
   page.addEventListener('pointerover', event =>
     highlight(closestTo(event, '[data-peer]')?.dataset.peer),
   );

@@ -34,6 +34,7 @@ export function peersOf(mesh) {
       keys: [node.node],
       behind: { entries: 0 },
     }));
+
   const others = otherMembers().map(member => ({
     ...connectionOf(member),
     id: member,
@@ -42,6 +43,7 @@ export function peersOf(mesh) {
     isObserver: isObserver(member),
     keys: connectionOf(member).nodes.map(node => node.node),
   }));
+
   /** @type {Peer[]} */
   const peers = [...siblings, ...others].map(peer => {
     const up = state.status.links.filter(
@@ -53,6 +55,7 @@ export function peersOf(mesh) {
         (from === self && peer.keys.includes(to)) ||
         (to === self && peer.keys.includes(from)),
     );
+
     return {
       ...peer,
       isCut: state.status.cuts.some(
@@ -73,6 +76,7 @@ export function peersOf(mesh) {
       ),
     };
   });
+
   const peerOf = new Map(
     peers.flatMap(peer => peer.keys.map(nodeKey => [nodeKey, peer])),
   );
@@ -85,10 +89,13 @@ export function peersOf(mesh) {
   /** @type {Map<string, Api<'MeshLink'> & { ends: [Peer, Peer] }>} */
   const remoteLinks = new Map();
   for (const link of mesh.links) {
-    const [a, b] = [peerOf.get(link.from), peerOf.get(link.to)];
-    if (a && b && a !== b)
+    const a = peerOf.get(link.from);
+    const b = peerOf.get(link.to);
+    if (a && b && a !== b) {
       remoteLinks.set(pair(a, b), { ...link, ends: [a, b] });
+    }
   }
+
   /**
    * @param {Peer} a
    * @param {Peer} b
@@ -101,13 +108,16 @@ export function peersOf(mesh) {
   while (reached.length) {
     for (const peer of rest) {
       peer.relays = reached.filter(relay => linkOf(peer, relay));
-      if (peer.relays.length)
+      if (peer.relays.length) {
         peer.distance =
           peer.relays[0].distance +
           (linkOf(peer, peer.relays[0])?.rtt_ms ?? DEFAULT_RTT_MS);
+      }
     }
+
     reached = rest.filter(peer => peer.relays.length);
     rest = rest.filter(peer => !peer.relays.length);
   }
+
   return { peers, remoteLinks: [...remoteLinks.values()] };
 }

@@ -11,6 +11,7 @@ const RINGS = [1, 10, 100, 1000];
 const RIM = 286;
 /** Minimum angle between two peers, in degrees. */
 const GAP = 18;
+
 // Latitude and longitude of each member's capital, so that it appears in the expected direction. Overseas members are
 // moved closer. Other codes are placed to the south.
 /** @type {Record<string, [latitude: number, longitude: number]>} */
@@ -61,6 +62,7 @@ const radius = rtt =>
 function bearings(peers) {
   const rad = Math.PI / 180;
   const [lat, lon] = CAPITALS[ownMember()] ?? [50, 10];
+
   const list = peers
     .map(({ id }, index) => {
       const [to, east] = CAPITALS[id] ?? [lat - 5, lon + index];
@@ -73,6 +75,7 @@ function bearings(peers) {
       };
     })
     .sort((a, b) => a.at - b.at);
+
   const gap = Math.min(GAP, 350 / list.length);
   for (let round = 0; list.length > 1 && round < 400; round += 1) {
     list.forEach((item, index) => {
@@ -84,6 +87,7 @@ function bearings(peers) {
       }
     });
   }
+
   return new Map(list.map(item => [item.id, item.at * rad]));
 }
 
@@ -101,6 +105,7 @@ function widestGap(angles) {
     (best, item) => (item[0] > best[0] ? item : best),
     [0, Math.PI / 2],
   );
+
   return at + gap / 2;
 }
 
@@ -109,14 +114,17 @@ const formatRtt = milliseconds => t('duration.milliseconds', { milliseconds });
 
 /** @param {Peer} peer */
 function captionText(peer) {
-  if (peer.isUnreachable)
+  if (peer.isUnreachable) {
     return peer.since
       ? t('member.since', { time: formatTime(peer.since) })
       : t('mesh.neverSeen');
-  if (peer.isUp)
+  }
+  if (peer.isUp) {
     return peer.rtt === null
       ? t('mesh.connected')
       : formatRtt(Math.round(peer.rtt));
+  }
+
   return peer.relays.length
     ? t('mesh.relayedVia', { members: peer.relays[0].id })
     : t('mesh.relayed');
@@ -128,6 +136,7 @@ export function radar({ peers, remoteLinks }) {
 
   /** @param {Peer} peer */
   const distance = peer => (peer.isUnreachable ? RIM : radius(peer.distance));
+
   /**
    * @param {number} angle
    * @param {number} r
@@ -136,6 +145,7 @@ export function radar({ peers, remoteLinks }) {
     CENTRE + r * Math.sin(angle),
     CENTRE - r * Math.cos(angle),
   ];
+
   /** @param {Peer | null} peer */
   const position = peer =>
     peer
@@ -149,9 +159,11 @@ export function radar({ peers, remoteLinks }) {
    * @param {string} ends
    */
   const line = (a, b, kind, ends) => {
-    const [[x1, y1], [x2, y2]] = [position(a), position(b)];
+    const [x1, y1] = position(a);
+    const [x2, y2] = position(b);
     return svg('line', { x1, y1, x2, y2, class: kind, 'data-ends': ends });
   };
+
   /** @param {Peer} peer */
   const directLink = peer => {
     if (peer.isUp) return line(null, peer, `near ${peer.cost ?? ''}`, peer.id);
@@ -165,12 +177,14 @@ export function radar({ peers, remoteLinks }) {
    */
   function caption(peer) {
     const angle = required(angles.get(peer.id));
-    const [x, y] = [Math.sin(angle), -Math.cos(angle)];
+    const x = Math.sin(angle);
+    const y = -Math.cos(angle);
     const anchor = Math.abs(x) < 0.35 ? 'middle' : x > 0 ? 'start' : 'end';
     const isOuter = distance(peer) > radius(400);
     const at = isOuter
       ? { y: 30, class: 'note' }
       : { x: x * 23, y: y * 28 + 4, 'text-anchor': anchor, class: 'note' };
+
     return svg(
       'text',
       at,
@@ -204,10 +218,9 @@ export function radar({ peers, remoteLinks }) {
    */
   function unreachableArc(peer) {
     const angle = required(angles.get(peer.id));
-    const [[x1, y1], [x2, y2]] = [
-      polar(angle - 0.17, RIM),
-      polar(angle + 0.17, RIM),
-    ];
+    const [x1, y1] = polar(angle - 0.17, RIM);
+    const [x2, y2] = polar(angle + 0.17, RIM);
+
     return svg('path', {
       class: 'beyond',
       d: `M${x1} ${y1}A${RIM} ${RIM} 0 0 1 ${x2} ${y2}`,
@@ -215,6 +228,7 @@ export function radar({ peers, remoteLinks }) {
   }
 
   const free = widestGap(angles.values());
+
   /** @param {number} rtt */
   const scale = rtt => {
     const [x, y] = polar(free, radius(rtt));
@@ -227,6 +241,7 @@ export function radar({ peers, remoteLinks }) {
       ),
     ];
   };
+
   const rotated = {
     patternUnits: 'userSpaceOnUse',
     patternTransform: 'rotate(45)',
@@ -237,12 +252,14 @@ export function radar({ peers, remoteLinks }) {
     svg('rect', { width: 6, height: 6, class: 'ground' }),
     svg('rect', { width: 2, height: 6, class: 'stripe' }),
   );
+
   const self = svg(
     'g',
     { class: 'node own', transform: `translate(${CENTRE} ${CENTRE})` },
     svg('circle', { r: 21 }),
     svg('text', { y: 5 }, ownMember()),
   );
+
   return svg(
     'svg',
     {
@@ -278,6 +295,7 @@ export function radarLegend() {
       ),
       name,
     );
+
   return h(
     'p',
     { class: 'lines' },

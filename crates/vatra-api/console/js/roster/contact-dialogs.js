@@ -64,6 +64,7 @@ function repeated(caption, addLabel, items, create, cells) {
       element.remove();
       button.focus();
     };
+
     const element = h(
       'p',
       { class: 'buttons' },
@@ -74,8 +75,10 @@ function repeated(caption, addLabel, items, create, cells) {
         t('common.remove'),
       ),
     );
+
     return element;
   };
+
   const add = () => {
     const item = create();
     const element = row(item);
@@ -83,6 +86,7 @@ function repeated(caption, addLabel, items, create, cells) {
     button.before(element);
     element.querySelector('input')?.focus();
   };
+
   const button = h('button', { type: 'button', onclick: add }, addLabel);
   const rows = h(
     'div',
@@ -90,6 +94,7 @@ function repeated(caption, addLabel, items, create, cells) {
     items.map(row),
     button,
   );
+
   return h('div', { class: 'line' }, h('span', caption), rows);
 }
 
@@ -167,6 +172,7 @@ const emailCells = email =>
  */
 function shiftCells(shift, zone, previews) {
   const local = h('small', { class: 'local' });
+
   const preview = () => {
     const [from, to] = [shift.from, shift.to].map(time =>
       localTime(zone(), Date.parse(time)),
@@ -182,6 +188,7 @@ function shiftCells(shift, zone, previews) {
         }),
     );
   };
+
   /**
    * @param {'from' | 'to'} field
    * @param {string} caption
@@ -195,15 +202,18 @@ function shiftCells(shift, zone, previews) {
         preview();
       },
     );
+
   /** @param {string} text */
   const setPerson = text => {
     // A reference to a contact lets other members see the numbers of the person on shift.
     const named = ownContacts().filter(contact => contact.name === text.trim());
     shift.person = named.length === 1 ? named[0].id : text.trim();
   };
+
   const person = state.contacts.get(shift.person)?.name ?? shift.person;
   previews.push(preview);
   preview();
+
   return [
     input(
       t('contacts.person'),
@@ -235,6 +245,7 @@ function nextShift(shifts) {
   const start = lastTo > now() ? lastTo : Math.floor(now() / HOUR_MS) * HOUR_MS;
   const end =
     start + (lastTo > lastFrom ? lastTo - lastFrom : DEFAULT_SHIFT_MS);
+
   return {
     id: newKey().slice(0, 16),
     person: '',
@@ -275,30 +286,36 @@ export function openContactDialog(contact, etag) {
     tlp: contact?.tlp ?? 'green',
     audience: /** @type {string[]} */ ([]),
   };
+
   const values = structuredClone(base);
-  const [phones, emails] = [
-    structuredClone(contact?.phones ?? []),
-    structuredClone(contact?.emails ?? []),
-  ];
+  const phones = structuredClone(contact?.phones ?? []);
+  const emails = structuredClone(contact?.emails ?? []);
   const shifts = structuredClone(contact?.shifts ?? []).sort(
     (a, b) => Date.parse(a.from) - Date.parse(b.from),
   );
   /** @type {(() => void)[]} */
   const previews = [];
+
   /** The last attempt to create the contact. A retry of the same body has the same idempotency key. */
   let attempt = { json: '', key: '' };
   const problem = errorLine();
+
   const { text, list, radios, checkboxes } = controls(values, () => {
     audience.hidden = !needsAudience(values.tlp);
-    for (const preview of previews) preview();
+    for (const preview of previews) {
+      preview();
+    }
   });
+
   const audience = checkboxes(
     'audience',
     t('field.audience'),
     audienceOptions(),
     String,
   );
+
   audience.hidden = true;
+
   // The audience of a stored contact cannot change, so one without an audience cannot become restricted.
   const levels = allowedTlpLevels(contact?.tlp ?? null).filter(
     tlp => !contact || contact.audience || !needsAudience(tlp),
@@ -306,8 +323,10 @@ export function openContactDialog(contact, etag) {
 
   function create() {
     const { name, role, team, tz, languages, tlp } = values;
-    if (needsAudience(tlp) && !values.audience.length)
+    if (needsAudience(tlp) && !values.audience.length) {
       throw new Error(t('form.recipientsRequired'));
+    }
+
     /** @type {Api<'ContactDraft'>} */
     const body = {
       ...{
@@ -325,8 +344,11 @@ export function openContactDialog(contact, etag) {
         shifts,
       },
     };
-    if (attempt.json !== JSON.stringify(body))
+
+    if (attempt.json !== JSON.stringify(body)) {
       attempt = { json: JSON.stringify(body), key: newKey() };
+    }
+
     return request('POST', '/contacts', {
       body,
       headers: { 'Idempotency-Key': attempt.key },
@@ -348,6 +370,7 @@ export function openContactDialog(contact, etag) {
       shifts: setChanges(contact.shifts ?? [], shifts, shift => shift.id),
     };
     if (isSame(body, {})) throw new Error(t('form.noChanges'));
+
     return request('PATCH', '/contacts/{id}', {
       id: contact.id,
       body,
@@ -358,10 +381,12 @@ export function openContactDialog(contact, etag) {
   /** @param {Event} event */
   function onsubmit(event) {
     event.preventDefault();
+
     const write = async () => {
       await (contact ? update(contact) : create());
       toast(t('contacts.saved', { name: values.name }));
     };
+
     submit(dialog, problem, write, t('contacts.stale'));
   }
 
@@ -375,6 +400,7 @@ export function openContactDialog(contact, etag) {
       { id },
       options.map(value => h('option', { value })),
     );
+
   const dialog = openDialog(
     { class: 'editor', 'aria-labelledby': 'contact-title' },
     h(
@@ -443,20 +469,21 @@ export function openImportDialog() {
   let cards = [];
   /** @type {{ tlp: Tlp, audience: string[] }} */
   const values = { tlp: 'green', audience: [] };
-  const [preview, warnings, problem] = [
-    h('ul', { class: 'cards' }),
-    h('div', { class: 'notice' }),
-    errorLine(),
-  ];
+  const preview = h('ul', { class: 'cards' });
+  const warnings = h('div', { class: 'notice' });
+  const problem = errorLine();
   const button = h('button', { class: 'primary' });
   const { radios, checkboxes } = controls(values, renderControls);
+
   const audience = checkboxes(
     'audience',
     t('field.audience'),
     audienceOptions(),
     String,
   );
+
   const selected = () => cards.filter(card => card.isSelected);
+
   /** @param {Api<'ContactDraft'>} draft */
   const labelOf = draft => strictestTlp([draft.tlp, values.tlp]) ?? values.tlp;
 
@@ -474,14 +501,17 @@ export function openImportDialog() {
   /** @param {(typeof cards)[number]} card */
   function row(card) {
     const { name, role, tlp, phones = [], emails = [] } = card.draft;
+
     const onchange = () => {
       card.isSelected = !card.isSelected;
       renderControls();
     };
+
     const channels = [
       ...phones.map(phone => phone.number),
       ...emails.map(email => email.address),
     ];
+
     return h(
       'li',
       h(
@@ -510,16 +540,21 @@ export function openImportDialog() {
   /** @param {File | undefined} file */
   async function read(file) {
     cards = [];
-    for (const element of [problem, warnings]) setChildren(element);
+    for (const element of [problem, warnings]) {
+      setChildren(element);
+    }
+
     render();
     if (!file) return;
+
     try {
-      const [size, limit] = [
-        formatBytes(file.size),
-        formatBytes(VCARD_BYTES_MAX),
-      ];
-      if (file.size > VCARD_BYTES_MAX)
+      const size = formatBytes(file.size);
+      const limit = formatBytes(VCARD_BYTES_MAX);
+
+      if (file.size > VCARD_BYTES_MAX) {
         throw new Error(t('contacts.fileTooLarge', { size, limit }));
+      }
+
       const { data } = await request('POST', '/contacts/extract', {
         body: { text: await file.text() },
       });
@@ -537,12 +572,15 @@ export function openImportDialog() {
     } catch (error) {
       setChildren(problem, messageOf(error));
     }
+
     render();
   }
 
   async function addSelected() {
-    if (!audience.hidden && !values.audience.length)
+    if (!audience.hidden && !values.audience.length) {
       throw new Error(t('form.recipientsRequired'));
+    }
+
     const chosen = selected();
     for (const card of chosen) {
       const tlp = labelOf(card.draft);
@@ -551,6 +589,7 @@ export function openImportDialog() {
         tlp,
         audience: needsAudience(tlp) ? values.audience : undefined,
       };
+
       try {
         await request('POST', '/contacts', {
           body,
@@ -562,12 +601,15 @@ export function openImportDialog() {
         if (error instanceof NetworkError) break;
       }
     }
+
     render();
+
     const summary = t('contacts.imported', {
       done: chosen.length - selected().length,
       count: chosen.length,
     });
     if (selected().length) throw new Error(summary);
+
     toast(summary);
   }
 
@@ -576,11 +618,13 @@ export function openImportDialog() {
     accept: '.vcf,text/vcard',
     onchange: event => read(event.target.files?.[0]),
   });
+
   /** @param {Event} event */
   const onsubmit = event => {
     event.preventDefault();
     submit(dialog, problem, addSelected);
   };
+
   const dialog = openDialog(
     { class: 'editor', 'aria-labelledby': 'import-title' },
     h(
@@ -601,5 +645,6 @@ export function openImportDialog() {
       formEnd(problem, button, () => dialog.close()),
     ),
   );
+
   render();
 }

@@ -33,6 +33,7 @@ export function matchesContact(
   const names = shifts
     .map(shift => shift.person)
     .filter(person => !state.contacts.has(person));
+
   const text = [
     name,
     owner,
@@ -45,12 +46,14 @@ export function matchesContact(
     .flat()
     .join(' ')
     .toLowerCase();
+
   return query.split(/\s+/).every(word => text.includes(word));
 }
 
 /** @param {Contact} contact */
 export function verificationLabel({ last_verified: verifiedAt }) {
   if (!verifiedAt) return t('roster.neverVerified');
+
   const count = Math.floor((now() - Date.parse(verifiedAt)) / DAY_MS);
   return count < 1
     ? t('roster.verifiedToday')
@@ -66,8 +69,10 @@ export function verificationLabel({ last_verified: verifiedAt }) {
 async function change({ id, version }, write, successMessage) {
   try {
     const { data, etag } = await request('GET', '/contacts/{id}', { id });
-    if (data.version.join() !== version.join())
+    if (data.version.join() !== version.join()) {
       return toast(t('contacts.stale'));
+    }
+
     await write({ 'If-Match': etag });
     toast(successMessage);
   } catch (error) {
@@ -78,6 +83,7 @@ async function change({ id, version }, write, successMessage) {
 /** @param {Contact} contact */
 function actions(contact) {
   const { id, name, version } = contact;
+
   const verify = () => {
     const body = { last_verified: new Date(now()).toISOString() };
     change(
@@ -86,11 +92,13 @@ function actions(contact) {
       t('contacts.saved', { name }),
     );
   };
+
   const edit = () =>
     request('GET', '/contacts/{id}', { id }).then(
       ({ data, etag }) => openContactDialog(data, etag),
       error => toast(messageOf(error)),
     );
+
   const remove = async () => {
     if (
       await confirmAction(
@@ -98,13 +106,15 @@ function actions(contact) {
         t('common.remove'),
         h('p', t('end.hint')),
       )
-    )
+    ) {
       change(
         contact,
         headers => request('DELETE', '/contacts/{id}', { id, headers }),
         t('contacts.removed', { name }),
       );
+    }
   };
+
   /**
    * @param {string} text
    * @param {() => void} onclick
@@ -120,6 +130,7 @@ function actions(contact) {
       },
       text,
     );
+
   return [
     button(t('contacts.verify'), verify),
     button(t('alert.edit'), edit),
@@ -133,6 +144,7 @@ function row(contact) {
   const count = shifts.filter(shift => Date.parse(shift.to) > now()).length;
   const isOwn = owner === ownMember();
   const isDue = needsVerification(contact);
+
   return h(
     'li',
     { 'data-contact': contact.id },
@@ -196,12 +208,14 @@ export function contactLists(query) {
     contact =>
       query && contact.owner !== ownMember() && matchesContact(contact, query),
   );
+
   /**
    * @param {string} text
    * @param {string} name
    */
   const exportButton = (text, name) =>
     h('button', { onclick: () => download(`/feeds/${name}`, name) }, text);
+
   return h(
     'div',
     { class: 'contacts' },

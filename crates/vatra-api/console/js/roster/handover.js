@@ -41,6 +41,7 @@ export function allocateRows(lists, budget) {
       counts[index] += 1;
     }
   }
+
   return counts;
 }
 
@@ -101,6 +102,7 @@ function alertSections(report) {
   const items = report.attention.items.toSorted(
     (a, b) => Number(a.kind === 'new') - Number(b.kind === 'new'),
   );
+
   /** @param {Api<'DutyAlert'>} alert */
   const received = ({ received_at: at, claim }) =>
     separated(
@@ -108,6 +110,7 @@ function alertSections(report) {
       formatTime(at),
       claim && t('tag.assigned', { name: claim.by }),
     );
+
   /** @param {Api<'DutyAlert'>} alert */
   const missing = alert =>
     separated(
@@ -115,9 +118,11 @@ function alertSections(report) {
       alert.status !== 'active' && label('alertStatus', alert.status),
       alert.missing.join(' '),
     );
+
   /** @param {Api<'DutyAlert'>[]} alerts */
   const withoutFeeds = alerts => alerts.filter(alert => alert.class !== 'bulk');
   const { inbox = [] } = report.attention;
+
   const lists = [
     {
       title: t('handover.awaiting'),
@@ -140,6 +145,7 @@ function alertSections(report) {
       note: received,
     },
   ];
+
   const [itemCount, ...counts] = allocateRows(
     [
       items.map(item => (itemDetail(item) ? ITEM_LINES : 1)),
@@ -147,6 +153,7 @@ function alertSections(report) {
     ],
     LINES_MAX - (inbox.length ? INBOX_LINES : 0),
   );
+
   return [
     section(
       t('attention.title'),
@@ -204,9 +211,11 @@ function onCallSection(contacts) {
         (person ?? name) && [restriction({ tlp }), h('bdi', person ?? name)],
       ),
     );
+
   const listed = contacts
     .toSorted((a, b) => Number(b.unreachable) - Number(a.unreachable))
     .slice(0, MEMBERS_MAX);
+
   return h(
     'div',
     { class: 'on-call' },
@@ -229,6 +238,7 @@ export function openHandover(main, { parameters }) {
   const problem = h('p', { class: 'problem', role: 'alert' });
   const content = h('div', h('p', { class: 'hint' }, t('common.loading')));
   const printedNotes = h('p', { class: 'printed-notes' });
+
   const notes = h(
     'textarea',
     {
@@ -239,6 +249,7 @@ export function openHandover(main, { parameters }) {
     },
     /** @type {string | null} */ (loadItem('handover')),
   );
+
   const shift = h(
     'select',
     {
@@ -255,6 +266,7 @@ export function openHandover(main, { parameters }) {
       ),
     ),
   );
+
   const print = h(
     'button',
     { onclick: () => window.print() },
@@ -281,10 +293,12 @@ export function openHandover(main, { parameters }) {
       printedNotes,
     ),
   );
+
   setChildren(main, page);
 
   function saveNotes() {
     saveItem('handover', notes.value);
+
     // Further lines are joined, so that the notes cannot add a page.
     const lines = notes.value.split('\n').filter(line => line.trim());
     printedNotes.textContent = [
@@ -295,6 +309,7 @@ export function openHandover(main, { parameters }) {
 
   async function load() {
     if (isClosed) return;
+
     const since = new Date(now() - hours * HOUR_MS).toISOString();
     try {
       const [{ data: report }, { data: feeds }] = await Promise.all([
@@ -302,15 +317,15 @@ export function openHandover(main, { parameters }) {
         request('GET', '/board', { query: { since, class: 'bulk', limit: 1 } }),
       ]);
       hasFailed = false;
-      const [from, to] = [
-        formatDateTime(report.since),
-        formatDateTime(report.at),
-      ];
+
+      const from = formatDateTime(report.since);
+      const to = formatDateTime(report.at);
       patch(
         period,
         t('handover.period', { node: state.status.name, from, to }),
       );
       patch(problem);
+
       patch(
         content,
         alertSections(report),
@@ -335,6 +350,7 @@ export function openHandover(main, { parameters }) {
   const refresh = throttled(load, { pauseMs: 2000, factor: 20 });
   saveNotes();
   refresh();
+
   return {
     title: t('handover.title'),
     tab: '#/handover',
@@ -353,8 +369,9 @@ export function openHandover(main, { parameters }) {
         isContacts ||
         isReach ||
         (isStatus && hasFailed)
-      )
+      ) {
         refresh();
+      }
     },
     tick: refresh,
     close: () => {

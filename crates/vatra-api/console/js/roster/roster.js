@@ -33,6 +33,7 @@ const GAP_NOTICE_MS = 3 * DAY_MS;
 const LISTED_ALERTS_MAX = 4;
 /** If more members than this are unreachable, only those with undelivered alerts get a callout. */
 const CALLOUTS_MAX = 3;
+
 const COLUMNS = [
   t('common.member'),
   t('roster.localTime'),
@@ -42,11 +43,13 @@ const COLUMNS = [
   t('roster.languages'),
   t('roster.lastVerified'),
 ];
+
 const PRINT_COLUMNS = [t('sheet.callLog'), t('sheet.undelivered')];
 
 /** @param {string | null} number */
 async function copyNumber(number) {
   if (!number) return;
+
   try {
     await navigator.clipboard.writeText(dialString(number));
     toast(t('roster.copied', { number }));
@@ -59,6 +62,7 @@ async function copyNumber(number) {
 function localTimeCell({ tz }) {
   const local = localTime(tz);
   if (!local) return '–';
+
   return [
     h('b', local.time),
     h(
@@ -83,10 +87,10 @@ function gapNotice({ owner }) {
   const gap =
     shifts.length > 0 && firstGap(shifts, start, start + GAP_NOTICE_MS);
   if (!gap) return null;
-  const [from, to] = [
-    gap.from === start ? t('time.now') : formatTime(gap.from),
-    formatTime(gap.to),
-  ];
+
+  const from = gap.from === start ? t('time.now') : formatTime(gap.from);
+  const to = formatTime(gap.to);
+
   return h(
     'small',
     { class: 'stale gap' },
@@ -100,6 +104,7 @@ function gapNotice({ owner }) {
  */
 function shiftCell(contact, { people: [first, second] }) {
   if (!first) return [h('b', contact.name), h('small', t('roster.noShift'))];
+
   const time = formatTime(first.to);
   return [
     h('b', first.name),
@@ -143,9 +148,11 @@ function channelsCell(contact, { phones }) {
    */
   const channel = (name, address, isOnline) =>
     h('p', { class: isOnline && 'online' }, h('small', name), address);
+
   const chats = [...(contact.chat ?? [])].sort(
     (a, b) => Number(b.service === 'radio') - Number(a.service === 'radio'),
   );
+
   return [
     phones.slice(1).map(({ person, usage, number }) => {
       const kind = label('phoneUsage', usage ?? 'voice');
@@ -193,6 +200,7 @@ function row(member) {
   const { contact } = duty;
   const team = contact?.team ?? fullNameOf(member).split(', ')[1];
   const codes = callsTo(member).map(item => item.code);
+
   return h(
     'tr',
     {
@@ -243,12 +251,14 @@ function row(member) {
 function callout(code) {
   const { contact, people, number, tlp } = onDuty(code);
   const alerts = callsTo(code);
-  const [member, name] = [nameOf(code), people[0]?.name ?? contact?.name];
+  const member = nameOf(code);
+  const name = people[0]?.name ?? contact?.name;
   const advice = !number
     ? t('roster.noPhone')
     : contact?.languages?.includes('en')
       ? t('roster.askForInEnglish', { name })
       : t('roster.askFor', { name });
+
   return h(
     'section',
     { class: 'callnow hatch-edge', 'data-label': tlp },
@@ -343,6 +353,7 @@ export function openRoster(main) {
         unreachable.length <= CALLOUTS_MAX || callsTo(member).length > 0,
     );
     const shown = members().filter(matches);
+
     patch(
       page,
       h('h1', { class: 'sr' }, t('roster.title')),
@@ -388,6 +399,7 @@ export function openRoster(main) {
 
   const rows = () =>
     [...page.querySelectorAll('tr')].filter(item => item.dataset.member);
+
   /** @param {number} offset */
   function move(offset) {
     const hasFocus = document.activeElement?.matches('tr');
