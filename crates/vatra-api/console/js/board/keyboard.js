@@ -1,0 +1,84 @@
+// Keyboard handling on the board: moving between rows, selecting them and responding to the current alert.
+
+import { isUnacknowledged, statusOf } from '../lib/state.js';
+import { t } from '../lib/i18n.js';
+import { toast } from '../lib/toast.js';
+import { openResponseDialog } from '../alert/dialogs.js';
+
+/** @import { BoardSelection } from './selection.js' */
+/** @import { BoardTable } from './table.js' */
+
+/**
+ * Returns the board's shortcuts, and the two commands that the view also runs itself.
+ * @param {BoardTable} table
+ * @param {BoardSelection} selection
+ * @param {() => void} showNewAlerts Inserts the alerts that were deferred.
+ */
+export function boardKeyboard(table, selection, showNewAlerts) {
+  /** @param {string | null} id */
+  function focusRow(id) {
+    const row = table.rows.get(id ?? '')?.element;
+    row?.querySelector('a')?.focus({ preventScroll: true });
+    row?.scrollIntoView({ block: 'nearest' });
+  }
+
+  function focusCurrent() {
+    focusRow(selection.current);
+  }
+
+  /**
+   * Moves the focus by `step` rows, or to the first row if none is current.
+   * @param {number} step
+   */
+  function move(step) {
+    const ids = [...table.shown.keys()];
+    if (!ids.length) return;
+
+    const from = selection.current ? ids.indexOf(selection.current) : -1;
+    const to =
+      from < 0 ? 0 : Math.min(ids.length - 1, Math.max(0, from + step));
+    focusRow(ids[to]);
+  }
+
+  /** Opens the response dialog for the current alert, or else for the first unacknowledged one. */
+  function respond() {
+    const active = table.alerts().filter(alert => statusOf(alert) === 'active');
+
+    // The current alert is undefined if a filter has hidden it.
+    const alert = table.shown.get(selection.current ?? '');
+    if (alert !== undefined && !active.some(other => other === alert)) {
+      toast(t('board.inactive'));
+      return;
+    }
+
+    openResponseDialog(
+      alert ?? active.find(isUnacknowledged) ?? active[0],
+      focusCurrent,
+    );
+  }
+
+  function leaveTable() {
+    if (document.activeElement instanceof HTMLElement) {
+      document.activeElement.blur();
+    }
+
+    selection.setCurrent(null);
+    selection.select([]);
+  }
+
+  const keys = {
+    j: () => move(1),
+    k: () => move(-1),
+    ArrowDown: () => move(1),
+    ArrowUp: () => move(-1),
+    a: respond,
+    x: () => selection.toggle(selection.current),
+    n: () => {
+      showNewAlerts();
+      focusCurrent();
+    },
+    Escape: leaveTable,
+  };
+
+  return { keys, focusCurrent, respond };
+}
