@@ -59,11 +59,14 @@ test('a stale response is ignored, and a search is repeated while the index is b
   };
 
   const search = liveSearch(() => {});
-  const [older, newer] = ['old', 'new'].map(text => {
+  const requestsFor = text => {
     search.setQuery({ text, scope: { status: 'active,resolved' } });
     context.mock.timers.tick(200);
     return pending.splice(0);
-  });
+  };
+  const older = requestsFor('old');
+  const newer = requestsFor('new');
+
   await respond(newer, 'new', true);
   await respond(older, 'old', false);
   assert.deepEqual(

@@ -100,7 +100,13 @@ const search = h('input', {
   'aria-label': t('app.searchLabel'),
   autocomplete: 'off',
   spellcheck: 'false',
-  oninput: () => (view?.search ?? searchBoard)(search.value),
+  oninput: () => {
+    if (view?.search) {
+      view.search(search.value);
+    } else {
+      searchBoard(search.value);
+    }
+  },
 });
 
 /**
@@ -128,12 +134,10 @@ function setTheme(theme) {
 }
 
 function nextTheme() {
-  setTheme(
-    THEMES[
-      (THEMES.indexOf(document.documentElement.dataset.theme ?? 'auto') + 1) %
-        THEMES.length
-    ],
+  const index = THEMES.indexOf(
+    document.documentElement.dataset.theme ?? 'auto',
   );
+  setTheme(THEMES[(index + 1) % THEMES.length]);
 }
 
 function renderAlarmButton() {
@@ -199,25 +203,18 @@ function renderHeader() {
       },
       '?',
     ),
-    h(
-      'button',
-      {
-        class: 'quiet',
-        onclick: () => {
-          signOut().catch(
-            error =>
-              error instanceof NetworkError &&
-              renderLogin(t('login.signOutFailed')),
-          );
-          renderLogin();
-        },
-      },
-      t('app.signOut'),
-    ),
+    h('button', { class: 'quiet', onclick: onSignOut }, t('app.signOut')),
   );
 
   renderAlarmButton();
   tick();
+}
+
+function onSignOut() {
+  signOut().catch(error => {
+    if (error instanceof NetworkError) renderLogin(t('login.signOutFailed'));
+  });
+  renderLogin();
 }
 
 function tick() {
@@ -308,8 +305,9 @@ function renderLogin(problem) {
 
   const heading = h('h1', t('app.name'));
   request('GET', '/login/options').then(
-    ({ data }) =>
-      data.sso_console_url && heading.after(ssoButton(data.sso_console_url)),
+    ({ data }) => {
+      if (data.sso_console_url) heading.after(ssoButton(data.sso_console_url));
+    },
     () => {},
   );
   main.className = 'login';
@@ -500,6 +498,7 @@ setInterval(() => {
 document.documentElement.lang = LOCALE;
 setChildren(required(document.querySelector('.skip')), t('app.skipLink'));
 setTheme(getPreference('theme') ?? 'auto');
+
 const code = takeLoginCode();
 const response = takeSsoResponse();
 const token = savedToken();

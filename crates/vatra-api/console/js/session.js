@@ -51,11 +51,10 @@ export async function signIn(token, onExpired) {
 export async function signInWithToken(token, onExpired) {
   let code;
   try {
-    code = (
-      await request('POST', '/login-codes', {
-        headers: { Authorization: `Bearer ${token}` },
-      })
-    ).data.code;
+    const { data } = await request('POST', '/login-codes', {
+      headers: { Authorization: `Bearer ${token}` },
+    });
+    code = data.code;
   } catch (error) {
     if (!(error instanceof ApiError && error.status === 401)) throw error;
     throw new Error(t('login.invalidToken'), { cause: error });
@@ -74,7 +73,8 @@ export async function beginSso(consoleUrl) {
   }
 
   saveItem(VIEW_KEY, location.hash);
-  location.assign((await request('POST', '/login/oidc')).data.url);
+  const { data } = await request('POST', '/login/oidc');
+  location.assign(data.url);
 }
 
 /** Returns the response of the identity provider, or null. Removes it from the URL and the browser history. */
@@ -119,9 +119,8 @@ export async function signInWithSso(response, onExpired) {
 export async function signInWithCode(code, onExpired) {
   let token;
   try {
-    ({
-      data: { token },
-    } = await request('POST', '/login', { body: { code } }));
+    const { data } = await request('POST', '/login', { body: { code } });
+    token = data.token;
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
     throw new Error(t('login.invalidLink'), { cause: error });

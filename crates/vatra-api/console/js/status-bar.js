@@ -39,20 +39,17 @@ function attention() {
   const items = attentionItems();
   const [escalated] = escalatedItems();
   const first = escalated ?? items.at(0);
+  if (!first) return null;
 
-  return (
-    first &&
-    item(
-      first.severity,
-      `#/alert/${first.alert}`,
-      rich('statusBar.attention', {
-        headline: headline(first),
-        ago: formatAgo(first.at),
-      }),
-      items.length > 1 &&
-        t('statusBar.moreAlerts', { count: items.length - 1 }),
-      escalated && escalation(),
-    )
+  return item(
+    first.severity,
+    `#/alert/${first.alert}`,
+    rich('statusBar.attention', {
+      headline: headline(first),
+      ago: formatAgo(first.at),
+    }),
+    items.length > 1 && t('statusBar.moreAlerts', { count: items.length - 1 }),
+    escalated && escalation(),
   );
 }
 
@@ -76,10 +73,8 @@ function failingIntegrations() {
 
 /** Names the second person on our own shift, with a phone number. */
 function escalation() {
-  const {
-    people: [, next],
-    number,
-  } = onDuty(ownMember());
+  const { people, number } = onDuty(ownMember());
+  const next = people.at(1);
   if (!next) return rich('statusBar.escalateToBackup');
 
   return rich('statusBar.escalate', {

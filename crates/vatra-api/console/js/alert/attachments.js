@@ -201,9 +201,10 @@ export function attachmentsSection(id) {
 
       const requested = version.current;
       try {
-        ({ items } = (
-          await request('GET', '/alerts/{id}/attachments', { id })
-        ).data);
+        const { data } = await request('GET', '/alerts/{id}/attachments', {
+          id,
+        });
+        items = data.items;
       } catch (error) {
         return patch(problem, messageOf(error));
       }
@@ -220,15 +221,12 @@ export function attachmentsSection(id) {
   async function remove({ name, sha256 }) {
     const headers = { 'If-Match': version.current };
     const question = t('files.removeTitle', { name: visibleName(name) });
-    if (
-      !(await confirmAction(
-        question,
-        t('common.remove'),
-        h('p', t('files.removeHint')),
-      ))
-    ) {
-      return;
-    }
+    const isConfirmed = await confirmAction(
+      question,
+      t('common.remove'),
+      h('p', t('files.removeHint')),
+    );
+    if (!isConfirmed) return;
 
     try {
       await request('PATCH', '/alerts/{id}', {

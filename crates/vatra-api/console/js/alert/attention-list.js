@@ -60,7 +60,9 @@ function itemList(items, container, onReply) {
         'aria-label': `${text}: ${targets[0].code}`,
         'data-items': targets.map(identityOf).join(),
         // The second click of a double click may hit the button of the next item.
-        onclick: event => event.detail < 2 && action(),
+        onclick: event => {
+          if (event.detail < 2) action();
+        },
       },
       text,
     );

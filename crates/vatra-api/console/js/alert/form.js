@@ -337,9 +337,8 @@ function renderForm(main, draft, onDiscard, onConflict) {
     }
 
     const effective = effectiveValues();
-    if (
-      !mayAddress(effective.audience.length ? recipientsOf(effective) : null)
-    ) {
+    const audience = effective.audience.length ? recipientsOf(effective) : null;
+    if (!mayAddress(audience)) {
       return values.exercise
         ? t('error.audienceForbidden')
         : t('form.recipientsRequired');
@@ -390,8 +389,10 @@ function renderForm(main, draft, onDiscard, onConflict) {
 
   async function send() {
     if (readOnlyReason() || validate() || isSending) return;
-    if (!id && values.tlp === 'red' && !(await confirmRed(effectiveValues()))) {
-      return;
+
+    if (!id && values.tlp === 'red') {
+      const isConfirmed = await confirmRed(effectiveValues());
+      if (!isConfirmed) return;
     }
 
     isSending = true;
@@ -422,8 +423,10 @@ function renderForm(main, draft, onDiscard, onConflict) {
         onConflict(error.current, error.etag);
       } else if (error instanceof NetworkError) {
         setChildren(problem, t('form.noResponse'));
-      } else if (!(error instanceof ApiError && showFieldError(form, error))) {
-        setChildren(problem, messageOf(error));
+      } else {
+        const isShown =
+          error instanceof ApiError && showFieldError(form, error);
+        if (!isShown) setChildren(problem, messageOf(error));
       }
     }
   }

@@ -363,12 +363,12 @@ export function openSubmission(main, { id = '' }) {
       event.preventDefault();
 
       const isRed = strictestTlp([tlp, values.unlabelled_tlp]) === 'red';
-      if (
-        isRed &&
-        readers().length &&
-        !(await confirmRed({ tlp: 'red', audience: readers() }))
-      ) {
-        return;
+      if (isRed && readers().length) {
+        const isConfirmed = await confirmRed({
+          tlp: 'red',
+          audience: readers(),
+        });
+        if (!isConfirmed) return;
       }
 
       const body = {

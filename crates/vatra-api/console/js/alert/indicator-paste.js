@@ -113,7 +113,8 @@ export function indicatorField(draft, onChange) {
   }
 
   async function extract() {
-    const ticket = ++latestRequest;
+    latestRequest += 1;
+    const ticket = latestRequest;
     setChildren(problem);
 
     try {

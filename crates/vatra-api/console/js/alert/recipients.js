@@ -50,13 +50,11 @@ export const audienceOptions = () =>
 export function recipientsOf({ tlp = null, audience }) {
   if (!audience.length) return needsAudience(tlp) ? [] : otherMembers();
 
-  const expanded = audience.flatMap(name =>
-    name === '@all'
-      ? members()
-      : name.startsWith('@')
-        ? (state.charter.groups[name.slice(1)] ?? [])
-        : name,
-  );
+  const expanded = audience.flatMap(name => {
+    if (name === '@all') return members();
+    if (name.startsWith('@')) return state.charter.groups[name.slice(1)] ?? [];
+    return name;
+  });
 
   return otherMembers().filter(member => expanded.includes(member));
 }

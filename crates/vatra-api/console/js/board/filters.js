@@ -82,8 +82,14 @@ export const isSearching = () => filters.text.trim() !== '';
 export const filterCount = () =>
   NAMES.filter(name => name !== 'view' && filters[name]).length;
 
-export const clearFilters = (view = '') =>
-  Object.assign(filters, NONE, { view, text: '' });
+export function clearFilters(view = '') {
+  for (const name of NAMES) {
+    filters[name] = '';
+  }
+
+  filters.view = view;
+  filters.text = '';
+}
 
 /** Returns the fragment of the URL that opens the board with the current filters. */
 export function boardHash() {
@@ -110,7 +116,8 @@ export function readFilters(parameters) {
  * @param {string} text
  */
 export function searchBoard(text) {
-  Object.assign(filters, NONE, { text });
+  clearFilters();
+  filters.text = text;
   location.hash = '#/board';
 }
 

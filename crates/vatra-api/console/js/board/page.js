@@ -121,20 +121,18 @@ export function boardPage(onLoad) {
     const alerts = data.items
       .map(withDefaults)
       .filter(alert => !filters.show || matches(alert))
-      // An unchanged alert keeps its identity, so that its row is not rendered again.
-      .map(
-        alert =>
-          [page.alerts.get(alert.id)].find(
-            old => JSON.stringify(old) === JSON.stringify(alert),
-          ) ?? alert,
-      );
+      .map(alert => {
+        // An unchanged alert keeps its identity, so that its row is not rendered again.
+        const old = page.alerts.get(alert.id);
+        return old && JSON.stringify(old) === JSON.stringify(alert)
+          ? old
+          : alert;
+      });
 
-    setAlerts([
-      ...alerts,
-      ...[...page.alerts.values()].filter(
-        old => !old.exercise === (realm === 'exercise'),
-      ),
-    ]);
+    const otherRealm = [...page.alerts.values()].filter(
+      old => Boolean(old.exercise) !== (realm === 'exercise'),
+    );
+    setAlerts([...alerts, ...otherRealm]);
 
     for (const changes of missed) {
       if (apply(changes)) refresh();
@@ -166,7 +164,9 @@ export function boardPage(onLoad) {
       onLoad(isNew);
 
       // Exercise alerts follow the real ones on every page, and must not delay them.
-      const extra = !filters.realm && (await fetchRealm('exercise'));
+      if (filters.realm) return;
+
+      const extra = await fetchRealm('exercise');
       if (!extra) return;
 
       page.hasMoreExercises = extra.next !== null;

@@ -97,12 +97,12 @@ const isAnswer = ({
  * @param {Alert} alert
  */
 function latestResponseCell(alert) {
-  const [member, response] =
-    Object.entries(alert.responses)
-      .filter(([code, response]) => code !== alert.owner && isAnswer(response))
-      .sort(([, a], [, b]) => b.modified_at.localeCompare(a.modified_at))[0] ??
-    [];
-  if (!response) return h('td', { class: 'latest' });
+  const answers = Object.entries(alert.responses)
+    .filter(([code, response]) => code !== alert.owner && isAnswer(response))
+    .sort(([, a], [, b]) => b.modified_at.localeCompare(a.modified_at));
+  if (!answers.length) return h('td', { class: 'latest' });
+
+  const [member, response] = answers[0];
 
   const text =
     response.note ?? response.impact?.text ?? response.assistance_text;
@@ -307,9 +307,11 @@ export function patchRow(row, updated) {
   for (const [index, next] of cells.entries()) {
     const old = /** @type {HTMLElement | undefined} */ (row.children[index]);
     old?.classList.remove('changed');
-    if (!old) row.append(next);
-
-    if (!old || old.isEqualNode(next)) continue;
+    if (!old) {
+      row.append(next);
+      continue;
+    }
+    if (old.isEqualNode(next)) continue;
 
     const hadFocus = old.contains(document.activeElement);
     const isSameMember =

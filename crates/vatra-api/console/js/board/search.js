@@ -106,11 +106,10 @@ async function fetchResult({ text: input, scope }) {
   const unknown = [...matched].filter(
     id => !cached.some(alert => alert.id === id),
   );
-  pages.push(
-    ...(await Promise.all(
-      unknown.slice(0, FETCHES_MAX).map(id => list({ id })),
-    )),
+  const fetched = await Promise.all(
+    unknown.slice(0, FETCHES_MAX).map(id => list({ id })),
   );
+  pages.push(...fetched);
 
   const alerts = [
     ...cached,
@@ -158,8 +157,13 @@ export function liveSearch(onResult) {
       const outcome = await fetchResult(sent).catch(messageOf);
       if (query !== sent) return;
 
-      [search.result, search.error] =
-        typeof outcome === 'string' ? [null, outcome] : [outcome, null];
+      if (typeof outcome === 'string') {
+        search.result = null;
+        search.error = outcome;
+      } else {
+        search.result = outcome;
+        search.error = null;
+      }
       isBusy = false;
 
       if (isStale || !search.result || search.result.isBehind) {

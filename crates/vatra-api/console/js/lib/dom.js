@@ -125,18 +125,21 @@ export function patch(element, ...children) {
   const next = flatten(children).map(child =>
     child instanceof Node ? child : new Text(child),
   );
-  next.forEach((child, index) => {
+
+  for (const [index, child] of next.entries()) {
     const old = element.childNodes[index];
     if (!old) {
       element.append(child);
-    } else if (old === child || old.isEqualNode(child)) {
-      return;
-    } else if (isSameContainer(old, child)) {
+      continue;
+    }
+    if (old === child || old.isEqualNode(child)) continue;
+
+    if (isSameContainer(old, child)) {
       patch(/** @type {Element} */ (old), ...child.childNodes);
     } else {
       old.replaceWith(child);
     }
-  });
+  }
 
   while (element.childNodes.length > next.length) {
     element.lastChild?.remove();

@@ -90,6 +90,7 @@ export async function start() {
   state.status = status.data;
   state.charter = charter.data;
   state.offlineSince = null;
+
   running = new AbortController();
   requestLeadership(running.signal);
   pollStatus(running.signal);
@@ -99,6 +100,7 @@ export async function start() {
 export function stop() {
   running?.abort();
   running = null;
+
   state.me = null;
   state.alerts = new Map();
   state.boardOrder = [];
@@ -293,11 +295,10 @@ export async function loadExercises() {
 // A failed request is repeated, because the publish form must know of every running exercise.
 /** @type {() => void} */
 const refreshExercises = throttled(
-  async () => running && loadExercises().catch(refreshExercises),
-  {
-    pauseMs: RETRY_MS,
-    factor: 4,
+  async () => {
+    if (running) await loadExercises().catch(refreshExercises);
   },
+  { pauseMs: RETRY_MS, factor: 4 },
 );
 
 /** @param {AbortSignal} signal */

@@ -39,13 +39,13 @@ export function parseBlocks(text) {
       const item = LIST_ITEM.exec(line);
       const heading = HEADING.exec(line);
 
-      const kind = item
-        ? item[1]
-          ? 'numbered'
-          : 'bullets'
-        : heading
-          ? 'heading'
-          : 'paragraph';
+      /** @type {Block['kind']} */
+      let kind = 'paragraph';
+      if (item) {
+        kind = item[1] ? 'numbered' : 'bullets';
+      } else if (heading) {
+        kind = 'heading';
+      }
 
       if (open?.kind !== kind) {
         open = { kind, lines: [] };

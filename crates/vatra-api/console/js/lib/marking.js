@@ -25,9 +25,8 @@ export function externalTitle(alert, { title, outdated }) {
  * @param {HTMLElement} main
  */
 export function markPrintedPages(main) {
-  const [header, footer] = ['head', 'tail'].map(side =>
-    h('p', { class: `marking ${side}`, 'aria-hidden': 'true' }),
-  );
+  const header = h('p', { class: 'marking head', 'aria-hidden': 'true' });
+  const footer = h('p', { class: 'marking tail', 'aria-hidden': 'true' });
 
   function update() {
     const tlp =
@@ -35,9 +34,8 @@ export function markPrintedPages(main) {
         main.querySelector(`[data-label="${level}"]`),
       ) ?? 'green';
 
-    for (const marking of [header, footer]) {
-      patch(marking, tlpBadge(tlp));
-    }
+    patch(header, tlpBadge(tlp));
+    patch(footer, tlpBadge(tlp));
 
     if (!header.isConnected) main.prepend(header);
     if (!footer.isConnected) main.append(footer);

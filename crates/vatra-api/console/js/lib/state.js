@@ -96,8 +96,10 @@ export const ownMember = () => currentUser().member;
 /** Returns all member codes: our own first, then the others alphabetically, with observers last. */
 export function members() {
   /** @param {Api<'MemberInfo'>} item */
-  const rank = item =>
-    item.code === ownMember() ? 0 : item.role === 'observer' ? 2 : 1;
+  const rank = item => {
+    if (item.code === ownMember()) return 0;
+    return item.role === 'observer' ? 2 : 1;
+  };
 
   return [...state.charter.members]
     .sort((a, b) => rank(a) - rank(b) || a.code.localeCompare(b.code))
@@ -229,24 +231,23 @@ export function progressOf(
     return { mark: 'outside', assessment: null };
   }
 
-  const response = responses[member];
-  const delivery =
-    member === owner
-      ? 'published'
-      : member === ownMember()
-        ? 'received'
-        : (marks[member]?.mark ?? 'missing');
+  /** @type {Marks[string]['mark'] | 'published'} */
+  let mark = marks[member]?.mark ?? 'missing';
+  if (member === owner) {
+    mark = 'published';
+  } else if (member === ownMember()) {
+    mark = 'received';
+  }
 
-  // A member that acknowledged a lower severity may not have received the change yet.
-  const mark = response?.outdated
-    ? delivery === 'missing'
-      ? delivery
-      : 'seen'
-    : response?.acknowledged
-      ? 'acknowledged'
-      : response?.seen_at
-        ? 'seen'
-        : delivery;
+  const response = responses[member];
+  if (response?.outdated) {
+    // A member that acknowledged a lower severity may not have received the change yet.
+    if (mark !== 'missing') mark = 'seen';
+  } else if (response?.acknowledged) {
+    mark = 'acknowledged';
+  } else if (response?.seen_at) {
+    mark = 'seen';
+  }
 
   return { mark, assessment: response?.assessment ?? null };
 }

@@ -23,12 +23,8 @@ export function throttled(task, { delayMs = 0, pauseMs, factor }) {
       await task();
     } finally {
       const endedAt = performance.now();
-      readyAt =
-        endedAt +
-        Math.min(
-          PAUSE_MAX_MS,
-          Math.max(pauseMs, (endedAt - startedAt) * factor),
-        );
+      const pause = Math.max(pauseMs, (endedAt - startedAt) * factor);
+      readyAt = endedAt + Math.min(PAUSE_MAX_MS, pause);
 
       isScheduled = false;
       if (isRequested) request();

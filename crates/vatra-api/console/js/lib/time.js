@@ -30,18 +30,15 @@ export function formatTime(timestamp) {
   if (!timestamp) return '–';
 
   const at = new Date(timestamp);
+  const today = new Date(now());
   const time = `${pad(at.getUTCHours())}:${pad(at.getUTCMinutes())}`;
 
-  if (
-    at.toISOString().slice(0, 10) === new Date(now()).toISOString().slice(0, 10)
-  ) {
-    return time;
-  }
+  const isToday =
+    at.toISOString().slice(0, 10) === today.toISOString().slice(0, 10);
+  if (isToday) return time;
 
-  const year =
-    at.getUTCFullYear() === new Date(now()).getUTCFullYear()
-      ? undefined
-      : 'numeric';
+  const isThisYear = at.getUTCFullYear() === today.getUTCFullYear();
+  const year = isThisYear ? undefined : 'numeric';
   /** @type {Intl.DateTimeFormatOptions} */
   const style =
     Math.abs(now() - at.getTime()) < 6 * DAY_MS

@@ -13,9 +13,8 @@ let timer = 0;
  * @param {boolean} [isUrgent]
  */
 export function announce(text, isUrgent = false) {
-  required(
-    document.getElementById(isUrgent ? 'urgent' : 'polite'),
-  ).textContent = text;
+  const region = document.getElementById(isUrgent ? 'urgent' : 'polite');
+  required(region).textContent = text;
 }
 
 /**
@@ -26,6 +25,7 @@ export function toast(text) {
   element.textContent = text;
   element.hidden = false;
   announce(text);
+
   clearTimeout(timer);
   timer = setTimeout(() => {
     element.hidden = true;

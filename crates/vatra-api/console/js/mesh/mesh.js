@@ -79,17 +79,19 @@ function backlog(entries, eta) {
   ];
 }
 
+/** @param {number | null} rtt */
+function rttLabel(rtt) {
+  if (rtt === null) return '–';
+
+  const milliseconds = rtt < 10 ? Math.round(rtt * 10) / 10 : Math.round(rtt);
+  return t('duration.milliseconds', { milliseconds });
+}
+
 /** @param {Peer} peer */
 function peerRow(peer) {
   const { isUnreachable: isOff, rtt, behind } = peer;
-  const milliseconds =
-    rtt === null
-      ? null
-      : rtt < 10
-        ? Math.round(rtt * 10) / 10
-        : Math.round(rtt);
-
   const cost = peer.cost ? label('linkCost', peer.cost) : '–';
+
   return h(
     'tr',
     { 'data-peer': peer.id, class: isOff && 'off' },
@@ -112,13 +114,7 @@ function peerRow(peer) {
         .map(transport => label('transport', transport))
         .join(', ') || '–',
     ),
-    h(
-      'td',
-      { class: 'number-cell' },
-      milliseconds === null
-        ? '–'
-        : t('duration.milliseconds', { milliseconds }),
-    ),
+    h('td', { class: 'number-cell' }, rttLabel(rtt)),
     h('td', peer.cost === 'metered' ? h('b', cost) : cost),
     h('td', formatTime(peer.since)),
     h(
@@ -133,8 +129,10 @@ function peerRow(peer) {
 function table(peers) {
   // List unreachable peers first, then relayed or lagging ones.
   /** @param {Peer} peer */
-  const rank = peer =>
-    peer.isUnreachable ? 0 : !peer.isUp || peer.behind.entries ? 1 : 2;
+  const rank = peer => {
+    if (peer.isUnreachable) return 0;
+    return !peer.isUp || peer.behind.entries ? 1 : 2;
+  };
 
   return h(
     'table',

@@ -66,26 +66,21 @@ function bearings(peers) {
   const list = peers
     .map(({ id }, index) => {
       const [to, east] = CAPITALS[id] ?? [lat - 5, lon + index];
-      return {
-        id,
-        at:
-          (Math.atan2((east - lon) * Math.cos(lat * rad), to - lat) / rad +
-            360) %
-          360,
-      };
+      const angle = Math.atan2((east - lon) * Math.cos(lat * rad), to - lat);
+      return { id, at: (angle / rad + 360) % 360 };
     })
     .sort((a, b) => a.at - b.at);
 
   const gap = Math.min(GAP, 350 / list.length);
   for (let round = 0; list.length > 1 && round < 400; round += 1) {
-    list.forEach((item, index) => {
+    for (const [index, item] of list.entries()) {
       const next = list[(index + 1) % list.length];
       const spacing = next.at - item.at + (index + 1 === list.length ? 360 : 0);
       if (spacing < gap) {
         item.at -= (gap - spacing) / 2;
         next.at += (gap - spacing) / 2;
       }
-    });
+    }
   }
 
   return new Map(list.map(item => [item.id, item.at * rad]));
@@ -97,16 +92,14 @@ function bearings(peers) {
  */
 function widestGap(angles) {
   const sorted = [...angles].sort((a, b) => a - b);
-  const gaps = sorted.map((at, index) => [
-    (sorted[index + 1] ?? sorted[0] + 2 * Math.PI) - at,
-    at,
-  ]);
-  const [gap, at] = gaps.reduce(
-    (best, item) => (item[0] > best[0] ? item : best),
-    [0, Math.PI / 2],
-  );
 
-  return at + gap / 2;
+  let widest = { start: Math.PI / 2, size: 0 };
+  for (const [index, start] of sorted.entries()) {
+    const end = sorted[index + 1] ?? sorted[0] + 2 * Math.PI;
+    if (end - start > widest.size) widest = { start, size: end - start };
+  }
+
+  return widest.start + widest.size / 2;
 }
 
 /** @param {number} milliseconds */
@@ -179,7 +172,10 @@ export function radar({ peers, remoteLinks }) {
     const angle = required(angles.get(peer.id));
     const x = Math.sin(angle);
     const y = -Math.cos(angle);
-    const anchor = Math.abs(x) < 0.35 ? 'middle' : x > 0 ? 'start' : 'end';
+
+    let anchor = 'middle';
+    if (Math.abs(x) >= 0.35) anchor = x > 0 ? 'start' : 'end';
+
     const isOuter = distance(peer) > radius(400);
     const at = isOuter
       ? { y: 30, class: 'note' }

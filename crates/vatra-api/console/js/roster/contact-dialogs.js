@@ -145,14 +145,18 @@ const phoneCells = phone => [
   input(
     t('contacts.number'),
     { type: 'tel', value: phone.number, placeholder: '+380 44 555 0100' },
-    number => Object.assign(phone, { number: number.trim() }),
+    number => {
+      phone.number = number.trim();
+    },
   ),
   menu(
     t('contacts.phoneType'),
     PHONE_USAGES,
     phone.usage,
     usage => label('phoneUsage', usage),
-    usage => Object.assign(phone, { usage }),
+    usage => {
+      phone.usage = usage;
+    },
   ),
 ];
 
@@ -161,7 +165,9 @@ const emailCells = email =>
   input(
     t('contacts.address'),
     { inputmode: 'email', value: email.address },
-    address => Object.assign(email, { address: address.trim() }),
+    address => {
+      email.address = address.trim();
+    },
   );
 
 /**
@@ -174,9 +180,8 @@ function shiftCells(shift, zone, previews) {
   const local = h('small', { class: 'local' });
 
   const preview = () => {
-    const [from, to] = [shift.from, shift.to].map(time =>
-      localTime(zone(), Date.parse(time)),
-    );
+    const from = localTime(zone(), Date.parse(shift.from));
+    const to = localTime(zone(), Date.parse(shift.to));
     patch(
       local,
       from &&
@@ -227,7 +232,9 @@ function shiftCells(shift, zone, previews) {
       SHIFT_DUTIES,
       shift.duty,
       duty => label('shiftDuty', duty),
-      duty => Object.assign(shift, { duty }),
+      duty => {
+        shift.duty = duty;
+      },
     ),
     local,
   ];
@@ -239,9 +246,10 @@ function shiftCells(shift, zone, previews) {
  * @returns {Api<'Shift'>}
  */
 function nextShift(shifts) {
-  const [lastFrom, lastTo] = [shifts.at(-1)?.from, shifts.at(-1)?.to].map(
-    time => Date.parse(time ?? ''),
-  );
+  const last = shifts.at(-1);
+  const lastFrom = Date.parse(last?.from ?? '');
+  const lastTo = Date.parse(last?.to ?? '');
+
   const start = lastTo > now() ? lastTo : Math.floor(now() / HOUR_MS) * HOUR_MS;
   const end =
     start + (lastTo > lastFrom ? lastTo - lastFrom : DEFAULT_SHIFT_MS);
@@ -329,20 +337,16 @@ export function openContactDialog(contact, etag) {
 
     /** @type {Api<'ContactDraft'>} */
     const body = {
-      ...{
-        name,
-        role: role || undefined,
-        team: team || undefined,
-        tz: tz || undefined,
-        languages,
-        tlp,
-      },
-      ...{
-        audience: needsAudience(tlp) ? values.audience : undefined,
-        phones,
-        emails,
-        shifts,
-      },
+      name,
+      role: role || undefined,
+      team: team || undefined,
+      tz: tz || undefined,
+      languages,
+      tlp,
+      audience: needsAudience(tlp) ? values.audience : undefined,
+      phones,
+      emails,
+      shifts,
     };
 
     if (attempt.json !== JSON.stringify(body)) {
@@ -383,7 +387,12 @@ export function openContactDialog(contact, etag) {
     event.preventDefault();
 
     const write = async () => {
-      await (contact ? update(contact) : create());
+      if (contact) {
+        await update(contact);
+      } else {
+        await create();
+      }
+
       toast(t('contacts.saved', { name: values.name }));
     };
 
@@ -540,9 +549,8 @@ export function openImportDialog() {
   /** @param {File | undefined} file */
   async function read(file) {
     cards = [];
-    for (const element of [problem, warnings]) {
-      setChildren(element);
-    }
+    setChildren(problem);
+    setChildren(warnings);
 
     render();
     if (!file) return;

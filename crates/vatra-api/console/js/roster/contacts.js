@@ -100,19 +100,18 @@ function actions(contact) {
     );
 
   const remove = async () => {
-    if (
-      await confirmAction(
-        t('contacts.removeTitle', { name }),
-        t('common.remove'),
-        h('p', t('end.hint')),
-      )
-    ) {
-      change(
-        contact,
-        headers => request('DELETE', '/contacts/{id}', { id, headers }),
-        t('contacts.removed', { name }),
-      );
-    }
+    const isConfirmed = await confirmAction(
+      t('contacts.removeTitle', { name }),
+      t('common.remove'),
+      h('p', t('end.hint')),
+    );
+    if (!isConfirmed) return;
+
+    change(
+      contact,
+      headers => request('DELETE', '/contacts/{id}', { id, headers }),
+      t('contacts.removed', { name }),
+    );
   };
 
   /**

@@ -253,11 +253,15 @@ function callout(code) {
   const alerts = callsTo(code);
   const member = nameOf(code);
   const name = people[0]?.name ?? contact?.name;
-  const advice = !number
-    ? t('roster.noPhone')
-    : contact?.languages?.includes('en')
-      ? t('roster.askForInEnglish', { name })
-      : t('roster.askFor', { name });
+
+  let advice;
+  if (!number) {
+    advice = t('roster.noPhone');
+  } else if (contact?.languages?.includes('en')) {
+    advice = t('roster.askForInEnglish', { name });
+  } else {
+    advice = t('roster.askFor', { name });
+  }
 
   return h(
     'section',
