@@ -33,6 +33,7 @@ def linked_crates():
         "--edges=normal,no-proc-macro",
         "--prefix=none",
     )
+
     linked = {tuple(line.split()[:2]) for line in tree.splitlines() if line}
     metadata = json.loads(
         run(
@@ -43,6 +44,7 @@ def linked_crates():
             f"--filter-platform={host}",
         )
     )
+
     crates = {
         crate["id"]: crate
         for crate in metadata["packages"]
@@ -53,6 +55,7 @@ def linked_crates():
         for node in metadata["resolve"]["nodes"]
         if node["id"] in crates
     }
+
     return dict(
         sorted(crates.items(), key=lambda item: (item[1]["name"], item[1]["version"]))
     ), uses
@@ -86,6 +89,7 @@ def sbom(version):
         if checksum := sums.get((crate["name"], crate["version"])):
             entry["hashes"] = [{"alg": "SHA-256", "content": checksum}]
             entry["purl"] = f"pkg:cargo/{reference[key].replace('+', '%2B')}"
+
         return entry
 
     rust = re.search(r"^release: (.+)$", run("rustc", "-vV"), re.M)[1]
@@ -94,6 +98,7 @@ def sbom(version):
     timestamp = time.strftime(
         "%Y-%m-%dT%H:%M:%SZ", time.gmtime(int(os.environ["SOURCE_DATE_EPOCH"]))
     )
+
     return {
         "bomFormat": "CycloneDX",
         "specVersion": "1.6",
@@ -125,17 +130,16 @@ def licences():
         home = Path(crate["manifest_path"]).parent
         if crate["source"] is None:
             continue
+
         print(f"{crate['name']} {crate['version']}: {expression(crate)}")
+
         # Licences of vendored C sources are one directory down.
         for file in sorted([*home.glob("*"), *home.glob("*/*")]):
-            if (
-                re.match(
-                    r"(licen[cs]e|copying|copyright|notice|unlicense)", file.name, re.I
-                )
-                and file.is_file()
-            ):
+            pattern = r"(licen[cs]e|copying|copyright|notice|unlicense)"
+            if re.match(pattern, file.name, re.I) and file.is_file():
                 text = file.read_text(errors="replace").strip()
                 texts.setdefault(text, []).append(crate["name"])
+
     for text, names in texts.items():
         print(f"\n{'-' * 100}\n{', '.join(dict.fromkeys(names))}:\n\n{text}")
 

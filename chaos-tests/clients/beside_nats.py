@@ -75,6 +75,7 @@ def free_ports(count):
         finally:
             for probe in probes:
                 probe.close()
+
     raise SystemExit("no free port range found")
 
 
@@ -125,10 +126,13 @@ class HttpClient:
     def send(self, method, path, body=b""):
         head = f"{method} {path} HTTP/1.1\r\n{self.fixed}Content-Length: {len(body)}\r\n\r\n"
         self.socket.sendall(head.encode() + body)
-        status, length = self.lines.readline().split()[1], 0
+        status = self.lines.readline().split()[1]
+        length = 0
+
         while (line := self.lines.readline()) != b"\r\n":
             if line.lower().startswith(b"content-length:"):
                 length = int(line.split()[1])
+
         return status, length
 
     def request(self, method, path, body=b""):
@@ -141,7 +145,9 @@ class HttpClient:
 
 class Vatra:
     def __init__(self, binary, home, sites=SITES):
-        self.binary, self.sites, self.port = binary, sites, free_ports(2 * len(sites))
+        self.binary = binary
+        self.sites = sites
+        self.port = free_ports(2 * len(sites))
         subprocess.run(
             [
                 binary,
@@ -158,6 +164,7 @@ class Vatra:
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
         )
+
         self.nodes = [f"{home}/lab/{site.lower()}-1" for site in sites]
         self.processes = [self.start(index) for index in range(len(sites))]
         self.clients = [self.connect(index) for index in range(len(sites))]
@@ -179,11 +186,14 @@ class Vatra:
                 )
             except OSError:
                 return False
+
             members = client.request("GET", "/api/v1/status")["members"]
+
             # A large mesh does not link every pair of nodes.
             accepted = (
                 ["linked"] if len(self.sites) <= len(SITES) else ["linked", "relayed"]
             )
+
             # Builds before version 0.1.0 call the field "standing".
             states = [
                 member.get("reachability") or member["standing"] for member in members
@@ -242,6 +252,7 @@ class NatsClient:
 
     def __init__(self, port):
         self.socket, self.lines = connect(port)
+
         # Leaf nodes forward subjects, so each client needs a unique reply subject.
         self.inbox = b"answers.%d" % id(self)
         self.socket.sendall(
@@ -260,6 +271,7 @@ class NatsClient:
                 sizes = line.split()
                 payload = self.lines.read(int(sizes[-1]) + 2)[:-2]
                 return payload[int(sizes[-2]) :] if line.startswith(b"H") else payload
+
             if line.startswith(b"PING"):
                 self.socket.sendall(b"PONG\r\n")
             elif not line or line.startswith(b"-ERR"):
@@ -275,6 +287,7 @@ class Nats:
         self.port = free_ports(len(SITES) + 1)
         hub = f"127.0.0.1:{self.port + len(SITES)}"
         self.processes = []
+
         for index, site in enumerate(SITES):
             leaf = (
                 f'listen: "{hub}"'
@@ -287,14 +300,17 @@ class Nats:
                 f'jetstream {{ domain: {site}, store_dir: "{home}/{site}", sync_interval: "{sync}" }}\n'
             )
             self.processes.append(run(binary, "-c", config))
+
         self.clients = [self.connect(index) for index in range(len(SITES))]
         for site, client in zip(SITES, self.clients):
             self.create_stream(client, {"name": "own", "subjects": [f"alerts.{site}"]})
+
         for client in self.clients:
             until(
                 "the sites reach each other",
                 lambda: all(client.request(f"$JS.{site}.API.INFO") for site in SITES),
             )
+
         for site, client in zip(SITES, self.clients):
             others = [other for other in SITES if other != site]
             sources = [
@@ -302,6 +318,7 @@ class Nats:
                 for other in others
             ]
             self.create_stream(client, {"name": "others", "sources": sources})
+
         self.publisher = self.clients[0]
 
     def connect(self, index):
@@ -329,6 +346,7 @@ class Nats:
             "max_age": 0,
             "num_replicas": 1,
         }
+
         response = client.request(
             f"$JS.API.STREAM.CREATE.{stream['name']}",
             json.dumps(fixed | stream).encode(),
@@ -380,8 +398,10 @@ class Nats:
         }
         payload = json.dumps({"stream_name": "others", "config": consumer}).encode()
         response = client.request("$JS.API.CONSUMER.CREATE.others", payload)
+
         if "error" in response:
             raise SystemExit(f"NATS: {response['error']}")
+
         client.socket.sendall(b"SUB arrivals 2\r\n")
 
         def read():
@@ -394,26 +414,34 @@ class Nats:
 
 
 def measure(system, alerts):
-    arrived, sent, ack_latencies = {}, {}, []
+    arrived = {}
+    sent = {}
+    ack_latencies = []
     system.follow(arrived)
+
     # Generate the alerts before timing starts, so that client work is not measured.
     texts = [alert(number) for number in range(WARM_UP + alerts + 1)]
     system.publish(texts[0])
     until("the first alert arrives", lambda: title(0) in arrived)
+
     due = time.perf_counter()
     for number in range(1, WARM_UP + alerts + 1):
         if number == WARM_UP + 1:
             cpu = sum(map(cpu_seconds, system.processes))
+
         due += 1 / PER_SECOND
         time.sleep(max(0, due - time.perf_counter()))
         begin = time.perf_counter()
         system.publish(texts[number])
+
         if number > WARM_UP:
             ack_latencies.append(time.perf_counter() - begin)
             sent[title(number)] = begin
+
     until("all alerts arrive", lambda: all(key in arrived for key in sent))
     cpu = sum(map(cpu_seconds, system.processes)) - cpu
     delivered = [arrived[key] - begin for key, begin in sent.items()]
+
     return {
         ("publish to acknowledgement, p50", "ms"): statistics.median(ack_latencies)
         * 1e3,
@@ -434,9 +462,11 @@ def measure_bulk(system, alerts, **fields):
         for index in sites
     ]
     begin = time.perf_counter()
+
     with concurrent.futures.ThreadPoolExecutor(len(SITES)) as threads:
         for sent in [threads.submit(send) for send in senders]:
             sent.result()
+
     until(
         "every site stores all alerts",
         lambda: all(system.stored_count(index) == alerts for index in sites),
@@ -470,22 +500,22 @@ def compare(title, runs, measurements):
         for name, measure in measurements.items():
             print(f"run {run} of {runs}: {name}", file=sys.stderr, flush=True)
             results[name].append(measure())
+
     first, second = results
     print(f"\nMedians of {runs} runs, {title}")
     print(f"{'':48}{first:>7}{second:>11}{'ratio':>12}   range of ratios")
+
     for figure in results[second][0]:
-        theirs, ours = (
-            [run[figure] for run in results[name]] for name in (first, second)
-        )
+        theirs = [run[figure] for run in results[first]]
+        ours = [run[figure] for run in results[second]]
         ratios = [one / other for one, other in zip(ours, theirs)]
-        (label, unit), theirs, ours = (
-            figure,
-            statistics.median(theirs),
-            statistics.median(ours),
-        )
+        label, unit = figure
+        theirs = statistics.median(theirs)
+        ours = statistics.median(ours)
         print(
             f"{label:48}{theirs:7.2f} {unit:3}{ours:7.2f} {unit:3}{ours / theirs:7.2f}x   {min(ratios):.2f} to {max(ratios):.2f}"
         )
+
     print(flush=True)
 
 
@@ -508,6 +538,7 @@ def main():
         default=100_000,
         help="alerts per bulk import; 0 skips the bulk benchmark",
     )
+
     args = parser.parse_args()
 
     def both(measure, sync):
@@ -522,6 +553,7 @@ def main():
             args.runs,
             both(lambda system: measure(system, args.alerts), sync="always"),
         )
+
     if args.bulk:
         compare(
             f"{args.bulk:,} alerts in bulk, NATS without fsync",

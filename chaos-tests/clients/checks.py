@@ -52,4 +52,5 @@ def accepts_valid_requests(ctx, response, case):
         is_fraction = "integer" in detail and detail.endswith(".0")
         if is_fraction or any(rule in detail for rule in BEYOND_SCHEMAS):
             return None
+
     return positive_data_acceptance(ctx, response, case)

@@ -31,10 +31,12 @@ PUBLISHERS = 32
 PUBLISH_SECONDS = 4
 LATENCY_ALERTS = 300
 MEMBERS = [f"M{letter}{other}" for letter in "ABCDEF" for other in "ABCDEF"]
-MEMBERS_ALERTS, MEMBERS_PER_SECOND = 60, 10
+MEMBERS_ALERTS = 60
+MEMBERS_PER_SECOND = 10
 # Time for the nodes to exchange their first beacons, and to prune redundant links from the broadcast tree.
 SETTLE_SECONDS = 2
-PARTITION_SECONDS, PARTITION_ALERTS = 3, 2_000
+PARTITION_SECONDS = 3
+PARTITION_ALERTS = 2_000
 # Timeout for importing, indexing or replicating the alerts of the catch-up scenario.
 LOAD_SECONDS = 1_200
 
@@ -54,6 +56,7 @@ def driver_cpu(mesh):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             if (task / "comm").read_text().startswith("vatra-driver"):
                 total += int((task / "schedstat").read_text().split()[0])
+
     return total / 1e9
 
 
@@ -65,7 +68,9 @@ def bulk(binary, args):
     def unsealed(mesh):
         before = total_cpu(mesh), driver_cpu(mesh)
         figures = measure_bulk(mesh, args.bulk)
-        cpu, driver = total_cpu(mesh) - before[0], driver_cpu(mesh) - before[1]
+        cpu = total_cpu(mesh) - before[0]
+        driver = driver_cpu(mesh) - before[1]
+
         return figures | {
             ("CPU time per alert, all sites", "us"): cpu / args.bulk * 1e6,
             ("driver threads' share of that time", "%"): driver / cpu * 100,
@@ -75,10 +80,10 @@ def bulk(binary, args):
         return measure_bulk(mesh, args.bulk, audience=("@all",))
 
     def run_once():
-        plain, restricted = (
-            on_fresh(functools.partial(Vatra, binary), run)()
-            for run in (unsealed, sealed)
-        )
+        start = functools.partial(Vatra, binary)
+        plain = on_fresh(start, unsealed)()
+        restricted = on_fresh(start, sealed)()
+
         rate = next(iter(plain))
         return plain | {
             ("throughput, sealed", "k/s"): restricted[rate],
@@ -94,11 +99,14 @@ def catch_up(binary, args):
     mesh = Vatra(binary, home, SITES[:2])
     args.cleanup.callback(kill, mesh.processes[0])
     kill(mesh.processes[1])
+
     empty = shutil.copytree(mesh.nodes[1], f"{home}/empty")
     mesh.prepare_bulk(0, range(args.catch_up))()
+
     # Indexing would compete with the measurement.
     imported = time.perf_counter()
     until("the source is idle", lambda: is_idle(mesh.processes[0]), LOAD_SECONDS)
+
     print(
         f"{binary}: idle {time.perf_counter() - imported:.0f} s after the import, including search indexing"
     )
@@ -107,7 +115,8 @@ def catch_up(binary, args):
         shutil.rmtree(mesh.nodes[1])
         shutil.copytree(empty, mesh.nodes[1])
         process = mesh.start(1)
-        client, samples = mesh.connect(1), []
+        client = mesh.connect(1)
+        samples = []
 
         def is_complete():
             samples.append((status(client)["alerts"], time.perf_counter()))
@@ -116,15 +125,14 @@ def catch_up(binary, args):
         until("the empty node has all alerts", is_complete, LOAD_SECONDS)
         kill(process)
 
+        def sample_at(share):
+            count = max(1, share * args.catch_up)
+            return next(sample for sample in samples if sample[0] >= count)
+
         def rate(start, end):
-            first, last = (
-                next(
-                    sample
-                    for sample in samples
-                    if sample[0] >= max(1, share * args.catch_up)
-                )
-                for share in (start, end)
-            )
+            first = sample_at(start)
+            last = sample_at(end)
+
             return (last[0] - first[0]) / (last[1] - first[1])
 
         return {
@@ -164,8 +172,10 @@ def publishers(binary, _args):
             ],
             text=True,
         )
+
         if "Non-2xx" in report:
             raise SystemExit(f"the node rejected requests:\n{report}")
+
         return {
             ("throughput", "k/s"): float(re.search(r"Requests/sec:\s*(\S+)", report)[1])
             / 1e3
@@ -177,10 +187,9 @@ def publishers(binary, _args):
 def members(binary, _args):
     def cpu_per_alert(mesh):
         def publish(count):
-            begin, total = (
-                time.perf_counter(),
-                status(mesh.clients[0])["alerts"] + count,
-            )
+            begin = time.perf_counter()
+            total = status(mesh.clients[0])["alerts"] + count
+
             for number in range(count):
                 time.sleep(
                     max(0, begin + number / MEMBERS_PER_SECOND - time.perf_counter())
@@ -188,6 +197,7 @@ def members(binary, _args):
                 mesh.clients[number % len(SITES)].request(
                     "POST", "/api/v1/alerts", alert(number)
                 )
+
             time.sleep(1 / MEMBERS_PER_SECOND)
             cpu = total_cpu(mesh)
             until(
@@ -196,6 +206,7 @@ def members(binary, _args):
                     status(client)["alerts"] == total for client in mesh.clients
                 ),
             )
+
             return cpu
 
         publish(SETTLE_SECONDS * MEMBERS_PER_SECOND)
@@ -204,11 +215,13 @@ def members(binary, _args):
             (publish(MEMBERS_ALERTS) - before) / MEMBERS_ALERTS / len(mesh.sites) * 1e3
         )
 
+    def measure(sites):
+        start = functools.partial(Vatra, binary, sites=sites)
+        return on_fresh(start, cpu_per_alert)()
+
     def run_once():
-        few, many = (
-            on_fresh(functools.partial(Vatra, binary, sites=sites), cpu_per_alert)()
-            for sites in (SITES, MEMBERS)
-        )
+        few = measure(SITES)
+        many = measure(MEMBERS)
         return {
             ("CPU time per alert and node, 3 members", "ms"): few,
             ("CPU time per alert and node, 36 members", "ms"): many,
@@ -220,7 +233,8 @@ def members(binary, _args):
 
 def heal(binary, _args):
     def run(mesh):
-        isolated, begin = mesh.clients[0], time.perf_counter()
+        isolated = mesh.clients[0]
+        begin = time.perf_counter()
         isolated.request(
             "POST",
             "/api/v1/links/cut",
@@ -230,9 +244,11 @@ def heal(binary, _args):
             "the links are down",
             lambda: all(link["state"] != "up" for link in status(isolated)["links"]),
         )
+
         # Publish individually, so that each alert is a signed entry of its own.
         for number in range(2 * PARTITION_ALERTS):
             mesh.clients[number % 2].request("POST", "/api/v1/alerts", alert(number))
+
         time.sleep(max(0, begin + PARTITION_SECONDS - time.perf_counter()))
         begin = time.perf_counter()
         isolated.request("POST", "/api/v1/links/heal")
@@ -241,6 +257,7 @@ def heal(binary, _args):
             lambda: len({status(client)["digest"] for client in mesh.clients}) == 1,
             interval=0.01,
         )
+
         return {
             ("end of the partition to equal digests", "s"): time.perf_counter() - begin
         }
@@ -289,12 +306,14 @@ def main():
         default=1_000_000,
         help="alerts that the empty node must fetch",
     )
+
     args = parser.parse_args()
     selected = args.scenario or list(SCENARIOS)
     if "publishers" in selected and not shutil.which("wrk"):
         parser.error(
             "the publishers scenario requires wrk; on Debian: apt-get install wrk"
         )
+
     for name in selected:
         with contextlib.ExitStack() as args.cleanup:
             builds = {"base": args.base, "current": args.vatra}

@@ -14,7 +14,8 @@ from desk import Desk
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
-browser, desks = sys.argv[1:3], sys.argv[3:]
+browser = sys.argv[1:3]
+desks = sys.argv[3:]
 
 
 def publish_and_acknowledge(ua, lt):
@@ -23,9 +24,11 @@ def publish_and_acknowledge(ua, lt):
         "focus on the title field",
         lambda: lt.run("return document.activeElement.name") == "title",
     )
+
     lt.press("Gateways down <b>now</b>")
     for choice in ("[name=severity][value=extreme]", "[name=tlp][value=green]"):
         lt.run("document.querySelector(arguments[0]).click()", choice)
+
     lt.find(".checkboxes label", "Energy").click()
     lt.run("document.querySelector('.publish details').open = true")
     lt.find("[name=countries]").send_keys("PL, XX9", Keys.CONTROL, Keys.ENTER)
@@ -35,6 +38,7 @@ def publish_and_acknowledge(ua, lt):
     lt.browser.refresh()
     lt.find("[name=countries]")
     assert lt.value("[name=title]") == "Gateways down <b>now</b>"
+
     lt.find("[name=countries]").clear()
     lt.find("[name=countries]").send_keys("PL", Keys.CONTROL, Keys.ENTER)
     lt.find("h1", "Gateways down <b>now</b>")
@@ -93,6 +97,7 @@ def drill_and_conflict(ua, lt):
         "resolution of the conflict",
         lambda: not lt.call("GET", f"/alerts/{shared}").get("conflicts"),
     )
+
     return shared
 
 
@@ -104,6 +109,7 @@ def concurrent_edit_keeps_the_draft(ua, lt, shared):
     ua.find("[name=body]").send_keys(Keys.CONTROL, Keys.ENTER)
     ua.find(".notice", "Severity changed to “Severe”")
     assert ua.value("[name=body]") == "What we know."
+
     ua.find("[name=body]").send_keys(Keys.CONTROL, Keys.ENTER)
     ua.find(".prose", "What we know.")
     ua.find(".actions button", "Resolve").click()
@@ -153,6 +159,7 @@ def forbidden_label_changes_are_not_offered(ua, lt):
     lt.call(
         "PUT", f"/alerts/{shared}/response", {"acknowledged": {"by": "Night shift"}}
     )
+
     token = lt.call("GET", "/me")["name"]
     ua.until(
         "the alert",
@@ -160,6 +167,7 @@ def forbidden_label_changes_are_not_offered(ua, lt):
             item["id"] == shared for item in ua.call("GET", "/alerts")["items"]
         ),
     )
+
     ua.go(f"#/alert/{shared}")
     ua.find(".history li", f"Minister: Approved (LT, token {token}) (stated time:")
     ua.find(".history li", f"(“Night shift”, LT, token {token})")
@@ -167,6 +175,7 @@ def forbidden_label_changes_are_not_offered(ua, lt):
     assert "Change recipients" not in ua.find(".actions").text, (
         "only the owner may readdress"
     )
+
     offered = (
         "return [...document.querySelectorAll(arguments[0])].map(input => input.value)"
     )
@@ -187,6 +196,7 @@ def forbidden_label_changes_are_not_offered(ua, lt):
         "amber+strict",
         "red",
     ]
+
     lt.find("dialog button", "Back").click()
     lt.run(set_me, me | {"may_address": []})
     lt.go("#/board")
@@ -196,16 +206,19 @@ def forbidden_label_changes_are_not_offered(ua, lt):
     assert not any(
         action in lt.find(".actions").text for action in ("Edit", "Respond", "Resolve")
     )
+
     lt.run(set_me, me)
 
 
 def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
     ua.go("#/board")
     ua.find("tr[data-id]")
+
     # Record notifications instead of showing them.
     ua.run("""window.shown = [];
         window.Notification = class { static permission = 'granted'; constructor(title, { body }) { shown.push(body); } };""")
     ua.find("header button", "larm").click()
+
     for kind in ("items that need attention", "routine alerts"):
         ua.find("dialog label.check", f"a notification for {kind}").click()
 
@@ -225,6 +238,7 @@ def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
     def notified_titles(*titles):
         for title, severity in zip(titles, ("minor", "severe")):
             lt.publish(title, severity=severity)
+
         # Notifications arrive in order, so the last one implies that all have been processed.
         ua.until(
             f"notification of {titles[-1]}",
@@ -234,15 +248,19 @@ def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
 
     set_quiet_hours(-1, 1)
     assert notified_titles("Slow mail", "Grid down") == ["Grid down"]
+
     set_quiet_hours(2, 3)
     assert notified_titles("Slow web", "Port closed") == ["Slow web", "Port closed"]
+
     raised = lt.publish("Slow radio", severity="minor")
     ua.until("the first notification", lambda: "Slow radio" in ua.run("return shown"))
+
     lt.call("PATCH", f"/alerts/{raised}", {"severity": "extreme"})
     ua.until(
         "a second notification after the severity was raised",
         lambda: ua.run("return shown").count("Slow radio") == 2,
     )
+
     ua.press(Keys.ESCAPE)
     ua.gone("dialog[open]")
 
@@ -254,13 +272,16 @@ def many_tabs_do_not_exhaust_connections(ua, lt):
         ua.browser.switch_to.new_window("tab")
         ua.browser.get(f"{ua.url}/#login={ua.call('POST', '/login-codes')['code']}")
         ua.find("tr[data-id]")
+
     new = lt.publish("Ninth line cut")
     ua.find(f'tr[data-id="{new}"]')
+
     for tab in [tab for tab in ua.browser.window_handles if tab != first]:
         ua.browser.switch_to.window(tab)
         ua.find(f'tr[data-id="{new}"]')
         assert "has not responded" not in ua.run("return document.body.innerText")
         ua.browser.close()
+
     # The pointer is over this board, so new alerts are deferred.
     ua.browser.switch_to.window(first)
     ua.find(".arrivals", "new")
@@ -287,6 +308,7 @@ def cross_origin_page_cannot_read_or_write(ua):
     threading.Thread(target=server.serve_forever, daemon=True).start()
     before = ua.call("GET", "/alerts?limit=1")["total"]
     ua.browser.get(f"http://127.0.0.1:{server.server_port}/")
+
     responses = ua.browser.execute_async_script(
         """const [url, token, done] = arguments;
         const draft = JSON.stringify({title: 'x', severity: 'minor', kind: 'outage', sectors: ['energy'], tlp: 'green'});
@@ -300,14 +322,17 @@ def cross_origin_page_cannot_read_or_write(ua):
         ua.url,
         ua.token,
     )
+
     # The no-cors requests may be sent, but they carry no token and their responses are opaque.
     assert responses == ["blocked", "blocked", "opaque 0 ", "opaque 0 "], responses
     assert ua.call("GET", "/alerts?limit=1")["total"] == before
+
     frame = ua.browser.find_element(By.TAG_NAME, "iframe")
     ua.browser.switch_to.frame(frame)
     assert "Vatra" not in ua.run("return document.body.innerText"), (
         "the console can be framed"
     )
+
     server.shutdown()
 
 
@@ -324,14 +349,17 @@ def exercise_alerts_are_kept_separate(ua, lt):
             "return import('/js/lib/state.js').then(state => state.exercises().length)"
         ),
     )
+
     lt.go("#/publish")
     lt.find("[name=title]").send_keys("Simulated blackout")
+
     for choice in (
         "[name=exercise][value=LANTERN]",
         "[name=severity][value=extreme]",
         "[name=tlp][value=green]",
     ):
         lt.run("document.querySelector(arguments[0]).click()", choice)
+
     lt.find(".checkboxes label", "Energy").click()
     lt.find("button.send", "Publish EXERCISE").click()
     lt.find(".alert .exercise-band", "Nothing on this page is real")
@@ -347,6 +375,7 @@ def exercise_alerts_are_kept_separate(ua, lt):
     assert not ua.run(
         "return document.querySelector('tr.exercise ~ tr[data-id]:not(.exercise)')"
     )
+
     # The list is fetched after the exercise alert has arrived, because it contains a later alert.
     lt.publish("Real blackout")
     assert "Simulated" not in ua.find(".attention", "Real blackout").text
@@ -369,6 +398,7 @@ def indicators_from_paste_to_search(ua, lt):
 
     ua.go("#/publish")
     ua.find("[name=title]").send_keys("Loader campaign")
+
     for choice in (
         "[name=exercise][value='']",
         "[name=severity][value=minor]",
@@ -376,6 +406,7 @@ def indicators_from_paste_to_search(ua, lt):
         "[value=energy]",
     ):
         ua.run("document.querySelector(arguments[0]).click()", choice)
+
     ua.find("[name=pasted]").send_keys(
         "hxxps://bad[.]example/a 203.0.113[.]7 10.1.2.3\nok.example 203.0.113.999 CVE-2024-21762"
     )
@@ -383,6 +414,7 @@ def indicators_from_paste_to_search(ua, lt):
     assert not ua.find("button.send").is_enabled(), (
         "unconfirmed text must not be dropped"
     )
+
     ua.find(".paste button", "Preview").click()
     ua.find(".review tr", "Line 2: 203.0.113.999")
     click(ua, '[aria-label="Add ok[.]example"]')
@@ -390,6 +422,7 @@ def indicators_from_paste_to_search(ua, lt):
     ua.find(".review button", "Add 4 values").click()
     ua.find("button.send").click()
     ua.find(".indicators tr", "hxxps://bad[.]example/a")
+
     page = ua.run("return location.hash")
     path = page.replace("#/alert/", "/alerts/")
     alert = ua.call("GET", path)
@@ -430,10 +463,12 @@ def indicators_from_paste_to_search(ua, lt):
             }
         },
     )
+
     ua.find(".indicators .pager", "1–50 of 1,204")
     assert (
         ua.run("return document.querySelectorAll('.indicators tbody tr').length") == 50
     )
+
     ua.find("[name=filter]").send_keys("113[.]7")
     ua.find(".indicators h2", "1 of 1,204")
     click(ua, '[aria-label="Search: 203[.]0[.]113[.]7"]')
@@ -446,9 +481,11 @@ def indicators_from_paste_to_search(ua, lt):
     ua.find(".lookup tbody tr", "–\nFalse positive at LT")
     ua.find("tr.ended", "Resolved")
     ua.check_accessibility("search results")
+
     for text in ("loader camp", alert["id"], alert["code"]):
         search(text)
         ua.find("tr.ended", "Loader campaign")
+
     search(Keys.BACKSPACE)
     ua.gone("tr.ended")
 
@@ -468,6 +505,7 @@ def incident_on_a_phone(ua, lt):
         for duty, number in people.items()
     ]
     contact("Duty desk", "+370 555 0100", role="duty-officer", shifts=shifts)
+
     body = (
         "203.0.113[.]10\n203.0.113[.]11\n\n**Do not** open <img src=x>\n\n"
         + "QUJD" * 80
@@ -488,11 +526,13 @@ def incident_on_a_phone(ua, lt):
             ua.run(numbers) == [f"tel:+370555{n}" for n in ("0110", "0100", "0111")]
         ),
     )
+
     ua.check_width("the roster")
     ua.until(
         "the alert",
         lambda: any(item["id"] == alert for item in ua.call("GET", "/alerts")["items"]),
     )
+
     ua.go("#/board")
     ua.find("tr[data-id]")
     ua.check_width("the board")
@@ -537,9 +577,11 @@ def areas_survive_an_edit(ua):
     ua.call("PATCH", f"/alerts/{alert}", {"areas": {"add": [area]}})
     ua.go(f"#/alert/{alert}/update")
     ua.until("the title", lambda: ua.value("[name=title]") == "Power cuts")
+
     ua.find("[name=title]").send_keys(Keys.END, " continue", Keys.CONTROL, Keys.ENTER)
     ua.find("h1", "Power cuts continue")
     assert ua.call("GET", f"/alerts/{alert}")["areas"] == [area]
+
     ua.find(".history", "Affected areas")
     ua.find(".areas svg polygon + circle")
     ua.click(".areas summary")
@@ -557,10 +599,12 @@ def drafts_are_reviewed_in_the_inbox(ua):
     ua.submit(2, "Not our sector")
     ua.go("#/inbox")
     ua.find(".inbox", "2 drafts are waiting")
+
     notifications = (
         "return shown.filter(text => text.includes('waiting for review')).length"
     )
     ua.until("a notification", lambda: ua.run(notifications))
+
     ua.check_accessibility("the inbox")
     ua.go("#/handover")
     ua.find(".handover .waiting", "2 drafts")
@@ -580,6 +624,7 @@ def drafts_are_reviewed_in_the_inbox(ua):
     ua.click(".inbox .checkboxes label", "LT")
     ua.click(".inbox button", "Release")
     ua.find(".inbox", "1 draft is waiting")
+
     released = next(
         item["alerts"][0]
         for item in ua.call("GET", "/inbox")["items"]
@@ -625,16 +670,19 @@ def failing_sinks_and_sources_are_shown(ua):
         "/sources/catalogue",
         {"source": {"kind": "kev", "url": url, "tlp": "clear"}},
     )
+
     sink = {"kind": "syslog", "url": "tcp://127.0.0.1:1", "tlp": "green"}
     ua.call("PUT", "/subscriptions/siem", {"sink": sink, "from_start": True})
     ua.click("#status-bar a", "with sinks or sources")
     ua.find("[data-sink=siem]", "Failing since")
     ua.find("[data-source=catalogue]", "Failing since")
     ua.check_accessibility("sinks and sources")
+
     before = len(polls)
     ua.click("[data-source=catalogue] button", "Poll now")
     ua.find("#toast", "Source catalogue could not be polled")
     assert len(polls) > before
+
     ua.call("DELETE", "/sources/catalogue")
     ua.call("DELETE", "/subscriptions/siem")
 
@@ -645,6 +693,7 @@ def every_view_is_accessible(ua):
             "Emulation.setEmulatedMedia",
             features=[{"name": "prefers-color-scheme", "value": theme}],
         )
+
         for view, part in (
             ("board", "tr[data-id]"),
             ("mesh", "form.drill"),
@@ -656,12 +705,14 @@ def every_view_is_accessible(ua):
             ua.check_accessibility(f"{view} ({theme})")
 
 
-ua, lt = Desk(browser, *desks[:2], "dark"), Desk(browser, *desks[2:], "light")
+ua = Desk(browser, *desks[:2], "dark")
+lt = Desk(browser, *desks[2:], "light")
 try:
     ua.sign_in()
     lt.sign_in()
     publish_and_acknowledge(ua, lt)
     new_alerts_are_deferred_while_a_row_is_selected(ua, lt)
+
     shared = drill_and_conflict(ua, lt)
     concurrent_edit_keeps_the_draft(ua, lt, shared)
     quiet_hours_suppress_only_non_flash_alerts(ua, lt)
@@ -676,8 +727,10 @@ try:
     drafts_are_reviewed_in_the_inbox(ua)
     failing_sinks_and_sources_are_shown(ua)
     every_view_is_accessible(ua)
+
     for desk in (ua, lt):
         desk.check_log()
+
     cross_origin_page_cannot_read_or_write(ua)
 finally:
     ua.browser.quit()

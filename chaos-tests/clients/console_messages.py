@@ -43,6 +43,7 @@ ENUM_GROUPS = {
     "TLP_LEVELS": "tlpDescription",
     "URGENCIES": "urgency",
 }
+
 # Capitalised literals that are not translated: key names, HTTP headers and a browser API.
 UNTRANSLATED = {
     "Ctrl Enter",
@@ -77,19 +78,27 @@ def read_source(path):
 def parse_catalogue(path, problems):
     """Returns {key: {plural category: text}}. A message without plural forms has the single category None."""
     body = read_source(path).partition("MESSAGES = {")[2].rpartition("};")[0].rstrip()
-    catalogue, position = {}, 0
+    catalogue = {}
+    position = 0
+
     while position < len(body):
         entry = ENTRY.match(body, position)
         if not entry:
             sys.exit(
                 f"{path.name}: expected a plain message at: {body[position:].strip()[:60]}"
             )
-        key, value, position = entry[1][1:-1], entry[2], entry.end()
+
+        key = entry[1][1:-1]
+        value = entry[2]
+        position = entry.end()
+
         if key in catalogue:
             problems.append(f"{path.name}: duplicate key {key}")
+
         catalogue[key] = (
             dict(re.findall(FORM, value)) if value.startswith("{") else {None: value}
         )
+
     return catalogue
 
 
@@ -104,9 +113,11 @@ def placeholders(forms):
 def check_message(name, key, forms):
     if None not in forms and forms.keys() != CATALOGUES[name]:
         yield f"{name}: {key} needs the plural forms {sorted(CATALOGUES[name])}"
+
     first, *others = placeholders(forms)
     if any(names != first for names in others):
         yield f"{name}: the plural forms of {key} have different placeholders"
+
     if any(
         not re.fullmatch(r"(?:[^<]|<b>[^<]*</b>)*", text) for text in forms.values()
     ):
@@ -117,12 +128,15 @@ def check_translation(name, translation, catalogue):
     yield from (
         f"{name}: missing key {key}" for key in catalogue if key not in translation
     )
+
     for key, forms in translation.items():
         if key not in catalogue:
             yield f"{name}: unknown key {key}"
             continue
+
         if placeholders(forms)[0] != placeholders(catalogue[key])[0]:
             yield f"{name}: {key} must have the placeholders {sorted(placeholders(catalogue[key])[0])}"
+
         if {"<b>" in text for text in forms.values()} != {
             "<b>" in text for text in catalogue[key].values()
         }:
@@ -133,16 +147,20 @@ def parameter_names(rest):
     """Returns the property names in the source text that follows a key, or None if it is not an object literal."""
     if re.match(r"\s*\)", rest):
         return set()
+
     start = re.match(r"\s*,\s*\{", rest)
     if not start:
         return None
-    top_level, depth = "", 0
+
+    top_level = ""
+    depth = 0
     for token in re.finditer(rf"{STRING}|.", rest[start.end() :], re.S):
         depth += (token[0] in ("(", "[", "{")) - (token[0] in (")", "]", "}"))
         if depth < 0:
             break
         if depth == 0 and len(token[0]) == 1:
             top_level += token[0]
+
     return {
         item.partition(":")[0].strip() for item in top_level.split(",") if item.strip()
     }
@@ -167,18 +185,19 @@ def check_source(name, source, catalogue, used):
             yield f"{location(call)}: unknown key {key}"
         else:
             used.add(key)
-            expected, passed = (
-                placeholders(catalogue[key])[0],
-                parameter_names(source[call.end() :]),
-            )
+            expected = placeholders(catalogue[key])[0]
+            passed = parameter_names(source[call.end() :])
+
             if passed is None:
                 yield f"{location(call)}: the parameters of {key} must be an object literal"
             elif passed != expected:
                 yield f"{location(call)}: {key} takes {sorted(expected)}, but the call passes {sorted(passed)}"
+
             if function == "t" and any(
                 "<b>" in text for text in catalogue[key].values()
             ):
                 yield f"{location(call)}: {key} contains markup; use rich()"
+
     for literal in re.finditer(STRING, source):
         if (
             re.match(r".\s*[A-Z][a-z]", literal[0])
@@ -192,6 +211,7 @@ def check_enums(source, catalogue):
         if name not in ENUM_GROUPS:
             yield f"enums.js: add {name} to ENUM_GROUPS in {Path(__file__).name}"
             continue
+
         for value in re.findall(r"'([^']*)'", values):
             if f"{ENUM_GROUPS[name]}.{value}" not in catalogue:
                 yield f"enums.js: missing label {ENUM_GROUPS[name]}.{value}"
@@ -199,25 +219,31 @@ def check_enums(source, catalogue):
 
 def main():
     directory = Path(sys.argv[1]) if len(sys.argv) > 1 else DEFAULT_DIRECTORY
-    problems, used = [], set()
+    problems = []
+    used = set()
     catalogues = {
         name: parse_catalogue(directory / name, problems) for name in CATALOGUES
     }
     catalogue = catalogues["locales/en.js"]
+
     for name, messages in catalogues.items():
         problems += check_translation(name, messages, catalogue)
         for key, forms in messages.items():
             problems += check_message(name, key, forms)
+
     for path in sorted(directory.rglob("*.js")):
         name = path.relative_to(directory).as_posix()
         if name not in CATALOGUES:
             problems += check_source(name, read_source(path), catalogue, used)
+
     problems += check_enums(read_source(directory / "lib/enums.js"), catalogue)
     problems += [
         f"locales/en.js: unused key {key}" for key in catalogue if key not in used
     ]
+
     if problems:
         sys.exit("\n".join(problems))
+
     print(f"ok: {len(catalogue)} messages")
 
 

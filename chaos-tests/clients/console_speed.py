@@ -22,7 +22,8 @@ RELOADS = 7
 IDLE_SECONDS = 20
 
 mode, *browser = sys.argv[1:4]
-ua, lt = Desk(browser, *sys.argv[4:6]), Node(*sys.argv[6:8])
+ua = Desk(browser, *sys.argv[4:6])
+lt = Node(*sys.argv[6:8])
 
 
 def cpu_seconds():
@@ -61,6 +62,7 @@ def arrivals():
         )
         samples.append(max(0, shown - acknowledged))
         time.sleep(PAUSE_SECONDS)
+
     return samples
 
 
@@ -75,6 +77,7 @@ def start():
     for _ in range(RELOADS):
         ua.browser.refresh()
         samples.append(ua.until("first row", lambda: ua.run("return window.firstRow")))
+
     return samples
 
 
@@ -83,7 +86,8 @@ try:
     if mode == "start":
         print(json.dumps({"start_ms": start()}))
     else:
-        samples, load_with_console = arrivals(), load()
+        samples = arrivals()
+        load_with_console = load()
         ua.browser.quit()
         print(
             json.dumps(

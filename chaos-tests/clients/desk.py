@@ -23,7 +23,8 @@ class Node:
     """A minimal client for a node's HTTP API."""
 
     def __init__(self, url, token):
-        self.url, self.token = url, token
+        self.url = url
+        self.token = token
 
     def call(
         self, method, path, body=None, root="/api/v1", media_type="application/json"
@@ -49,6 +50,7 @@ class Node:
             "sectors": ["energy"],
             "tlp": "green",
         }
+
         return self.call("POST", "/alerts", draft | fields)["id"]
 
     def submit(self, number, name, **properties):
@@ -66,14 +68,14 @@ class Node:
             "name": name,
             "pattern_type": "stix",
         }
+
         indicator |= {
             "pattern": f"[domain-name:value = 'bad{number}.example']",
             **properties,
         }
-        path, media_type = (
-            "/api/ops/collections/inbox/objects/",
-            "application/taxii+json;version=2.1",
-        )
+        path = "/api/ops/collections/inbox/objects/"
+        media_type = "application/taxii+json;version=2.1"
+
         return self.call("POST", path, {"objects": [indicator]}, "", media_type)["id"]
 
 
@@ -86,6 +88,7 @@ class Desk(Node):
         chromium, chromedriver = browser
         options = webdriver.ChromeOptions()
         options.binary_location = chromium
+
         for argument in (
             "--headless=new",
             "--no-sandbox",
@@ -94,6 +97,7 @@ class Desk(Node):
             "--lang=en",
         ):
             options.add_argument(argument)
+
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         self.browser = webdriver.Chrome(options=options, service=Service(chromedriver))
         self.resize(1366, 768)
@@ -126,7 +130,9 @@ class Desk(Node):
                     return found
             except (WebDriverException, urllib.error.HTTPError):
                 pass
+
             time.sleep(0.03)
+
         raise AssertionError(
             f"{self.url}: timed out waiting for {description}. Page text:\n{self.run('return document.body.innerText')}"
         )
@@ -206,6 +212,7 @@ class Desk(Node):
         # Inject axe-core through the DevTools protocol, because the Content Security Policy blocks other scripts.
         if not self.run("return Boolean(window.axe)"):
             self.command("Runtime.evaluate", expression=AXE)
+
         response = self.command(
             "Runtime.evaluate",
             expression="axe.run(document, {resultTypes: ['violations']}).then(found => JSON.stringify(found.violations))",

@@ -61,6 +61,7 @@ assert [receipt.created for receipt in receipts] == [True, False] and receipts[
 # Find the alert, acknowledge it and raise its severity.
 found = list_alerts.sync(client=node, min_severity=Severity.MODERATE, text="line down")
 assert [item.id for item in found.items] == [alert] and found.total == 1
+
 respond_to_alert.sync(
     alert,
     client=node,
@@ -71,21 +72,25 @@ change = AlertPatch(
 )
 version = read_alert.sync_detailed(alert, client=node).headers["ETag"]
 assert update_alert.sync(alert, client=node, body=change, if_match=version).changed
+
 stale = update_alert.sync_detailed(
     alert, client=node, body=AlertPatch(title="Stale update"), if_match=version
 )
 assert stale.status_code == 412 and stale.parsed.current.title == "Line down", stale
+
 view = read_alert.sync(alert, client=node)
 assert (view.severity, view.sectors) == (
     Severity.EXTREME,
     [Sector.ENERGY, Sector.TRANSPORT],
 )
+
 [response] = view.responses.additional_properties.values()
 assert response.acknowledged.by == "Duty officer" and response.outdated
 
 # Upsert an alert by external ID, then cancel it.
 for severity in Severity.MINOR, Severity.SEVERE:
     own = put_alert.sync("ticket-7", client=node, body=draft("Pumps stopped", severity))
+
 assert read_alert.sync(own.id, client=node).severity == Severity.SEVERE
 cancel_alert.sync(
     own.id, client=node, body=Closing(reason="The pumps are running again")

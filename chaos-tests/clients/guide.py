@@ -17,7 +17,8 @@ import sys
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-GUIDE, NODES = ROOT / "docs/operations", pathlib.Path("/var/lib/vatra")
+GUIDE = ROOT / "docs/operations"
+NODES = pathlib.Path("/var/lib/vatra")
 HOSTS = {
     "kyiv-1": 10,
     "vilnius-1": 20,
@@ -27,6 +28,7 @@ HOSTS = {
     "kyiv-3": 12,
     "kyiv-4": 13,
 }
+
 FOUNDERS = ("vatra@kyiv-1", "vatra@vilnius-1", "vatra@warsaw-1")
 KYIV = "--dir /var/lib/vatra/kyiv-1"
 EXAMPLE_ID = r"\b(?:[0-9a-f]{32}|[0-9a-f]{8}|108M-SBXH)\b(?!:)"
@@ -35,7 +37,9 @@ ENDLESS = ("vatra tail", "vatra exercise run")
 # A command may depend on replication, so it is repeated for this long.
 RETRY_SECONDS = 30
 
-units, words, played = {}, {}, set()
+units = {}
+words = {}
+played = set()
 
 
 def blocks(page, language):
@@ -57,18 +61,22 @@ def sh(command, codes=(0,)):
         if result.returncode in codes:
             separate_addresses()
             return result.stdout
+
         assert time.monotonic() < deadline, (
             f"{command}\nexit code {result.returncode}\n{result.stdout}{result.stderr}"
         )
+
         time.sleep(0.3)
 
 
 def separate_addresses():
     for config in NODES.glob("*/node.toml"):
-        host, text = HOSTS[config.parent.name], config.read_text()
+        host = HOSTS[config.parent.name]
+        text = config.read_text()
         changed = text.replace(
             'listen = "0.0.0.0:41', f'listen = "192.0.2.{host}:41'
         ).replace('"127.0.0.1:41', f'"127.0.1.{host}:41')
+
         if changed != text:
             config.write_text(changed)
 
@@ -80,6 +88,7 @@ def unit_command(unit, key):
         (ROOT / f"deploy/{template}@.service").read_text(),
         re.M,
     )
+
     return line[1].replace("%i", name)
 
 
@@ -106,6 +115,7 @@ def systemctl(verb, *names):
         if unit.startswith("vatra-backup@"):
             sh(unit_command(unit, "ExecStart"))
             continue
+
         if verb in ("stop", "restart"):
             stop(unit)
         if verb in ("enable", "start", "restart"):
@@ -115,23 +125,32 @@ def systemctl(verb, *names):
 def play(page, before={}, unhealthy=()):
     """Runs the commands of a page. `before` maps a text to the hook that precedes the first command that contains it."""
     played.add(page)
-    hooks, background = dict(before), []
+    hooks = dict(before)
+    background = []
     lines = "".join(blocks(page, "sh")).replace("\\\n", " ").splitlines()
-    for command in (
-        " ".join(line.split())
-        for line in lines
-        if re.match(r" *(vatra|systemctl|age-keygen) ", line)
-    ):
+
+    for line in lines:
+        if not re.match(r" *(vatra|systemctl|age-keygen) ", line):
+            continue
+
+        command = " ".join(line.split())
         for hook in [hooks.pop(text) for text in list(hooks) if text in command]:
-            hook() if callable(hook) else sh(hook)
+            if callable(hook):
+                hook()
+            else:
+                sh(hook)
+
         command = re.sub(EXAMPLE_ID, lambda _: words["ID"], command)
         for example, actual in words.items():
             command = re.sub(rf"(?<= ){re.escape(example)}(?= |$)", actual, command)
+
         print(f"{page}: {command}", flush=True)
+
         # The pages are independent of each other, and reuse the names of their files.
         for output in re.findall(r"--out (\S+)", command):
             if os.path.isfile(output):
                 os.remove(output)
+
         if command.startswith("systemctl"):
             systemctl(*command.split()[1:])
         elif command.startswith(f"vatra node run --dir {NODES}"):
@@ -151,24 +170,23 @@ def play(page, before={}, unhealthy=()):
                 ["bash", "-ec", command], stdout=subprocess.DEVNULL, check=True
             )
         else:
-            output = sh(
-                command, (0, 1) if any(text in command for text in unhealthy) else (0,)
-            )
-            assert output or not any(text in command for text in unhealthy), (
-                f"{command} printed no report"
-            )
-            words.update(
-                {"ID": found for found in re.findall(r"^published (\w+)", output)}
-            )
+            is_unhealthy = any(text in command for text in unhealthy)
+            output = sh(command, (0, 1) if is_unhealthy else (0,))
+            assert output or not is_unhealthy, f"{command} printed no report"
+
+            published = re.match(r"published (\w+)", output)
+            if published:
+                words["ID"] = published[1]
+
     assert not hooks, f"{page} has no commands for the hooks {list(hooks)}"
     for process in background:
         try:
             assert process.wait(1) == 0, f"{process.args} failed"
         except subprocess.TimeoutExpired:
             process.kill()
-    sh(
-        f"vatra link heal {KYIV}; vatra link heal --dir {NODES}/vilnius-1"
-    ) if background else None
+
+    if background:
+        sh(f"vatra link heal {KYIV}; vatra link heal --dir {NODES}/vilnius-1")
 
 
 def publish(node, severity="minor"):
@@ -213,6 +231,18 @@ def found_federation(work):
         os.chdir(work)
         systemctl("start", *FOUNDERS)
 
+    def start_newcomer():
+        sh(f"vatra join accept new.charter --dir {NODES}/tallinn-1")
+        start("vatra@tallinn-1")
+
+    def remove_newcomer():
+        publish("tallinn-1")
+        sh(f"vatra alert show {words['ID']} {KYIV}")
+
+        sh("".join(signed_copy("without-ee", member) for member in ("ua", "lt", "pl")))
+        sh(f"vatra charter verify without-ee.from-* {KYIV}")
+        stop("vatra@tallinn-1")
+
     play(
         "join.md",
         {
@@ -222,27 +252,14 @@ def found_federation(work):
             "--member ee.join": f"vatra join request --code EE --name Estonia --address 192.0.2.40:4100 --dir {NODES}/tallinn-1",
             "verify with-ee": signed_copy("with-ee", "lt")
             + signed_copy("with-ee", "pl"),
-            "--out without-ee": lambda: (
-                sh(f"vatra join accept new.charter --dir {NODES}/tallinn-1"),
-                start("vatra@tallinn-1"),
-            ),
-            "--out extension": lambda: (
-                publish("tallinn-1"),
-                sh(f"vatra alert show {words['ID']} {KYIV}"),
-                sh(
-                    "".join(
-                        signed_copy("without-ee", member)
-                        for member in ("ua", "lt", "pl")
-                    )
-                ),
-                sh(f"vatra charter verify without-ee.from-* {KYIV}"),
-                stop("vatra@tallinn-1"),
-            ),
+            "--out without-ee": start_newcomer,
+            "--out extension": remove_newcomer,
             "verify first": "".join(
                 signed_copy("first", member) for member in ("ua", "lt", "pl")
             ),
         },
     )
+
     sh(
         f"ln -s {NODES}/kyiv-1 ua-1; ln -s {NODES}/kyiv-1 kyiv-1; ln -s {NODES}/vilnius-1 lt-1; ln -s {NODES}/warsaw-1 pl-1"
     )
@@ -269,6 +286,7 @@ def daily_operation():
                 -addext subjectAltName=DNS:vatra.cert.example -keyout key.pem -out fullchain.pem
             cat key.pem fullchain.pem > desk.pem; install -D -m 600 -t kyiv-1/tls fullchain.pem key.pem""")
         configure("tls.md", "[api.tls]")
+
         os.environ["VATRA_TOKEN"] = (NODES / "kyiv-1/admin.token").read_text()
 
     play("install.md")
@@ -329,6 +347,7 @@ def recovery(work):
             "--from kyiv-1.age": lose_machine,
         },
     )
+
     play(
         "disaster-recovery.md",
         {
@@ -338,6 +357,7 @@ def recovery(work):
             "node rotate-key": f"cp new.charter {NODES}/kyiv-1/charter.vatra; cp new.charter charter.vatra",
         },
     )
+
     play(
         "sites.md",
         {
@@ -345,12 +365,17 @@ def recovery(work):
             "peer add": "vatra node show --dir lt-1 > vilnius-1.cert",
         },
     )
+
+    def enter_offline_host():
+        os.mkdir("offline")
+        os.chdir("offline")
+
     words["lt-2"] = "vilnius-1"
     pathlib.Path("passphrase").write_text("correct horse battery")
     play(
         "keys.md",
         {
-            "member new": lambda: (os.mkdir("offline"), os.chdir("offline")),
+            "member new": enter_offline_host,
             "member passphrase": lambda: os.environ.update(
                 VATRA_NEW_PASSPHRASE_FILE=f"{work}/passphrase"
             ),
@@ -367,12 +392,14 @@ def main(binary, work):
     os.chdir(work)
     os.mkdir("bin")
     os.symlink(binary, "bin/vatra")
+
     os.environ["PATH"] = f"{work}/bin:{os.environ['PATH']}:/usr/sbin:/sbin"
     sh("""ip address add 192.0.2.1/24 dev lo; mount -t tmpfs -o mode=755 none /var/lib; mount -t tmpfs -o mode=755 none /var/backups
         mkdir /var/lib/vatra; echo '127.0.0.1 localhost vatra.cert.example' > hosts; mount --bind hosts /etc/hosts""")
     found_federation(work)
     daily_operation()
     recovery(work)
+
     missing = {page.name for page in GUIDE.glob("*.md")} - played
     assert not missing, f"pages that this test does not run: {missing}"
 

@@ -66,6 +66,7 @@ def publish_all(desk, drafts):
         "Authorization": f"Bearer {desk.token}",
         "Content-Type": "application/x-ndjson",
     }
+
     with urllib.request.urlopen(
         urllib.request.Request(f"{desk.url}/api/v1/alerts/bulk", lines, headers)
     ) as response:
@@ -130,6 +131,7 @@ def maintain_roster():
             if b"BEGIN:VEVENT" in file.read_bytes()
         ],
     )
+
     check_view(lt, "the roster")
 
 
@@ -146,6 +148,7 @@ def publish_with_indicators_and_a_file():
     ua.find("[name=pasted]").send_keys("C2 at 203.0.113[.]7")
     ua.click(".paste button", "Preview")
     ua.click(".review button", "Add 1 value")
+
     files = [
         write_file("huge.pcap", bytes(16 * 1024 * 1024 + 1)),
         write_file("capture.pcap", CAPTURE),
@@ -155,6 +158,7 @@ def publish_with_indicators_and_a_file():
     ua.click("button.send")
     ua.find(".attachments li", "Delivered to LT")
     assert "huge" not in ua.find(".attachments").text
+
     return ua.run("return location.hash").removeprefix("#/alert/")
 
 
@@ -175,15 +179,18 @@ def feeds_do_not_bury_the_incident(alert):
         "the import",
         lambda: lt.call("GET", "/board?class=bulk&owner=UA&limit=1")["total"] == 60,
     )
+
     lt.go("#/board")
     lt.find(".attention article", TITLE)
     assert lt.find("tr[data-id]").get_attribute("data-id") == alert
     assert "Catalogue" not in lt.find("main").text
+
     lt.click("[data-view=feeds]")
     lt.find(".pager", "1–50 of")
     assert not lt.run("return document.querySelector('.ack')"), (
         "an import needs no acknowledgement"
     )
+
     lt.click(".pager button", "Next")
     lt.find(".pager", "51–")
     lt.find("tr[data-id] .owner", "LT")
@@ -193,6 +200,7 @@ def feeds_do_not_bury_the_incident(alert):
     assert lt.browser.current_url.endswith("#/board?view=feeds&owner=UA"), (
         lt.browser.current_url
     )
+
     lt.find(".attention article", TITLE)
     lt.record_notifications()
     lt.click(".pager button", "Next")
@@ -215,6 +223,7 @@ def feeds_do_not_bury_the_incident(alert):
 def question_and_reply(alert):
     for note in ("Yes, 14 logins since 17:42.", "More in ten minutes."):
         lt.call("PUT", f"/alerts/{alert}/response", {"note": note})
+
     lt.click(".thread [value=UA]")
     lt.find("[name=comment]").send_keys(
         "Which firmware is affected?", Keys.CONTROL, Keys.ENTER
@@ -235,6 +244,7 @@ def question_and_reply(alert):
             and ua.value("[name=to]") == "LT"
         ),
     )
+
     ua.press("Version 4.2")
     lt.publish("Same wiper in Vilnius", severity="minor", related=[alert])
     lt.call("POST", f"/alerts/{alert}/comments", {"text": "We run 4.1."})
@@ -261,10 +271,12 @@ def correction_across_the_partition(alert):
         Keys.CONTROL,
         Keys.ENTER,
     )
+
     ua.find("[data-kind=undelivered] a[href='tel:+3705550110']")
     for desk, text in ((ua, "Sent from Kyiv alone."), (lt, "Sent from Vilnius alone.")):
         desk.find("[name=comment]").send_keys(text, Keys.CONTROL, Keys.ENTER)
         desk.find(".thread li", text)
+
     lt.find(".todo", "open")
 
     ua.call("POST", "/links/heal")
@@ -274,8 +286,10 @@ def correction_across_the_partition(alert):
     ua.gone("[data-kind=undelivered]")
     ua.find(".thread li", "Vilnius alone")
     lt.find(".thread li", "Kyiv alone")
+
     thread = "return [...document.querySelectorAll('.thread .markdown')].map(comment => comment.textContent)"
     assert ua.run(thread) == lt.run(thread)
+
     check_view(lt, "an alert with a diff, comments and a file")
     lt.click("[data-kind=instruction_changed] button", "Acknowledge")
     lt.gone(".attention li")
@@ -310,6 +324,7 @@ def outdated_translation_and_removed_file():
     assert (
         lt.find("h1").text == "Воду НЕ ПИТИ" and "is safe" not in lt.find("main").text
     )
+
     ua.go(f"#/alert/{alert}")
     ua.find(".attachments button", "Attach files")
     ua.find(".attachments [type=file]").send_keys(write_file("sample.txt", b"A sample"))
@@ -327,9 +342,8 @@ def outdated_translation_and_removed_file():
 
 
 def actions_apply_only_to_selected_rows():
-    changed, resolved = [
-        ua.publish(f"Outage {number}", kind="threat") for number in range(2)
-    ]
+    changed = ua.publish("Outage 0", kind="threat")
+    resolved = ua.publish("Outage 1", kind="threat")
     ua.go("#/board?kind=threat&owner=UA")
     ua.find(f'tr[data-id="{resolved}"]')
     choose(ua, "thead .pick input")
@@ -342,6 +356,7 @@ def actions_apply_only_to_selected_rows():
     assert [
         ua.call("GET", f"/alerts/{alert}")["status"] for alert in (changed, resolved)
     ] == ["active", "resolved"]
+
     check_view(ua, "the board with a selection")
 
     lt.go("#/board")
@@ -349,6 +364,7 @@ def actions_apply_only_to_selected_rows():
         "the changed row",
         lambda: lt.press("n") or "Outage spreads" in lt.find(".scroll").text,
     )
+
     choose(lt, "thead .pick input")
     lt.click("select[name=kind] [value=threat]")
     lt.find("tr[data-id]", "Outage spreads")
@@ -366,6 +382,7 @@ def handover_fits_two_sheets():
         ua.call(
             "POST", f"/alerts/{alert}/comments", {"text": f"{words}\n" * 8, "to": "LT"}
         )
+
     lt.until(
         "the questions",
         lambda: (
@@ -376,6 +393,7 @@ def handover_fits_two_sheets():
             == 20
         ),
     )
+
     lt.submit(1, "Phishing domain")
     lt.go("#/handover")
     lt.run(
@@ -388,11 +406,13 @@ def handover_fits_two_sheets():
     lt.find(".handover .waiting", "1 draft is waiting")
     lt.find(".handover .feeds", "active alerts were imported")
     assert "Catalogue" not in lt.find(".handover").text
+
     pdf = base64.b64decode(
         lt.command("Page.printToPDF", preferCSSPageSize=True)["data"]
     )
     pages = len(re.findall(rb"/Type /Page\b", pdf))
     assert pages == 2, f"the handover has {pages} pages"
+
     check_view(lt, "the handover")
 
 
@@ -400,6 +420,7 @@ def ukrainian_on_a_phone(alert):
     lt.resize(390, 844)
     lt.click("#language")
     lt.find("html[lang^=uk] #status-bar", "носієм мови")
+
     for view, part in (
         ("handover", ".handover li"),
         ("roster", ".contacts li"),
@@ -408,9 +429,11 @@ def ukrainian_on_a_phone(alert):
         lt.go(f"#/{view}")
         lt.find(part)
         lt.check_width(view)
+
     lt.go("#/board")
     lt.find(".attention article", "Повідомлення від UA")
     lt.check_width("the board")
+
     bottom = lt.run(
         "return arguments[0].getBoundingClientRect().bottom", lt.find("tr[data-id]")
     )
@@ -418,20 +441,22 @@ def ukrainian_on_a_phone(alert):
 
 
 with tempfile.TemporaryDirectory() as directory:
-    scratch, downloads = Path(directory), Path(directory, "downloads")
+    scratch = Path(directory)
+    downloads = Path(directory, "downloads")
     downloads.mkdir()
-    ua, lt = (
-        Desk(sys.argv[1:3], *sys.argv[3:5], "dark"),
-        Desk(sys.argv[1:3], *sys.argv[5:7]),
-    )
+
+    ua = Desk(sys.argv[1:3], *sys.argv[3:5], "dark")
+    lt = Desk(sys.argv[1:3], *sys.argv[5:7])
     try:
         ua.publish("Planned maintenance", severity="minor", kind="advisory")
         lt.command(
             "Browser.setDownloadBehavior", behavior="allow", downloadPath=str(downloads)
         )
+
         for desk in (ua, lt):
             desk.sign_in()
             desk.record_notifications()
+
         maintain_roster()
         incident = publish_with_indicators_and_a_file()
         feeds_do_not_bury_the_incident(incident)
@@ -442,6 +467,7 @@ with tempfile.TemporaryDirectory() as directory:
         actions_apply_only_to_selected_rows()
         handover_fits_two_sheets()
         ukrainian_on_a_phone(incident)
+
         for desk in (ua, lt):
             desk.check_log()
     finally:

@@ -49,11 +49,13 @@ def notifications_name_restricted_alerts_by_code():
 
 def board_is_marked_by_the_rows_that_it_lists(red):
     expect_printed("#/board", SECRET, "TLP:RED")
+
     # The announcement for screen readers still has the title, and must not be printed under a weaker label.
     ua.find("input[type=search]").send_keys("cable")
     expect_printed("#/board", "Cable cut", "TLP:GREEN")
     ua.command("Emulation.setEmulatedMedia", media="print")
     assert SECRET not in ua.run("return document.body.innerText")
+
     ua.command("Emulation.setEmulatedMedia", media="")
     lt.call("POST", f"/alerts/{red}/cancel", {})
 
@@ -70,6 +72,7 @@ def contacts_and_undelivered_alerts_raise_the_marking():
             "phones": [{"number": "+37055500100"}],
         },
     )
+
     expect_printed("#/roster", "+37055500100", "TLP:AMBER")
 
     ua.call("POST", "/links/cut", {"members": ["LT"], "seconds": 300, "reason": "test"})
@@ -80,6 +83,7 @@ def contacts_and_undelivered_alerts_raise_the_marking():
         "TLP:AMBER",
     )
     assert "TLP:CLEAR Public notice" in ua.browser.title, ua.browser.title
+
     red = ua.publish(SECRET, tlp="red", audience=["LT"])
     expect_printed("#/roster", SECRET, "TLP:RED")
     expect_printed(f"#/alert/{red}/update", "Edit", "TLP:RED")
@@ -87,7 +91,9 @@ def contacts_and_undelivered_alerts_raise_the_marking():
     expect_printed("#/mesh", "Drill", "TLP:GREEN")
 
 
-ua, lt = Desk(sys.argv[1:3], *sys.argv[3:5]), Node(*sys.argv[5:7])
+ua = Desk(sys.argv[1:3], *sys.argv[3:5])
+lt = Node(*sys.argv[5:7])
+
 try:
     ua.publish("First alert")
     ua.sign_in()

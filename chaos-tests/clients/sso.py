@@ -32,6 +32,7 @@ tlp = "amber"
 name = "staff"
 role = "subscriber"
 """
+
 # Keeps the callback request, so that the test can replay it.
 RECORD_CALLBACK = """const send = fetch;
 window.fetch = (url, options) => {
@@ -78,14 +79,18 @@ def sign_in(desk, name):
     desk.command("Network.clearBrowserCookies")
     desk.browser.get(f"{URL}/")
     desk.click("#sso")
-    field, login = desk.find("#account"), cookie(desk, "login")
+
+    field = desk.find("#account")
+    login = cookie(desk, "login")
     field.send_keys(name, Keys.ENTER)
+
     return login
 
 
 def main(desk, provider):
     with open(pathlib.Path(DIRECTORY, "node.toml"), "a") as config:
         config.write(CONFIG.format(issuer=provider.stdout.readline().strip(), url=URL))
+
     vatra("node", "reload")
     desk.command("Page.addScriptToEvaluateOnNewDocument", source=RECORD_CALLBACK)
 
@@ -93,18 +98,19 @@ def main(desk, provider):
     desk.find(".problem", "not in any group")
     desk.find("#sso")
     desk.check_accessibility("sign-in")
+
     if os.environ.get("SCREENSHOT"):
         desk.browser.save_screenshot(os.environ["SCREENSHOT"])
+
     sign_in(desk, "")
     desk.find(".problem", "access_denied")
 
     login = sign_in(desk, "taras")
     desk.find(".me", "sso:taras")
     desk.find("tr[data-id]")
-    session, callback = (
-        cookie(desk, "session"),
-        desk.run("return localStorage.callback"),
-    )
+
+    session = cookie(desk, "session")
+    callback = desk.run("return localStorage.callback")
     assert (session["httpOnly"], session["sameSite"], session["session"]) == (
         True,
         "Strict",
@@ -114,6 +120,7 @@ def main(desk, provider):
         "return document.cookie + JSON.stringify([sessionStorage, localStorage])"
     )
     assert "code=" not in desk.browser.current_url
+
     me = send("/api/v1/me", session)[1]
     assert (me["role"], me["clearance"]) == ("subscriber", "green"), me
     assert send("/api/v1/me", session, headers={})[0] == 401, (
@@ -127,6 +134,7 @@ def main(desk, provider):
         == 401
     )
     assert "sso:taras" in vatra("token", "list")
+
     vatra("token", "remove", "sso:taras", "--site")
     desk.find(".problem", "session has ended")
     assert send("/api/v1/me", session)[0] == 401
@@ -142,6 +150,7 @@ def main(desk, provider):
     desk.resize(1366, 768)
     desk.browser.get(f"{URL}/")
     desk.find(".me", "sso:oksana")
+
     draft = {
         "title": "By a person",
         "severity": "minor",
@@ -149,17 +158,22 @@ def main(desk, provider):
         "sectors": ["energy"],
         "tlp": "green",
     }
+
     status, receipt = send("/api/v1/alerts", session, json.dumps(draft))
     assert status == 201 and "sso:oksana" in json.dumps(
         desk.call("GET", f"/alerts/{receipt['id']}/history")
     )
+
     desk.click("header button", "Sign out")
     desk.until("the end of the session", lambda: send("/api/v1/me", session)[0] == 401)
 
     def reports_outage():
         desk.browser.get(f"{URL}/")
         desk.click("#sso")
-        text = lambda: desk.run("return document.body.innerText")
+
+        def text():
+            return desk.run("return document.body.innerText")
+
         # The node briefly reuses the provider's metadata, and then sends the browser there.
         desk.until("a result", lambda: "not available" in text() or "ERR_" in text())
         return "sign in with an api token" in text().lower()
@@ -169,6 +183,7 @@ def main(desk, provider):
     assert TOKEN not in desk.run(
         "return JSON.stringify([sessionStorage, localStorage])"
     )
+
     expected = [
         "user sso:oksana",
         "sub=id-visitor",
@@ -181,14 +196,13 @@ def main(desk, provider):
         "the audit lines",
         lambda: all(text in vatra("audit", "export") for text in expected),
     )
+
     desk.check_log()
 
 
 if __name__ == "__main__":
-    script, tools = (
-        pathlib.Path(__file__).with_name("provider.mjs"),
-        pathlib.Path(sys.executable).parents[1],
-    )
+    script = pathlib.Path(__file__).with_name("provider.mjs")
+    tools = pathlib.Path(sys.executable).parents[1]
     with subprocess.Popen(
         ["node", script, tools, f"{URL}/"], stdout=subprocess.PIPE, text=True
     ) as provider:

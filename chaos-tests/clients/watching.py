@@ -42,6 +42,7 @@ class Prometheus:
             "--dir",
             lab.nodes[0],
         ]
+
         subprocess.run(sink, check=True, capture_output=True)
         jobs = []
         for index, node in enumerate(lab.nodes):
@@ -61,6 +62,7 @@ class Prometheus:
                 capture_output=True,
                 text=True,
             ).stdout.strip()
+
             target = {
                 "targets": [f"127.0.0.1:{lab.port + 2 * index + 1}"],
                 "labels": {"job": "vatra", "instance": pathlib.Path(node).name},
@@ -72,6 +74,7 @@ class Prometheus:
                     "static_configs": [target],
                 }
             )
+
         config = pathlib.Path(home, "prometheus.json")  # JSON is YAML
         config.write_text(
             json.dumps(
@@ -82,6 +85,7 @@ class Prometheus:
                 }
             )
         )
+
         address = f"127.0.0.1:{free_ports(1)}"
         self.url = f"http://{address}"
         run(
@@ -134,6 +138,7 @@ def watch(prometheus, lab):
         "all nodes are scraped",
         lambda: len(prometheus.query('up{job="vatra"} == 1')) == len(SITES),
     )
+
     # rate() needs a sample of the counter from before the increase.
     lab.publish(alert(0))
     until(
@@ -142,8 +147,10 @@ def watch(prometheus, lab):
             'vatra_api_answer_seconds_count{route="/api/v1/alerts"}'
         ),
     )
+
     for number in range(1, 20):
         lab.publish(alert(number))
+
     kill(lab.processes[-1])
 
     def active_alerts():
@@ -177,6 +184,7 @@ def watch(prometheus, lab):
         for title, expression in queries
         if not prometheus.query(expression)
     ]
+
     for label, found in [
         ("failing rules", broken),
         ("metrics that no node exports", unknown),
@@ -184,6 +192,7 @@ def watch(prometheus, lab):
     ]:
         if found:
             raise SystemExit("\n  ".join([f"{label}:", *sorted(found)]))
+
     print(
         f"{len(rules)} rules are loaded, and {len(queries)} dashboard queries return data"
     )
@@ -197,6 +206,7 @@ def main():
     subprocess.run(
         ["promtool", "test", "rules", DEPLOY / "vatra.rules.test.yml"], check=True
     )
+
     # atexit handlers run in reverse order, so the directory is removed after all processes have exited.
     home = tempfile.mkdtemp()
     atexit.register(shutil.rmtree, home)

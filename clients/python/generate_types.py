@@ -31,6 +31,7 @@ OPERATIONS = [
     ("get", "stream.ndjson", None, "Event"),
     ("post", "subscriptions/{name}/acknowledge", "AcknowledgeBody", None),
 ]
+
 # The types for query strings, with the parameters that the client sets itself.
 QUERIES = [
     ("ListParameters", "alerts", {"cursor"}),
@@ -43,6 +44,7 @@ SCALARS = {
     "boolean": "bool",
     "null": "None",
 }
+
 HEADER = '''"""Request and response types of the HTTP API.
 
 Generated from the OpenAPI document by generate_types.py. Do not edit.
@@ -56,14 +58,12 @@ Schema = dict[str, Any]
 
 def wrap(opening: str, items: list[str], closing: str) -> str:
     """Joins `items` on one line, or on one line each if they are long."""
-    if len(line := opening + ", ".join(items) + closing) <= 90:
+    line = opening + ", ".join(items) + closing
+    if len(line) <= 90:
         return line
-    return (
-        opening
-        + "\n"
-        + "".join(textwrap.indent(f"{item},\n", "    ") for item in items)
-        + closing
-    )
+
+    lines = "".join(textwrap.indent(f"{item},\n", "    ") for item in items)
+    return f"{opening}\n{lines}{closing}"
 
 
 class Generator:
@@ -75,11 +75,11 @@ class Generator:
 
     def reference(self, name: str) -> str:
         """Defines the named schema, if necessary, and returns its name."""
-        if (
-            name not in self.definitions
-            and (expression := self.expression(self.schemas[name], name)) != name
-        ):
-            self.definitions[name] = f"{name} = {expression}"
+        if name not in self.definitions:
+            expression = self.expression(self.schemas[name], name)
+            if expression != name:
+                self.definitions[name] = f"{name} = {expression}"
+
         return name
 
     def expression(self, schema: Schema, name: str) -> str:
@@ -93,13 +93,14 @@ class Generator:
                 [json.dumps(v) if isinstance(v, str) else repr(v) for v in values],
                 "]",
             )
+
         kind = schema.get("type")
-        variants = (
-            [schema | {"type": item} for item in kind]
-            if isinstance(kind, list)
-            else None
-        )
-        if variants := variants or schema.get("oneOf") or schema.get("anyOf"):
+        if isinstance(kind, list):
+            variants = [schema | {"type": item} for item in kind]
+        else:
+            variants = schema.get("oneOf") or schema.get("anyOf") or []
+
+        if variants:
             types = [
                 self.expression(variant, f"{name}{index}")
                 for index, variant in enumerate(variants)
@@ -127,6 +128,7 @@ class Generator:
         }
         optional = {key: value for key, value in fields.items() if key not in required}
         parts = []
+
         for suffix, group, total in (
             ("Required", required, ""),
             ("Optional", optional, ", total=False"),
@@ -139,6 +141,7 @@ class Generator:
                         total,
                     )
                 )
+
         definitions = []
         for part, group, total in parts:
             if any(keyword.iskeyword(key) or not key.isidentifier() for key in group):
@@ -151,10 +154,12 @@ class Generator:
                 definitions.append(
                     f"class {part}(TypedDict{total}):\n{textwrap.indent(body, '    ')}"
                 )
+
         if len(parts) > 1:
             definitions.append(
                 f"class {name}(_{name}Required, _{name}Optional):\n    pass"
             )
+
         self.definitions[name] = "\n\n\n".join(definitions)
         return name
 
@@ -162,6 +167,7 @@ class Generator:
 def generate(document: Schema) -> str:
     generator = Generator(document["components"]["schemas"])
     generator.reference("Problem")
+
     for method, path, request, response in OPERATIONS:
         operation = document["paths"][f"/api/v1/{path}"][method]
         for name, body in (
@@ -174,6 +180,7 @@ def generate(document: Schema) -> str:
                         f"{method.upper()} {path} no longer uses {name}; update the client and OPERATIONS"
                     )
                 generator.reference(name)
+
     for name, path, omitted in QUERIES:
         parameters = document["paths"][f"/api/v1/{path}"]["get"]["parameters"]
         query = {
@@ -182,6 +189,7 @@ def generate(document: Schema) -> str:
         generator.typed_dict(
             {"properties": {key: query[key] for key in query.keys() - omitted}}, name
         )
+
     return HEADER + "\n" + "\n\n\n".join(generator.definitions.values()) + "\n"
 
 

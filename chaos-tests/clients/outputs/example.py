@@ -14,9 +14,11 @@ for number in range(60):
     event = next(event for event in events if event["subject"] == alert)
     acknowledged = site.acknowledge("example", event)
     print(number, flush=True)
+
     # The Rust test kills the node while alerts are in flight, and closes stdin when it has finished doing so.
     if number == 50:
         sys.stdin.read()
+
 assert acknowledged and site.publish("number-59", FULL)["id"] == alert
 last = site.publish("last", FULL)["id"]
 assert (
@@ -40,16 +42,20 @@ def refusal(operation, *arguments):
 assert alert_of(event)["id"] == alert and contact_of(event) is None
 assert len({item["id"] for item in site.alerts({"limit": 25, "grouped": False})}) == 61
 assert refusal(site.publish, "invalid", FULL | {"title": ""}) == (422, "title")
+
 _, etag = site.get(last)
 site.update(last, {"title": "Renamed"}, etag)
 assert refusal(site.update, last, {"title": "Stale"}, etag)[0] == 412
+
 site.respond(last, {"assessment": "affected"})
 site.resolve(last, "Repaired")
 view, _ = site.get(last)
 assert (view["title"], view["status"]) == ("Renamed", "resolved")
 assert view["responses"][view["owner"]]["assessment"] == "affected"
+
 site.cancel(alert)
 assert site.get(alert)[0]["status"] == "cancelled"
+
 imported = site.upsert("ticket/4711", FULL)
 updated = site.upsert("ticket/4711", FULL | {"title": "Updated"})
 assert (imported["created"], updated["created"], updated["id"]) == (

@@ -23,28 +23,33 @@ def misp_file(alert, reader=TOKEN):
         for uuid in send("GET", "/feeds/misp/manifest.json", reader).json()
         if uuid[:8] == alert[:8]
     ]
+
     return uuids and send("GET", f"/feeds/misp/{uuids[0]}.json", reader).json()
 
 
 def misp_event(alert, reader=TOKEN):
     event = pymisp.MISPEvent()
     event.load(misp_file(alert, reader))
+
     for attribute in event.attributes:
         assert (
             attribute.type
             in event.describe_types["category_type_mappings"][attribute.category]
         ), attribute
+
     return event
 
 
 def cap_message(alert):
     feed = feedparser.parse(send("GET", "/feeds/cap.atom").content)
     assert not feed.bozo and feed.version == "atom10", feed
+
     [link] = [
         entry.links[0].href for entry in feed.entries if alert in entry.links[0].href
     ]
     xml = send("GET", link).content
     XSD.assertValid(etree.fromstring(xml))
+
     message = XmlParser(handler=XmlEventHandler).from_bytes(xml, Alert)
     assert message.infos[0].headline == etree.fromstring(xml).findtext(
         "{*}info/{*}headline"
@@ -72,11 +77,13 @@ def round_trip_preserves_documented_fields():
         .split("\n\n")[0]
         .splitlines()[2:]
     )
+
     rows = [[cell.strip() for cell in line.split("|")[1:]] for line in table]
     assert set(FULL) <= {field for row in rows for field in row[0].split(", ")}
 
     def round_trips(field, view):
-        sent, got = FULL[field], view.get(field)
+        sent = FULL[field]
+        got = view.get(field)
         if field == "indicators":
             return {(item["value"], item.get("to_ids")) for item in got or []} == {
                 (item["value"], item["to_ids"]) for item in sent
@@ -112,6 +119,7 @@ def round_trip_preserves_documented_fields():
             json.loads(vatra("alert", "import", "export.json", "--json"))["skipped"]
             == 1
         )
+
         import_from_another_federation(document)
         copies.append(call("GET", "/alerts?limit=1")["items"][0]["id"])
         view = call("GET", f"/alerts/{copies[-1]}")
@@ -138,11 +146,9 @@ def round_trip_preserves_documented_fields():
 
 def feeds_reflect_updates_cancellation_and_expiry():
     alert = publish(**FULL)
-    first, issued, advisory = (
-        misp_event(alert),
-        cap_message(alert),
-        csaf_document(alert),
-    )
+    first = misp_event(alert)
+    issued = cap_message(alert)
+    advisory = csaf_document(alert)
     assert ("vulnerability", "CVE-2026-12345") in [
         (item.type, item.value) for item in first.attributes
     ]
@@ -154,6 +160,7 @@ def feeds_reflect_updates_cancellation_and_expiry():
         FULL["title"],
         FULL["translations"]["uk"]["title"],
     ]
+
     conditional = {
         "If-None-Match": send("GET", "/feeds/misp/manifest.json").headers["ETag"]
     }
@@ -165,7 +172,9 @@ def feeds_reflect_updates_cancellation_and_expiry():
     assert (
         send("GET", "/feeds/misp/manifest.json", headers=conditional).status_code == 200
     )
-    second, update = misp_event(alert), cap_message(alert)
+
+    second = misp_event(alert)
+    update = cap_message(alert)
     assert second.timestamp > first.timestamp
     assert [item.uuid for item in second.attributes if item.deleted] == [
         item.uuid for item in first.attributes if item.type == "ip-dst"
@@ -201,13 +210,16 @@ def cap_areas_are_valid_and_survive_an_import():
     assert len(cap_message(alert).infos[0].areas) == 1, (
         "a country must not widen the area"
     )
+
     xml = send("GET", f"/feeds/cap/{alert}.xml").content
     pathlib.Path("export.xml").write_bytes(xml)
     assert json.loads(vatra("alert", "import", "export.xml", "--json"))["skipped"] == 1
+
     pathlib.Path("export.xml").write_bytes(
         xml.replace(call("GET", "/charter")["founding_hash"][:16].encode(), b"0" * 16)
     )
     assert json.loads(vatra("alert", "import", "export.xml", "--json"))["new"] == 1
+
     [copy] = call("GET", "/alerts?external_id=cap:*")["items"]
     assert (copy["areas"], copy["countries"], copy["tlp"]) == ([area], ["UA"], "green")
 
@@ -235,6 +247,7 @@ def misp_feed_supports_all_types_and_large_alerts():
         valid |= dict.fromkeys(("ip", "ip-src", "ip-dst"), f"2001:db8::1:{n + 1:x}")
         valid |= dict.fromkeys(("domain", "hostname"), f"{n}.example")
         valid |= dict.fromkeys(("email", "email-src", "email-dst"), f"{n}@bad.example")
+
         return "|".join(valid.get(part, f"value-{n}") for part in kind.split("|"))
 
     items = [
@@ -252,18 +265,21 @@ def misp_feed_supports_all_types_and_large_alerts():
 
 def feeds_enforce_clearance():
     hidden = FULL | {"title": "MARKER", "audience": ["LT"]}
-    amber, red, sealed_green = (
-        publish(**hidden | {"tlp": tlp}) for tlp in ("amber", "red", "green")
-    )
+    amber = publish(**hidden | {"tlp": "amber"})
+    red = publish(**hidden | {"tlp": "red"})
+    sealed_green = publish(**hidden | {"tlp": "green"})
+
     assert misp_file(amber)["Event"]["distribution"] == 0
     assert not (
         misp_file(red) or misp_file(amber, GREEN) or misp_file(sealed_green, GREEN)
     )
+
     call("PATCH", f"/alerts/{sealed_green}", {"tlp": "red"})
     assert all(item.deleted for item in misp_event(sealed_green).attributes)
     assert (
         "<msgType>Cancel" in send("GET", f"/feeds/cap/{sealed_green}.xml", GREEN).text
     )
+
     files = [
         "/feeds/cap.atom",
         "/feeds/misp/manifest.json",
@@ -274,6 +290,7 @@ def feeds_enforce_clearance():
         for alert in (amber, red, sealed_green)
         for path in ("/feeds/cap/{}.xml", "/feeds/csaf/2026/{}.json")
     ]
+
     for file in files:
         assert (
             "MARKER" in send("GET", file).text
@@ -291,6 +308,7 @@ def roster_parses_as_vcard():
             "url": "https://cert.example/a,b.asc",
         }
     ]
+
     call(
         "POST",
         "/contacts",
@@ -300,6 +318,7 @@ def roster_parses_as_vcard():
             "keys": keys,
         },
     )
+
     call("DELETE", "/contacts/" + call("POST", "/contacts", {"name": "Has left"})["id"])
     cards = send("GET", "/feeds/roster/UA.vcf")
     [card] = vobject.readComponents(cards.text)
@@ -322,6 +341,7 @@ def shifts_parse_as_single_utc_events():
             "phones": [{"number": "+380 50 555 0100"}],
         },
     )["id"]
+
     # Kyiv sets its clocks back during this night, so the shift lasts 13 hours.
     shift = {
         "id": "night",

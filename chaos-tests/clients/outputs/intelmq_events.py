@@ -29,6 +29,7 @@ VALUES = {
     "ab" * 20: "malware.hash.sha1",
     "ab" * 32: "malware.hash.sha256",
 }
+
 LABELS = {"clear": "WHITE", "amber": "AMBER", "amber+strict": "RED", "red": "RED"}
 
 alert = publish(

@@ -72,6 +72,7 @@ def publish(title="An outage", **fields):
         "sectors": ["energy"],
         "tlp": "green",
     }
+
     return call("POST", "/alerts", plain | fields)["id"]
 
 
@@ -96,6 +97,7 @@ def until(description, condition):
             f"timed out waiting for {description}:\n{vatra('sink', 'list')}"
         )
         time.sleep(0.05)
+
     return result
 
 

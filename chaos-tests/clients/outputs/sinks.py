@@ -33,6 +33,7 @@ subprocess.run(
     check=True,
     capture_output=True,
 )
+
 TLS = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
 TLS.load_cert_chain("both.pem")
 
@@ -82,11 +83,11 @@ def webhooks():
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
     server.socket = TLS.wrap_socket(server.socket, server_side=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    url, signing = (
-        f"https://localhost:{server.server_port}",
-        Ed25519PrivateKey.generate(),
-    )
-    old, new = ("whsec_" + base64.b64encode(os.urandom(32)).decode() for _ in range(2))
+
+    url = f"https://localhost:{server.server_port}"
+    signing = Ed25519PrivateKey.generate()
+    old = "whsec_" + base64.b64encode(os.urandom(32)).decode()
+    new = "whsec_" + base64.b64encode(os.urandom(32)).decode()
     keys = [new, old, "whsk_" + base64.b64encode(signing.private_bytes_raw()).decode()]
     add("webhook", "one", url + "/structured", "--allow-private", secrets=[old])
     add(
@@ -97,6 +98,7 @@ def webhooks():
         "--replace",
         secrets=keys,
     )
+
     add(
         "webhook",
         "two",
@@ -107,19 +109,21 @@ def webhooks():
         "amber",
         secrets=keys,
     )
+
     add("webhook", "private", url + "/structured", secrets=keys)
     add("webhook", "moved", url + "/moved", "--allow-private", secrets=keys)
     publish("MARKER", tlp="red", audience=["LT"])
-    amber, green = (
-        publish("MARKER", tlp="amber", audience=["LT"]),
-        publish("Підстанція"),
-    )
+
+    amber = publish("MARKER", tlp="amber", audience=["LT"])
+    green = publish("Підстанція")
     wait_for_failure("private", "private address")
     wait_for_failure("moved", "307")
     until("delivery", lambda: all(green in str(requests) for requests in got.values()))
+
     requests = got["/structured"] + got["/binary"]
     assert "MARKER" not in str(requests) and old not in vatra("sink", "list", "--json")
     assert 'vatra_sink_failing{sink="moved"} 1' in send("GET", "/metrics").text
+
     for headers, body in map(dict.values, requests):
         Webhook(old).verify(body, headers)
         Webhook(new).verify(body, headers)
@@ -129,6 +133,7 @@ def webhooks():
         signing.public_key().verify(
             base64.b64decode(headers["webhook-signature"].split("v1a,")[1]), signed
         )
+
     expected = [
         (green, "TLP:GREEN", "Підстанція"),
         (amber, "TLP:AMBER", None),
@@ -139,6 +144,7 @@ def webhooks():
         (event["subject"], event["dataclassification"], event.data.get("title"))
         for event in events
     ] == expected
+
     events = javascript("cloudevents", requests)
     assert [
         (event["subject"], event["dataclassification"], event["data"].get("title"))
@@ -148,7 +154,8 @@ def webhooks():
 
 def ordinary_webhooks():
     """Unsigned webhooks with headers, presets, a proxy and a self-signed certificate."""
-    got, tunnels = {}, []
+    got = {}
+    tunnels = []
 
     class Receiver(http.server.BaseHTTPRequestHandler):
         def do_POST(self):
@@ -166,27 +173,33 @@ def ordinary_webhooks():
                 self.send_response(200)
                 self.end_headers()
                 other = {upstream: self.connection, self.connection: upstream}
-                while data := (ready := select.select(list(other), [], [])[0][0]).recv(
-                    65536
-                ):
+
+                while True:
+                    readable, _, _ = select.select(list(other), [], [])
+                    ready = readable[0]
+                    data = ready.recv(65536)
+                    if not data:
+                        break
+
                     other[ready].sendall(data)
 
-    server, proxy = (
-        http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver) for _ in range(2)
-    )
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
+    proxy = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver)
+
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain("self.pem", "self.key")
+
     server.socket = context.wrap_socket(server.socket, server_side=True)
     for each in (server, proxy):
         threading.Thread(target=each.serve_forever, daemon=True).start()
+
     pin = hashlib.sha256(
         ssl.PEM_cert_to_DER_cert(pathlib.Path("self.pem").read_text())
     ).hexdigest()
     pathlib.Path("headers").write_text("Authorization: Splunk MARKER\n")
-    private, through = (
-        "--allow-private",
-        ("--proxy", f"http://desk:MARKER@127.0.0.1:{proxy.server_port}"),
-    )
+    private = "--allow-private"
+    through = ("--proxy", f"http://desk:MARKER@127.0.0.1:{proxy.server_port}")
+
     for name, host, *options in (
         (
             "splunk",
@@ -222,18 +235,21 @@ def ordinary_webhooks():
             f"https://{host}:{server.server_port}/{name}",
             *options,
         )
+
     publish("Imported", **{"class": "bulk"})
     alert = publish("@channel see https://bad.example")
     until(
         "delivery",
         lambda: all(alert in str(got.get(path)) for path in ("/splunk", "/chat")),
     )
+
     for name, reason in (
         ("misnamed", "not valid for name"),
         ("mispinned", "match the pin"),
         ("inside", "private address"),
     ):
         wait_for_failure(name, reason)
+
     headers, body = got["/splunk"][-1]
     assert (
         headers["Authorization"],
@@ -254,13 +270,16 @@ def ordinary_webhooks():
 
 
 def plain_syslog():
-    port, here, log = free_port(), os.getcwd(), pathlib.Path("plain")
+    port = free_port()
+    here = os.getcwd()
+    log = pathlib.Path("plain")
     log.touch()
     pathlib.Path("plain.conf").write_text(f"""
         module(load="imtcp")
         input(type="imtcp" address="127.0.0.1" port="{port}")
         template(name="message" type="string" string="%msg%\\n")
         local0.* action(type="omfile" file="{here}/plain" template="message")""")
+
     with running("/usr/sbin/rsyslogd", "-n", "-iNONE", "-f", f"{here}/plain.conf"):
         vatra("sink", "add", "syslog", "plain", "--url", f"tcp://127.0.0.1:{port}")
         indicators = [
@@ -269,6 +288,7 @@ def plain_syslog():
         ]
         publish("Large", body="Two\nlines", indicators=indicators)
         until("a syslog line", lambda: "\n" in log.read_text())
+
     data = json.loads(log.read_text().splitlines()[0])["data"]
     assert (data["body"], data["sectors"], data["omitted"]) == (
         "Two\nlines",
@@ -279,7 +299,9 @@ def plain_syslog():
 
 
 def syslog():
-    port, here, log = free_port(), os.getcwd(), pathlib.Path("syslog")
+    port = free_port()
+    here = os.getcwd()
+    log = pathlib.Path("syslog")
     log.touch()
     pathlib.Path("rsyslog.conf").write_text(f"""
         global(defaultNetstreamDriverCAFile="{here}/ca.pem" defaultNetstreamDriverCertFile="{here}/cert.pem"
@@ -288,9 +310,11 @@ def syslog():
         input(type="imtcp" address="127.0.0.1" port="{port}")
         template(name="fields" type="string" string="%syslogseverity-text% %hostname% %msgid% %msg%\\n")
         local0.* action(type="omfile" file="{here}/syslog" template="fields")""")
+
     rsyslog = ("/usr/sbin/rsyslogd", "-n", "-iNONE", "-f", f"{here}/rsyslog.conf")
     add("syslog", "log", f"tls://localhost:{port}", "--client-cert", "both.pem")
     add("syslog", "anonymous", f"tls://localhost:{port}")
+
     with running(*rsyslog):
         first = publish("Мережа", severity="severe", body="long " * 4000)
         until("a syslog line", lambda: first in log.read_text())
@@ -299,13 +323,17 @@ def syslog():
             for sink in call("GET", "/subscriptions")["items"]
             if sink["name"] == "anonymous"
         )
+
     second = publish("While it was down")
     wait_for_failure("log")
+
     with running(*rsyslog):
         until("a syslog line", lambda: second in log.read_text())
+
         # Events that the receiver rejected for a missing client certificate must not count as delivered.
         vatra("sink", "resume", "anonymous")
         wait_for_failure("anonymous")
+
         add(
             "syslog",
             "anonymous",
@@ -321,6 +349,7 @@ def syslog():
                 for alert in (first, second)
             ),
         )
+
     *head, event = log.read_text().splitlines()[0].split(" ", 3)
     assert (
         head == ["crit", "ua-1", "alert.created"]
@@ -337,6 +366,7 @@ def syslog():
         "both.pem",
         "--audit",
     )
+
     red = publish("MARKER", tlp="red", audience=["LT"])
     call("GET", f"/alerts/{red}")
     wait_for_failure("siem")
@@ -358,6 +388,7 @@ def syslog():
                 if (line["act"], line["subjects"]) == ("readAlert", [red])
             ],
         )
+
     copy = {line["hash"]: json.dumps(line) + "\n" for line in forwarded()}
     pathlib.Path("copy.jsonl").write_text("".join(copy.values()))
     vatra("audit", "verify", "copy.jsonl", "--head", read[0]["hash"])
@@ -394,13 +425,16 @@ async def jetstream():
             "cert",
             secrets=["desk:word"],
         )
+
         alerts = [publish(f"Number {number}") for number in range(5)]
         wait_for_failure("broker", "JetStream stream")
+
         await broker.jetstream().add_stream(name="alerts", subjects=["cert.alert.*"])
         stream = await broker.jetstream().subscribe("cert.alert.created")
         assert [
             json.loads((await stream.next_msg(45)).data)["subject"] for _ in alerts
         ] == alerts
+
         await broker.jetstream().add_stream(name="audit", subjects=["cert.audit.*"])
         add(
             "nats",
@@ -411,15 +445,18 @@ async def jetstream():
             "--audit",
             secrets=["desk:word"],
         )
+
         stream = await broker.jetstream().subscribe("cert.audit.logged")
         assert [
             json.loads((await stream.next_msg(45)).data)["data"]["n"] for _ in range(5)
         ] == [1, 2, 3, 4, 5]
+
         await broker.close()
 
 
 def mail():
-    messages, attention = [], []
+    messages = []
+    attention = []
 
     class Relay:
         async def handle_RCPT(self, _server, _session, envelope, address, _options):
@@ -443,6 +480,7 @@ def mail():
         require_starttls=True,
         ready_timeout=30,
     )
+
     relay.start()
     people = (
         "--from",
@@ -452,25 +490,27 @@ def mail():
         "--to",
         "duty@cert.example",
     )
+
     add("email", "duty", f"starttls://localhost:{relay.port}", *people)
     publish("Imported", severity="extreme", **{"class": "bulk"})
-    slow, severe = (
-        publish("Slow mail"),
-        publish(
-            "Мережа лежить",
-            severity="severe",
-            instruction="Call us.",
-            body="Див. https://bad.example/x",
-            lang="uk",
-            translations={"lt": {"title": "Tinklas neveikia"}},
-        ),
+    slow = publish("Slow mail")
+    severe = publish(
+        "Мережа лежить",
+        severity="severe",
+        instruction="Call us.",
+        body="Див. https://bad.example/x",
+        lang="uk",
+        translations={"lt": {"title": "Tinklas neveikia"}},
     )
     until("the first email", lambda: messages)
+
     call("PATCH", f"/alerts/{severe}", {"body": "Fixed a typo."})
     call("PATCH", f"/alerts/{slow}", {"severity": "extreme"})
     until("escalation", lambda: len(messages) > 1)
+
     call("POST", f"/alerts/{severe}/cancel", {})
     until("cancellation", lambda: len(messages) > 2)
+
     subjects = [
         (message["Subject"].split(" UA ")[0], message["Subject"].split(": ")[1])
         for message in messages
@@ -480,6 +520,7 @@ def mail():
         ("TLP:GREEN NOW EXTREME", "Slow mail"),
         ("TLP:GREEN CANCELLED", "Мережа лежить"),
     ], subjects
+
     text = messages[0].get_content()
     assert all(
         part in text
@@ -492,6 +533,7 @@ def mail():
     assert "Tinklas" not in messages[2].get_content(), (
         "the edit has outdated the translation"
     )
+
     # LT has never connected, so the notification asks the desk to call it.
     until(
         "the attention item",
@@ -500,6 +542,7 @@ def mail():
             for it in attention
         ),
     )
+
     hidden = call(
         "GET",
         f"/alerts/{publish('MARKER', severity='severe', tlp='green', audience=['LT'])}",
@@ -516,6 +559,7 @@ def mail():
         "the defanged item",
         lambda: any("evil[.]example" in it.get_content() for it in attention),
     )
+
     for it in messages + attention:
         assert (
             it["MIME-Version"] == "1.0"
@@ -534,8 +578,10 @@ def mail():
         "red",
         "--whole",
     )
+
     red = publish("MARKER", severity="severe", tlp="red", audience=["LT"])
     until("the sealed alert", lambda: "TLP:RED" in messages[-1]["Subject"])
+
     subject = f"TLP:RED SEVERE UA {call('GET', f'/alerts/{red}')['code']}"
     assert messages[-1]["Subject"] == subject and messages[-1].get_content().startswith(
         f"{subject}: MARKER"

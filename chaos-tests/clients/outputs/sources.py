@@ -33,6 +33,7 @@ def start_medallion():
         "objects": [],
         "manifest": [],
     }
+
     root = {"information": information, "status": [], "collections": [collection]}
     pathlib.Path("data.json").write_text(
         json.dumps({"/discovery": {"title": "Source"}, "root": root})
@@ -47,6 +48,7 @@ def start_medallion():
             {"backend": backend, "users": {"a": "b"}, "taxii": {"max_page_size": 2}}
         )
     )
+
     new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
     leaf = "-CA ca.pem -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
     for options in (
@@ -54,11 +56,13 @@ def start_medallion():
         f"-subj /CN=taxii -keyout taxii.key -out taxii.pem {leaf}",
     ):
         subprocess.run(f"{new} {options}".split(), check=True, capture_output=True)
+
     app = medallion.load_app("medallion.json")
     server = make_server(
         "127.0.0.1", 0, app, threaded=True, ssl_context=("taxii.pem", "taxii.key")
     )
     threading.Thread(target=server.serve_forever, daemon=True).start()
+
     return app.test_client(), f"https://127.0.0.1:{server.server_port}{PATH}"
 
 
@@ -123,6 +127,7 @@ def add(password, *options):
         "--replace",
         *options,
     )
+
     return until(
         "the first poll",
         lambda: next(

@@ -14,7 +14,8 @@ from taxii2client.v21 import Server, as_pages
 
 logging.disable(logging.CRITICAL)
 TAXII = "application/taxii+json;version=2.1"
-ALERTS, INBOX = "/api/ops/collections/alerts/", "/api/ops/collections/inbox/"
+ALERTS = "/api/ops/collections/alerts/"
+INBOX = "/api/ops/collections/inbox/"
 
 
 def collections(password=TOKEN):
@@ -37,6 +38,7 @@ def fetch_all(alias):
             item, stix2validator.ValidationOptions(version="2.1")
         )
         assert result.is_valid, (item, [str(error) for error in result.errors])
+
     return objects
 
 
@@ -44,6 +46,7 @@ def blocked_by_misp(objects):
     reader = ExternalSTIX2toMISPParser()
     reader.load_stix_bundle(stix2.v21.Bundle(objects=json.loads(json.dumps(objects))))
     reader.parse_stix_bundle()
+
     event = reader.misp_event
     assert "tlp:green" in [tag.name for tag in event.tags], event.tags
     return {
@@ -74,12 +77,14 @@ def stix_tools_parse_every_collection():
             "emails": [{"address": "duty@cert.example"}],
         },
     )
+
     for alias, last in (
         ("responses", "opinion"),
         ("sightings", "sighting"),
         ("roster", "identity"),
     ):
         assert fetch_all(alias)[-1]["type"] == last
+
     assert "203.0.113.7" in blocked_by_misp(fetch_all("alerts"))
     call("POST", f"/alerts/{alert}/cancel", {})
     assert all(
@@ -97,10 +102,9 @@ def responses_match_medallion():
             if not item["id"].startswith("extension-definition")
         ]
 
-    objects, manifest = (
-        compared(send("GET", ALERTS + part).json())
-        for part in ("objects/", "manifest/")
-    )
+    objects = compared(send("GET", ALERTS + "objects/").json())
+    manifest = compared(send("GET", ALERTS + "manifest/").json())
+
     # medallion needs a timestamp in every object, but observables have none.
     objects = [
         item if "created" in item else item | {"modified": entry["version"]}
@@ -115,6 +119,7 @@ def responses_match_medallion():
     pathlib.Path("data.json").write_text(
         json.dumps({"/discovery": {"title": "Oracle"}, "ops": root})
     )
+
     backend = {
         "module": "medallion.backends.memory_backend",
         "module_class": "MemoryBackend",
@@ -182,6 +187,7 @@ def responses_match_medallion():
                     summary(theirs.json),
                 )
             )
+
     assert not differences, differences
 
 
@@ -227,6 +233,7 @@ def invalid_requests_return_standard_errors():
         assert response.json()["title"] and response.json()["http_status"] == str(
             status
         )
+
     assert (
         send("GET", ALERTS + "objects?limit=1").headers["Location"]
         == ALERTS + "objects/?limit=1"
@@ -260,6 +267,7 @@ def inbox_submissions_require_manual_release():
     )
     assert "--unlabelled-tlp" in vatra("inbox", "release", status.id, code=1)
     assert call("GET", "/alerts?text=From+a+tool")["total"] == 0
+
     alert = vatra("inbox", "release", status.id, "--unlabelled-tlp", "green").split()[
         -1
     ]
@@ -274,9 +282,11 @@ def inbox_submissions_require_manual_release():
     assert "different audience" in vatra(
         "inbox", "release", status.id, "--to", "LT", code=1
     )
+
     vatra("inbox", "reject", status.id, "--reason", "not ours")
     status.refresh()
     assert "not ours" in status.failures[0]["message"]
+
     vatra("inbox", "release", submit(report.revoke()).id)
     assert call("GET", f"/alerts/{alert}")["status"] == "cancelled"
 
@@ -289,7 +299,9 @@ class Poller:
     """
 
     def __init__(self, strategy, limit):
-        self.strategy, self.query, self.objects = strategy, {"limit": limit}, {}
+        self.strategy = strategy
+        self.query = {"limit": limit}
+        self.objects = {}
 
     def poll(self):
         response = send("GET", ALERTS + "objects/", params=self.query)
@@ -301,6 +313,7 @@ class Poller:
                     or set(value if field[-1] == "s" else [value])
                     <= self.objects.keys()
                 )
+
             if (
                 item["id"] not in self.objects
                 or "created" not in item
@@ -308,6 +321,7 @@ class Poller:
                 > self.objects[item["id"]].get("modified", "")
             ):
                 self.objects[item["id"]] = item
+
         self.query["next"] = page.get("next") if self.strategy != "dates" else None
         if page and not self.query["next"]:
             last = response.headers["X-TAXII-Date-Added-Last"]
@@ -317,6 +331,7 @@ class Poller:
                 "modified": page["objects"][-1].get("modified"),
             }
             self.query["added_after"] = dates[self.strategy]
+
         return page.get("more")
 
     def finish(self):
@@ -325,12 +340,14 @@ class Poller:
 
 
 def pollers_converge_during_concurrent_writes():
-    rng, alerts = random.Random(1), []
+    rng = random.Random(1)
+    alerts = []
     pollers = [
         Poller(strategy, limit)
         for strategy in ("opencti", "dates", "modified")
         for limit in (37, 400)
     ]
+
     for step in range(60):
         if step == 30:
             publish(
@@ -350,8 +367,10 @@ def pollers_converge_during_concurrent_writes():
                     "indicators": {"remove": [rng.choice("abc")]},
                 },
             )
+
         for poller in rng.sample(pollers, 3):
             poller.poll()
+
     expected = Poller("dates", 1000).finish()
     assert (
         sum(
@@ -360,6 +379,7 @@ def pollers_converge_during_concurrent_writes():
         )
         == 1100
     )
+
     for poller in pollers:
         # STIX cannot withdraw an observable, so a poller keeps those of removed context values.
         assert {

@@ -28,11 +28,12 @@ from .types import (
     StreamParameters,
 )
 
-SILENCE_MAX = (
-    15  # Socket timeout in seconds. A stream sends a checkpoint every 5 seconds.
-)
-PAUSE = 0.25  # Delay in seconds before trying the next node.
-RETRY_SECONDS = 60  # Default time in seconds for which a request is retried.
+# Socket timeout in seconds. A stream sends a checkpoint every 5 seconds.
+SILENCE_MAX = 15
+# Delay in seconds before trying the next node.
+PAUSE = 0.25
+# Default time in seconds for which a request is retried.
+RETRY_SECONDS = 60
 UNAVAILABLE = (OSError, http.client.HTTPException)
 
 
@@ -41,25 +42,22 @@ class Refused(Exception):
 
     def __init__(self, status: int, problem: Problem) -> None:
         super().__init__(f"HTTP {status}: {problem.get('detail')}")
-        self.status, self.problem = status, problem
+        self.status = status
+        self.problem = problem
 
 
 def alert_of(event: Event) -> AlertView | None:
     """Returns the alert in an event, or None if it has none or the token may no longer read it."""
-    return (
-        cast(AlertView, event["data"])
-        if event["data"].get("record") == "alert"
-        else None
-    )
+    if event["data"].get("record") != "alert":
+        return None
+    return cast(AlertView, event["data"])
 
 
 def contact_of(event: Event) -> ContactView | None:
     """Returns the contact in an event, or None if it has none or the token may no longer read it."""
-    return (
-        cast(ContactView, event["data"])
-        if event["data"].get("record") == "contact"
-        else None
-    )
+    if event["data"].get("record") != "contact":
+        return None
+    return cast(ContactView, event["data"])
 
 
 class Site:
@@ -81,27 +79,25 @@ class Site:
             raise ValueError(
                 'addresses must be a list of URLs, such as ["http://127.0.0.1:4101"]'
             )
-        self.token, self.tls = token, tls
+
+        self.token = token
+        self.tls = tls
 
     def publish(
         self, key: str, alert: AlertDraft, seconds: float = RETRY_SECONDS
     ) -> Receipt:
         """Publishes an alert and returns its receipt once it is durable. Reusing `key` never creates a duplicate."""
-        return cast(
-            Receipt,
-            self._call("POST", "alerts", alert, seconds, {"Idempotency-Key": key})[0],
-        )
+        headers = {"Idempotency-Key": key}
+        receipt, _ = self._call("POST", "alerts", alert, seconds, headers)
+        return cast(Receipt, receipt)
 
     def upsert(
         self, external_id: str, alert: AlertDraft, seconds: float = RETRY_SECONDS
     ) -> Receipt:
         """Publishes the alert that has this ID in your own system, or updates it if it exists."""
-        return cast(
-            Receipt,
-            self._call(
-                "PUT", f"alerts/by-external-id/{_quote(external_id)}", alert, seconds
-            )[0],
-        )
+        path = f"alerts/by-external-id/{_quote(external_id)}"
+        receipt, _ = self._call("PUT", path, alert, seconds)
+        return cast(Receipt, receipt)
 
     def get(
         self, alert_id: str, seconds: float = RETRY_SECONDS
@@ -120,8 +116,10 @@ class Site:
                 "GET", f"alerts?{_encode(query)}", None, seconds
             )[0]
             yield from page["items"]
+
             if page["next"] is None:
                 return
+
             query["cursor"] = page["next"]
 
     def update(
@@ -137,60 +135,40 @@ class Site:
         was applied but its response was lost.
         """
         headers = {"If-Match": etag} if etag else {}
-        return cast(
-            Receipt,
-            self._call("PATCH", f"alerts/{_quote(alert_id)}", patch, seconds, headers)[
-                0
-            ],
-        )
+        path = f"alerts/{_quote(alert_id)}"
+        receipt, _ = self._call("PATCH", path, patch, seconds, headers)
+        return cast(Receipt, receipt)
 
     def resolve(
         self, alert_id: str, reason: str | None = None, seconds: float = RETRY_SECONDS
     ) -> Receipt:
         """Marks an alert as resolved."""
-        return cast(
-            Receipt,
-            self._call(
-                "POST",
-                f"alerts/{_quote(alert_id)}/resolve",
-                Closing(reason=reason),
-                seconds,
-            )[0],
-        )
+        path = f"alerts/{_quote(alert_id)}/resolve"
+        receipt, _ = self._call("POST", path, Closing(reason=reason), seconds)
+        return cast(Receipt, receipt)
 
     def cancel(
         self, alert_id: str, reason: str | None = None, seconds: float = RETRY_SECONDS
     ) -> Receipt:
         """Withdraws an alert that was published in error."""
-        return cast(
-            Receipt,
-            self._call(
-                "POST",
-                f"alerts/{_quote(alert_id)}/cancel",
-                Closing(reason=reason),
-                seconds,
-            )[0],
-        )
+        path = f"alerts/{_quote(alert_id)}/cancel"
+        receipt, _ = self._call("POST", path, Closing(reason=reason), seconds)
+        return cast(Receipt, receipt)
 
     def respond(
         self, alert_id: str, response: ResponseDraft, seconds: float = RETRY_SECONDS
     ) -> Receipt:
         """Updates this member's response to an alert. Omitted fields keep their values."""
-        return cast(
-            Receipt,
-            self._call("PUT", f"alerts/{_quote(alert_id)}/response", response, seconds)[
-                0
-            ],
-        )
+        path = f"alerts/{_quote(alert_id)}/response"
+        receipt, _ = self._call("PUT", path, response, seconds)
+        return cast(Receipt, receipt)
 
     def follow(
         self, name: str, parameters: StreamParameters | None = None
     ) -> Iterator[Event]:
         """Yields a subscription's events indefinitely, at least once each and in order for each record."""
-        path, cursor = (
-            "stream.ndjson?" + _encode({"name": name, **(parameters or {})}),
-            "",
-        )
+        path = "stream.ndjson?" + _encode({"name": name, **(parameters or {})})
+        cursor = ""
         while True:
             try:
                 with self._send("GET", path, None, {"Last-Event-ID": cursor}) as stream:
@@ -202,6 +180,7 @@ class Site:
                             yield event
             except UNAVAILABLE:
                 pass
+
             self._fail_over()
 
     def acknowledge(self, name: str, event: Event) -> bool:
@@ -253,6 +232,7 @@ class Site:
             )
         else:
             connection = http.client.HTTPConnection(node.netloc, timeout=SILENCE_MAX)
+
         common = {
             "Authorization": f"Bearer {self.token}",
             "Content-Type": "application/json",
@@ -265,14 +245,18 @@ class Site:
             {**headers, **common},
         )
         response = connection.getresponse()
+
         if response.status < 300:
             return response
+
         with response:
             text = response.read().decode(errors="replace")
+
         if response.status == 429 or response.status >= 500:
             raise ConnectionError(f"HTTP {response.status}: {text}")
         if "json" in response.getheader("Content-Type", ""):
             raise Refused(response.status, json.loads(text))
+
         # A reverse proxy does not respond with a problem document.
         problem = Problem(
             type="about:blank",
