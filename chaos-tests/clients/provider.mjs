@@ -14,6 +14,7 @@ const server = createServer();
 await new Promise(resolve => server.listen(0, '127.0.0.1', resolve));
 // Use another host name than the console, so that the return is a cross-site navigation.
 const issuer = `http://localhost:${server.address().port}`;
+
 const provider = new Provider(issuer, {
   clients: [{ client_id: 'vatra', client_secret: 'test secret', redirect_uris: [redirectUrl] }],
   pkce: { required: () => true },
@@ -32,11 +33,15 @@ server.on('request', async (request, response) => {
     response.setHeader('Content-Type', 'text/html');
     return response.end('<!doctype html><title>Provider</title><form method=post><input id=account name=account></form>');
   }
+
   const name = new URLSearchParams(await text(request)).get('account');
   if (!name) return provider.interactionFinished(request, response, { error: 'access_denied' });
+
   const grant = new provider.Grant({ accountId: `id-${name}`, clientId: 'vatra' });
   grant.addOIDCScope((await provider.interactionDetails(request, response)).params.scope);
+
   const result = { login: { accountId: `id-${name}` }, consent: { grantId: await grant.save() } };
   return provider.interactionFinished(request, response, result);
 });
+
 console.log(issuer);
