@@ -33,7 +33,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-stream",
         ],
     ),
-    ("vatra-transport", &["vatra-model"]),
+    ("vatra-egress", &["vatra-model"]),
+    ("vatra-transport", &["vatra-model", "vatra-egress"]),
     ("vatra-site", &["vatra-model"]),
     ("vatra-api-types", &["vatra-model"]),
     (
@@ -41,19 +42,22 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "vatra-model",
             "vatra-api-types",
+            "vatra-egress",
             "vatra-stream",
             "vatra-store",
         ],
     ),
-    ("vatra-client", &["vatra-model", "vatra-api-types"]),
+    (
+        "vatra-client",
+        &["vatra-model", "vatra-api-types", "vatra-egress"],
+    ),
     (
         "vatra-sources",
         &[
             "vatra-model",
             "vatra-api-types",
-            "vatra-client",
+            "vatra-egress",
             "vatra-formats",
-            "vatra-sinks",
         ],
     ),
     (
@@ -61,7 +65,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "vatra-model",
             "vatra-api-types",
-            "vatra-client",
+            "vatra-egress",
             "vatra-sinks",
             "vatra-formats",
             "vatra-stream",
@@ -84,6 +88,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-sinks",
             "vatra-sources",
             "vatra-site",
+            "vatra-egress",
             "vatra-transport",
             "vatra-api-types",
             "vatra-api",
@@ -97,6 +102,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-seal",
             "vatra-formats",
             "vatra-store",
+            "vatra-egress",
             "vatra-transport",
             "vatra-api-types",
             "vatra-client",
@@ -131,7 +137,7 @@ const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
     ("sled", "vatra-store"),
     ("quinn", "vatra-transport"),
     ("axum", "vatra-api"),
-    ("reqwest", "vatra-client"),
+    ("rustls-native-certs", "vatra-egress"),
     ("libp2p-core", "vatra-transport"),
     ("hpke", "vatra-seal"),
     ("age", "vatra-node"),
@@ -239,6 +245,35 @@ fn heavy_dependency_is_used_by_one_crate() {
             used.contains(library),
             "no crate uses {library}; check that this test reads the right manifests"
         );
+    }
+}
+
+#[test]
+fn http_clients_are_configured_by_egress() {
+    const CONSTRUCTORS: [&str; 4] = [
+        "Client::builder(",
+        "ClientBuilder::new(",
+        "reqwest::Client::new(",
+        "reqwest::get(",
+    ];
+
+    let dependencies = declared_dependencies();
+    let users: Vec<&str> = dependencies
+        .iter()
+        .filter(|(name, used)| *name != "vatra-egress" && used.contains("reqwest"))
+        .map(|(name, _)| name.as_str())
+        .collect();
+    assert_eq!(users, ["vatra-api", "vatra-client", "vatra-sources"]);
+
+    for name in users {
+        for path in rust_files(&root().join("crates").join(name).join("src")) {
+            let source = fs::read_to_string(&path).unwrap();
+            assert!(
+                !CONSTRUCTORS.iter().any(|call| source.contains(call)),
+                "{} must call vatra_egress::http::client_builder",
+                path.display()
+            );
+        }
     }
 }
 

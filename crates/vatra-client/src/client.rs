@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue};
-use reqwest::{Body, Method, Url, redirect};
-use rustls::{ClientConfig, RootCertStore};
+use reqwest::{Body, Method, Url};
+use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 use vatra_api_types::routes::{CreateAlert, CreateAlerts, ImportBundle, UploadAttachment};
@@ -15,6 +15,8 @@ use vatra_api_types::{
     BUNDLE_TYPE, BulkLine, BundleLine, CreateOutcome, Endpoint, IdempotencyKey, Lines, NDJSON,
     Preview, Raw, RawRequest, Receipt, StreamParameters,
 };
+use vatra_egress::http::{ProxyPolicy, client_builder};
+use vatra_egress::tls::{Roots, client_config};
 use vatra_model::draft::AlertDraft;
 
 use crate::{Download, Error, Events, LineStream};
@@ -98,13 +100,10 @@ impl Client {
             .iter()
             .any(|node| scheme(node).is_some_and(|scheme| scheme == "https"));
         let tls = config.tls.unwrap_or_else(|| default_tls(uses_tls));
-        let http = reqwest::Client::builder()
-            .no_proxy()
-            .redirect(redirect::Policy::none())
+        let http = client_builder(tls, ProxyPolicy::Direct)
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(config.read_timeout)
             .user_agent(concat!("vatra/", env!("CARGO_PKG_VERSION")))
-            .tls_backend_preconfigured(tls)
             .build();
         let http = http.map_err(|error| Error::Usage(error.to_string()))?;
         Ok(Client {
@@ -440,16 +439,12 @@ fn encode(request: &impl Endpoint) -> Result<RawRequest, Error> {
 
 /// Returns TLS settings that trust the system's certificate authorities, which are read only if `is_used`.
 fn default_tls(is_used: bool) -> ClientConfig {
-    let mut roots = RootCertStore::empty();
-    if is_used {
-        // Ignore unreadable certificates. If the node needs one of them, the handshake reports the failure.
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    }
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("the ring provider supports the default TLS versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth()
+    let roots = if is_used {
+        Roots::system()
+    } else {
+        Roots::empty()
+    };
+    client_config(&roots)
 }
 
 #[cfg(test)]

@@ -30,12 +30,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use vatra_api::{OidcConfig, Tls};
+use vatra_egress::allowlist::Destination;
 use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, NodeKey, WallMs};
-use vatra_sinks::Destination;
 use vatra_transport::DialAddress;
 
 use crate::site::host::is_sibling;

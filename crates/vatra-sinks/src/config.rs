@@ -3,6 +3,7 @@
 use url::Url;
 use vatra_api_types::SinkPreset;
 pub use vatra_api_types::{SinkConfig, SinkKind};
+use vatra_egress::address::{has_credentials, is_loopback};
 use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::Tlp;
 
@@ -98,7 +99,7 @@ pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
             format!("start it with {}://", schemes.join(":// or ")),
         )
     })?;
-    if !url.username().is_empty() || url.password().is_some() {
+    if has_credentials(&url) {
         return Err(DraftError::new(
             "url",
             "must not contain credentials",
@@ -121,10 +122,6 @@ pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
     Ok(url)
 }
 
-pub(crate) fn is_loopback(url: &Url) -> bool {
-    matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"))
-}
-
 /// Returns the URL of the proxy that the sink itself names.
 pub(crate) fn own_proxy(config: &SinkConfig) -> Option<&str> {
     config.proxy.as_deref().filter(|proxy| *proxy != "none")
@@ -132,9 +129,4 @@ pub(crate) fn own_proxy(config: &SinkConfig) -> Option<&str> {
 
 pub(crate) fn is_encrypted(url: &Url) -> bool {
     !matches!(url.scheme(), "http" | "nats" | "smtp" | "tcp")
-}
-
-/// Returns the URL's host for name resolution, without the brackets of an IPv6 literal.
-pub(crate) fn host(url: &Url) -> &str {
-    url.host_str().unwrap_or_default().trim_matches(['[', ']'])
 }

@@ -1,7 +1,7 @@
 //! TCP and TLS connections to receivers, with an address check that prevents server-side request forgery (SSRF).
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
@@ -10,10 +10,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 use url::Url;
+use vatra_egress::address::{first_private, host};
+use vatra_egress::tls::ServerSettings;
 use vatra_model::draft::DraftError;
 
-use crate::config::{SinkConfig, host, is_encrypted};
-use crate::tls::client_config;
+use crate::config::{SinkConfig, checked_url, is_encrypted};
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -26,16 +27,24 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     pub(crate) fn new(config: &SinkConfig) -> Result<Endpoint, DraftError> {
-        let url = crate::config::checked_url(config)?;
-        let tls = is_encrypted(&url)
-            .then(|| {
-                client_config(
-                    config.ca.as_deref(),
-                    config.pin.as_deref(),
-                    config.certificate.as_deref(),
-                )
-            })
-            .transpose()?;
+        let settings = ServerSettings {
+            ca: config.ca.as_deref(),
+            pin: config.pin.as_deref(),
+            certificate: config.certificate.as_deref(),
+        };
+        Endpoint::with_settings(checked_url(config)?, settings)
+    }
+
+    /// Creates an endpoint that applies `settings` if the scheme of `url` uses TLS.
+    pub(crate) fn with_settings(
+        url: Url,
+        settings: ServerSettings<'_>,
+    ) -> Result<Endpoint, DraftError> {
+        let tls = if is_encrypted(&url) {
+            Some(Arc::new(settings.client_config()?))
+        } else {
+            None
+        };
         Ok(Endpoint { url, tls })
     }
 
@@ -80,49 +89,10 @@ impl Endpoint {
 
 /// Fails if any of `addresses` is not public.
 pub(crate) fn check_public(addresses: &[SocketAddr]) -> io::Result<()> {
-    match addresses
-        .iter()
-        .map(SocketAddr::ip)
-        .find(|address| !is_public(*address))
-    {
+    match first_private(addresses) {
         Some(private) => Err(io::Error::other(format!(
             "{private} is a private address, which this sink does not allow"
         ))),
         None => Ok(()),
-    }
-}
-
-/// Returns whether `address` is a public internet address (see RFC 6890).
-#[must_use]
-pub fn is_public(address: IpAddr) -> bool {
-    match address.to_canonical() {
-        IpAddr::V4(address) => {
-            let is_special = matches!(
-                address.octets(),
-                [0 | 127 | 224.., ..] | [100, 64..128, ..] | [192, 0, 0, _] | [198, 18 | 19, ..]
-            );
-            !(is_special || address.is_private() || address.is_link_local())
-        }
-        // Accept global unicast (2000::/3), except the prefixes that can embed an IPv4 address, such as Teredo and
-        // 6to4.
-        IpAddr::V6(address) => match address.segments() {
-            [0x2001, 0..0x200, ..] | [0x2002, ..] => false,
-            [first, ..] => first >> 13 == 1,
-        },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn private_and_special_addresses_are_not_public() {
-        let is_public = |text: &str| super::is_public(text.parse().unwrap());
-        assert!(
-            ["203.0.113.7", "100.128.0.1", "2001:db8::1"]
-                .into_iter()
-                .all(is_public)
-        );
-        let private = "127.0.0.1 0.0.0.0 10.1.2.3 172.16.0.1 169.254.1.1 100.64.0.1 ::1 :: fd00::1 fe80::1 ::ffff:10.1.2.3";
-        assert_eq!(private.split(' ').find(|address| is_public(address)), None);
     }
 }

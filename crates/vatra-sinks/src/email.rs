@@ -10,10 +10,11 @@ use lettre::transport::smtp::client::{
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use url::Url;
 use vatra_api_types::AttentionItem;
+use vatra_egress::address::host;
 use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::Tlp;
 
-use crate::config::{SinkConfig, host};
+use crate::config::SinkConfig;
 use crate::defang::defang;
 use crate::message::{Message, SendError};
 
@@ -144,6 +145,7 @@ impl Email {
     }
 }
 
+/// Builds the TLS settings for the relay. `lettre` does not accept the `rustls` configuration of `vatra-egress`.
 fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transport::smtp::Error> {
     let mut tls = TlsParameters::builder(host(url).to_owned());
     if let Some(pem) = &config.ca {

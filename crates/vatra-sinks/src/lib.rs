@@ -49,11 +49,8 @@ mod nats;
 mod proxy;
 mod syslog;
 mod template;
-mod tls;
 mod webhook;
 
-pub use allowlist::{Destination, ParseDestinationError, check_destinations};
+pub use allowlist::check_destinations;
 pub use config::{SinkConfig, SinkKind};
-pub use connect::is_public;
 pub use delivery::{DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};
-pub use tls::client_config;

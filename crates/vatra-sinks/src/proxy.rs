@@ -2,90 +2,71 @@
 
 use bytes::Bytes;
 use http_body_util::Empty;
+use hyper::Request;
 use hyper::client::conn::http1::handshake;
-use hyper::header::HeaderValue;
-use hyper::{Request, Uri};
-use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
 use url::Url;
+use vatra_egress::address::is_loopback;
+use vatra_egress::proxy::{ProxyConfig, ProxyVariables};
+use vatra_egress::tls::ServerSettings;
 use vatra_model::draft::DraftError;
 
-use crate::config::{SinkConfig, is_encrypted, is_loopback, own_proxy};
+use crate::config::{SinkConfig, is_encrypted, own_proxy};
 use crate::connect::{Endpoint, Stream, check_public};
 use crate::message::SendError;
-use crate::tls::client_config;
 
 pub(crate) struct Proxy {
     pub(crate) server: Endpoint,
-    authorization: Option<HeaderValue>,
-}
-
-/// Returns the value of an environment variable. As for links, the name in lower case takes precedence.
-pub(crate) fn environment(name: &str) -> Option<String> {
-    let values = [name.to_lowercase(), name.to_owned()]
-        .into_iter()
-        .filter_map(|name| std::env::var(name).ok());
-    values.into_iter().find(|value| !value.is_empty())
+    config: ProxyConfig,
 }
 
 impl Proxy {
     /// Parses a proxy's URL. The error does not repeat it, because it may contain a password.
     pub(crate) fn parse(text: &str) -> Result<Proxy, DraftError> {
-        let parse = || {
-            // Such a character is an unencoded part of the password, whose start would be taken for the host.
-            if text
-                .split_once("://")
-                .map_or(text, |(_, rest)| rest)
-                .trim_end_matches('/')
-                .contains(['/', '?', '#'])
-            {
-                return None;
-            }
-            let parsed = Matcher::builder()
-                .all(text)
-                .build()
-                .intercept(&Uri::from_static("https://any.invalid"))?;
-            let url = Url::parse(&parsed.uri().to_string()).ok()?;
-            if !matches!(url.scheme(), "http" | "https") || !url.username().is_empty() {
-                return None;
-            }
-            let tls = is_encrypted(&url)
-                .then(|| client_config(None, None, None))
-                .transpose()
-                .ok()?;
-            Some(Proxy {
-                server: Endpoint { url, tls },
-                authorization: parsed.basic_auth().cloned(),
-            })
-        };
-        parse().ok_or_else(|| {
-            let remedy = "use http://HOST:PORT or http://USER:PASSWORD@HOST:PORT with a percent-encoded password";
-            DraftError::new("proxy", "is not the URL of an HTTP proxy", remedy)
+        Proxy::new(text, "").ok_or_else(|| {
+            DraftError::new(
+                "proxy",
+                "is not the URL of an HTTP proxy",
+                "use http://HOST:PORT or http://USER:PASSWORD@HOST:PORT with a percent-encoded password",
+            )
         })
+    }
+
+    fn new(text: &str, exemptions: &str) -> Option<Proxy> {
+        let config = ProxyConfig::parse(text, exemptions).ok()?;
+        let url = Url::parse(&config.uri().to_string()).ok()?;
+        if !url.username().is_empty() {
+            return None;
+        }
+
+        let server = Endpoint::with_settings(url, ServerSettings::default()).ok()?;
+        Some(Proxy { server, config })
     }
 
     /// Returns the sink's own proxy, or else the one that the environment names for `receiver`.
     pub(crate) fn select(
         config: &SinkConfig,
         receiver: &Url,
-        variable: impl Fn(&str) -> Option<String>,
+        environment: Option<ProxyVariables>,
     ) -> Result<Option<Proxy>, DraftError> {
         if config.proxy.is_some() || !is_encrypted(receiver) || is_loopback(receiver) {
             return own_proxy(config).map(Proxy::parse).transpose();
         }
-        let Some(text) = variable("HTTPS_PROXY") else {
+
+        let Some(variables) = environment else {
             return Ok(None);
         };
         // An unusable proxy must not stop the sink, because it may be meant for other programs.
-        let proxy = Proxy::parse(&text)
-            .inspect_err(|_| tracing::warn!("ignoring invalid HTTPS_PROXY"))
-            .ok();
-        let matcher = Matcher::builder()
-            .all(text)
-            .no(variable("NO_PROXY").unwrap_or_default())
-            .build();
-        let target = receiver.origin().ascii_serialization().parse::<Uri>();
-        Ok(proxy.filter(|_| target.is_ok_and(|target| matcher.intercept(&target).is_some())))
+        let Some(proxy) = Proxy::new(&variables.url, &variables.exemptions) else {
+            tracing::warn!("ignoring invalid HTTPS_PROXY");
+            return Ok(None);
+        };
+
+        let origin = receiver.origin().ascii_serialization();
+        if !proxy.config.applies_to(&origin) {
+            return Ok(None);
+        }
+        Ok(Some(proxy))
     }
 
     /// Connects to `receiver` through a tunnel. TLS is end to end.
@@ -112,7 +93,7 @@ impl Proxy {
             url.port_or_known_default().unwrap_or(443)
         );
         let mut request = Request::connect(&target).header("host", &target);
-        if let Some(authorization) = &self.authorization {
+        if let Some(authorization) = self.config.authorization() {
             request = request.header("proxy-authorization", authorization);
         }
         let stream = self.server.connect(80, true).await;
@@ -142,15 +123,9 @@ mod tests {
 
     #[test]
     fn setting_overrides_environment() {
-        let variable = |name: &str| {
-            Some(
-                if name == "NO_PROXY" {
-                    ".lan"
-                } else {
-                    "u:p@site.example:3128"
-                }
-                .to_owned(),
-            )
+        let environment = || ProxyVariables {
+            url: "u:p@site.example:3128".to_owned(),
+            exemptions: ".lan".to_owned(),
         };
         for (url, setting, expected) in [
             ("https://soar.example/", None, Some("site.example")),
@@ -168,7 +143,7 @@ mod tests {
             let proxy = Proxy::select(
                 &serde_json::from_value(config).unwrap(),
                 &url.parse().unwrap(),
-                variable,
+                Some(environment()),
             );
             assert_eq!(
                 proxy

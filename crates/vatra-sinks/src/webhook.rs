@@ -11,13 +11,15 @@ use hyper::{HeaderMap, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use sha2::Sha256;
 use url::Position;
+use vatra_egress::address::{host, is_public};
+use vatra_egress::proxy::ProxyVariables;
 use vatra_model::draft::DraftError;
 
-use crate::config::{SinkConfig, host};
-use crate::connect::{Endpoint, is_public};
+use crate::config::SinkConfig;
+use crate::connect::Endpoint;
 use crate::delivery::now;
 use crate::message::{Envelope, SendError};
-use crate::proxy::{Proxy, environment};
+use crate::proxy::Proxy;
 use crate::template::Template;
 
 /// Maximum size of a response body that is drained so that the connection can be reused.
@@ -150,7 +152,7 @@ impl Webhook {
             ));
         }
         Ok(Webhook {
-            proxy: Proxy::select(config, &endpoint.url, environment)?,
+            proxy: Proxy::select(config, &endpoint.url, ProxyVariables::read())?,
             headers: parse_headers(&config.headers)?,
             template: Template::new(config, node)?,
             endpoint,

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use reqwest::header::{self, HeaderMap, HeaderValue};
+use reqwest::{Client, ClientBuilder, StatusCode};
+use rustls::ClientConfig;
 use url::{Host, Origin, Url};
 use vatra_api_types::{SourceConfig, SourceKind};
-use vatra_client::reqwest::header::{self, HeaderMap, HeaderValue};
-use vatra_client::reqwest::{self, Client, ClientBuilder, Proxy, StatusCode, redirect};
+use vatra_egress::address::{first_private, has_credentials, is_loopback};
+use vatra_egress::http::{self, ProxyPolicy};
+use vatra_egress::tls::{self, Roots};
 use vatra_model::draft::DraftError;
 
 use crate::cursor::Validator;
@@ -70,59 +71,37 @@ pub(crate) struct Fetcher {
     /// The configured URL.
     pub(crate) url: Url,
     authorization: Option<HeaderValue>,
-    proxy: Option<Proxy>,
     /// The client for the configured origin. Only this one has the client certificate.
     own: Client,
     foreign_tls: ClientConfig,
+    foreign_proxy: ProxyPolicy,
     /// The client for the other origin that was used last, pinned to the addresses that were checked.
     foreign: Option<(Origin, Client)>,
 }
 
 impl Fetcher {
     pub(crate) fn new(config: &SourceConfig) -> Result<Fetcher, DraftError> {
-        let url = http_url("url", &config.url)?;
-        if has_credentials(&url) {
-            return Err(DraftError::new(
-                "url",
-                "must not contain credentials",
-                "pass them as the secret instead",
-            ));
-        }
-        let is_local = config.proxy.is_none()
-            && matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
-        if url.scheme() == "http"
-            && ((config.secret.is_some() && !is_local) || config.certificate.is_some())
-        {
-            let problem = "does not use TLS, which is required for credentials";
-            return Err(DraftError::new("url", problem, "start it with https://"));
-        }
-        let proxy = config.proxy.as_deref().map(|proxy| {
-            Proxy::all(http_url("proxy", proxy)?).map_err(|_| {
-                DraftError::new(
-                    "proxy",
-                    "is not a valid proxy",
-                    "use the form http://HOST:PORT",
-                )
-            })
-        });
-        let proxy = proxy.transpose()?;
-        let authorization = config
-            .secret
-            .as_deref()
-            .map(|secret| authorization(config.kind, secret))
-            .transpose()?;
-        let (own_tls, foreign_tls) = tls(config)?;
-        let own = client_builder(own_tls, proxy.as_ref());
-        let own = if is_local { own.no_proxy() } else { own }.build();
-        let own = own.map_err(|error| {
-            DraftError::new("url", describe(error), "check the TLS and proxy settings")
-        })?;
+        let url = checked_url(config)?;
+        let proxy = config.proxy.as_deref().map(fixed_proxy).transpose()?;
+        let authorization = match &config.secret {
+            Some(secret) => Some(authorization(config.kind, secret)?),
+            None => None,
+        };
+        let (own_tls, foreign_tls) = tls_configs(config)?;
+
+        let own_proxy = proxy.clone().unwrap_or(ProxyPolicy::default_for(&url));
+        let own = client_builder(own_tls, own_proxy)
+            .build()
+            .map_err(|error| {
+                DraftError::new("url", describe(error), "check the TLS and proxy settings")
+            })?;
+
         Ok(Fetcher {
             url,
             authorization,
-            proxy,
             own,
             foreign_tls,
+            foreign_proxy: proxy.unwrap_or(ProxyPolicy::Environment),
             foreign: None,
         })
     }
@@ -226,16 +205,12 @@ impl Fetcher {
                 .unwrap_or_default(),
             None => Vec::new(),
         };
-        if let Some(private) = addresses
-            .iter()
-            .find(|address| !vatra_sinks::is_public(address.ip()))
-        {
+        if let Some(private) = first_private(&addresses) {
             return Err(PollError::permanent(format!(
-                "refused a link to the private address {}",
-                private.ip()
+                "refused a link to the private address {private}"
             )));
         }
-        let builder = client_builder(self.foreign_tls.clone(), self.proxy.as_ref());
+        let builder = client_builder(self.foreign_tls.clone(), self.foreign_proxy.clone());
         let client = builder
             .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses)
             .build();
@@ -313,8 +288,38 @@ fn network_error(error: reqwest::Error) -> PollError {
     PollError::temporary(describe(error))
 }
 
-fn has_credentials(url: &Url) -> bool {
-    !url.username().is_empty() || url.password().is_some()
+/// Parses the configured URL, and checks that no credentials would be sent to it in plaintext.
+fn checked_url(config: &SourceConfig) -> Result<Url, DraftError> {
+    let url = http_url("url", &config.url)?;
+    if has_credentials(&url) {
+        return Err(DraftError::new(
+            "url",
+            "must not contain credentials",
+            "pass them as the secret instead",
+        ));
+    }
+
+    let is_local = config.proxy.is_none() && is_loopback(&url);
+    let needs_tls = (config.secret.is_some() && !is_local) || config.certificate.is_some();
+    if needs_tls && url.scheme() == "http" {
+        return Err(DraftError::new(
+            "url",
+            "does not use TLS, which is required for credentials",
+            "start it with https://",
+        ));
+    }
+    Ok(url)
+}
+
+fn fixed_proxy(text: &str) -> Result<ProxyPolicy, DraftError> {
+    let url = http_url("proxy", text)?;
+    ProxyPolicy::fixed(url).map_err(|_| {
+        DraftError::new(
+            "proxy",
+            "is not a valid proxy",
+            "use the form http://HOST:PORT",
+        )
+    })
 }
 
 fn http_url(field: &str, text: &str) -> Result<Url, DraftError> {
@@ -351,27 +356,19 @@ fn authorization(kind: SourceKind, secret: &str) -> Result<HeaderValue, DraftErr
     Ok(value)
 }
 
-/// Without `proxy`, the client uses `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`.
-fn client_builder(tls: ClientConfig, proxy: Option<&Proxy>) -> ClientBuilder {
-    let builder = Client::builder()
-        .redirect(redirect::Policy::none())
+fn client_builder(tls: ClientConfig, proxy: ProxyPolicy) -> ClientBuilder {
+    http::client_builder(tls, proxy)
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)
         .timeout(REQUEST_TIMEOUT)
         .user_agent(concat!("vatra/", env!("CARGO_PKG_VERSION")))
-        .tls_backend_preconfigured(tls);
-    proxy
-        .cloned()
-        .into_iter()
-        .fold(builder, ClientBuilder::proxy)
 }
 
 /// Returns the TLS settings for the configured origin, and those for other origins.
-fn tls(config: &SourceConfig) -> Result<(ClientConfig, ClientConfig), DraftError> {
-    let certificates =
-        |pem: &str| Vec::from_iter(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-    let mut private = RootCertStore::empty();
-    private.add_parsable_certificates(config.ca.as_deref().map(certificates).unwrap_or_default());
+///
+/// The source's own CA replaces the system's roots for the configured origin, and is added to them for other origins.
+fn tls_configs(config: &SourceConfig) -> Result<(ClientConfig, ClientConfig), DraftError> {
+    let private = Roots::from_pem(config.ca.as_deref().unwrap_or_default().as_bytes());
     if config.ca.is_some() && private.is_empty() {
         return Err(DraftError::new(
             "ca",
@@ -380,34 +377,14 @@ fn tls(config: &SourceConfig) -> Result<(ClientConfig, ClientConfig), DraftError
         ));
     }
     let mut all = private.clone();
-    all.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let build = || -> Result<(ClientConfig, ClientConfig), Box<dyn Error>> {
-        let builder =
-            ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
-        let builder = builder.with_safe_default_protocol_versions()?;
-        let own = builder
-            .clone()
-            .with_root_certificates(if private.is_empty() {
-                all.clone()
-            } else {
-                private
-            });
-        let own = match &config.certificate {
-            Some(pem) => own.with_client_auth_cert(
-                certificates(pem),
-                PrivateKeyDer::from_pem_slice(pem.as_bytes())?,
-            )?,
-            None => own.with_no_client_auth(),
-        };
-        Ok((
-            own,
-            builder.with_root_certificates(all).with_no_client_auth(),
-        ))
+    all.add_system();
+
+    let own_roots = if private.is_empty() { &all } else { &private };
+    let own = match &config.certificate {
+        Some(pem) => tls::client_config_with_certificate(own_roots, pem.as_bytes())?,
+        None => tls::client_config(own_roots),
     };
-    build().map_err(|error| {
-        let remedy = "provide a certificate and its private key in PEM format";
-        DraftError::new("certificate", format!("is invalid: {error}"), remedy)
-    })
+    Ok((own, tls::client_config(&all)))
 }
 
 #[cfg(test)]

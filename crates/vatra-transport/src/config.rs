@@ -6,7 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::{RootCertStore, ServerConfig};
+use rustls::ServerConfig;
+use vatra_egress::tls::Roots;
 use vatra_model::{NodeKey, limits};
 
 use crate::address::DialAddress;
@@ -32,7 +33,7 @@ pub struct FallbackConfig {
     /// Proxy for outgoing connections. Direct routes are still tried, and are preferred.
     pub proxy: Option<Proxy>,
     /// Certificate authorities for `wss` addresses and `https` proxies. Peers are authenticated by key regardless.
-    pub roots: Arc<RootCertStore>,
+    pub roots: Roots,
     /// An additional listener for WebSocket connections over TLS.
     pub tls_listener: Option<TlsListener>,
     /// Addresses of reverse proxies in front of this node, which get higher limits on handshakes. Loopback addresses
@@ -61,7 +62,7 @@ impl fmt::Debug for TlsListener {
 impl Default for FallbackConfig {
     /// Returns a configuration without proxies, which trusts no certificate authority.
     fn default() -> FallbackConfig {
-        let roots = Arc::new(RootCertStore::empty());
+        let roots = Roots::empty();
         FallbackConfig {
             proxy: None,
             roots,

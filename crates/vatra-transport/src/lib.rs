@@ -108,4 +108,4 @@ pub use lane::Lane;
 pub use link::{LinkInfo, QueueDepth, SendError};
 pub use liveness::LOW_BANDWIDTH_RTT;
 pub use resolver::ResolvedNames;
-pub use tcp::{ParseProxyError, Proxy};
+pub use tcp::Proxy;

@@ -19,13 +19,13 @@ use libp2p_core::upgrade::Version;
 use libp2p_core::{Endpoint, Multiaddr, Transport as _};
 use libp2p_identity::{PeerId, PublicKey};
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::compat::{Compat, TokioAsyncReadCompatExt as _};
 use tokio_util::io::InspectReader;
+use vatra_egress::tls::{Roots, client_config};
 use vatra_model::NodeKey;
 
 use crate::address::{DialAddress, Host, Scheme};
@@ -37,8 +37,8 @@ mod pacing;
 mod proxy;
 mod session;
 
+pub use proxy::Proxy;
 pub(crate) use proxy::ProxyServer;
-pub use proxy::{ParseProxyError, Proxy};
 use session::Session;
 
 /// Maximum TCP segment size, in bytes. The fallback must work on paths that drop QUIC's datagrams without reporting
@@ -105,19 +105,13 @@ pub(crate) struct Upgrader {
 
 impl Upgrader {
     /// Creates an upgrader that verifies the certificates of `wss` addresses and of proxies against `roots`.
-    pub(crate) fn new(identity: &Identity, roots: Arc<RootCertStore>) -> Upgrader {
+    pub(crate) fn new(identity: &Identity, roots: Roots) -> Upgrader {
         let noise = libp2p_noise::Config::new(identity.keypair())
             .expect("signing with an Ed25519 key cannot fail");
-        let tls =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()
-                .expect("the ring provider supports the default TLS versions")
-                .with_root_certificates(roots)
-                .with_no_client_auth();
         Upgrader {
             own: identity.node(),
             noise: noise.with_prologue(PROLOGUE.to_vec()),
-            tls: Arc::new(tls).into(),
+            tls: Arc::new(client_config(&roots)).into(),
         }
     }
 

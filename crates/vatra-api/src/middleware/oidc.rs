@@ -30,7 +30,9 @@ use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::{Mutex, Semaphore};
 use vatra_api_types::Role;
-use vatra_client::reqwest;
+use vatra_egress::address::is_loopback;
+use vatra_egress::http::{ProxyPolicy, client_builder};
+use vatra_egress::tls::ServerSettings;
 use vatra_model::schema::enums::Tlp;
 
 /// Timeout for one request to the provider.
@@ -365,21 +367,17 @@ fn http_client(config: &OidcConfig) -> Result<reqwest::Client, Box<dyn Error + S
     let read = |path: &PathBuf| {
         std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))
     };
-    let tls = vatra_sinks::client_config(
-        config.ca_file.as_ref().map(read).transpose()?.as_deref(),
-        None,
-        None,
-    )?;
-    let builder = reqwest::Client::builder().tls_backend_preconfigured((*tls).clone());
-    let builder = builder
-        .redirect(reqwest::redirect::Policy::none())
-        .timeout(REQUEST_TIMEOUT);
-    Ok(if is_loopback(&Url::parse(&config.issuer)?) {
-        builder.no_proxy()
-    } else {
-        builder
-    }
-    .build()?)
+    let ca = config.ca_file.as_ref().map(read).transpose()?;
+    let settings = ServerSettings {
+        ca: ca.as_deref(),
+        ..ServerSettings::default()
+    };
+    let tls = settings.client_config()?;
+
+    let proxy = ProxyPolicy::default_for(&Url::parse(&config.issuer)?);
+    Ok(client_builder(tls, proxy)
+        .timeout(REQUEST_TIMEOUT)
+        .build()?)
 }
 
 async fn send(client: reqwest::Client, request: HttpRequest) -> io::Result<HttpResponse> {
@@ -416,10 +414,6 @@ fn claim<'c>(sources: &'c [Value], name: &str) -> Option<&'c Value> {
 /// Returns 43 characters that depend on `secret` and `purpose`, and reveal neither.
 fn derive(secret: &str, purpose: &str) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(format!("vatra oidc {purpose} v1 {secret}")))
-}
-
-fn is_loopback(url: &Url) -> bool {
-    matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"))
 }
 
 fn rejected(reason: &'static str, detail: impl ToString) -> SignInError {

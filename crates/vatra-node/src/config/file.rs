@@ -9,11 +9,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use toml::Spanned;
 use vatra_api::{Tls, TlsFiles};
+use vatra_egress::allowlist::Destination;
 use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
 use vatra_model::charter::Charter;
 use vatra_model::{MemberCode, NodeKey};
-use vatra_sinks::Destination;
 use vatra_transport::{DialAddress, ParseAddressError, Proxy};
 
 use super::error::ConfigError;

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
-use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
+use vatra_egress::proxy::ProxyVariables;
+use vatra_egress::tls::Roots;
 use vatra_transport::{FallbackConfig, Proxy, TlsListener};
 
 use super::{PeerSource, TlsConfig};
@@ -55,30 +54,21 @@ impl FallbackSettings {
     /// # Errors
     /// Fails if `ca_file` cannot be read or contains no certificate.
     pub fn load(&self) -> anyhow::Result<FallbackConfig> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        let mut roots = Roots::system();
         if let Some(file) = &self.ca_file {
             let context = || format!("mesh.ca_file: {}", file.display());
-            let (added, _) = roots.add_parsable_certificates(
-                CertificateDer::pem_file_iter(file)
-                    .with_context(context)?
-                    .flatten(),
-            );
+            let added = roots.add_file(file).with_context(context)?;
             anyhow::ensure!(
                 added > 0,
                 "{}: expected CA certificates in PEM format",
                 context()
             );
         }
-        let tls_listener = self.tls.clone().map(
-            |TlsConfig {
-                 listen,
-                 certificate,
-             }| TlsListener {
-                address: listen,
-                config: Arc::new(move || certificate.server_config()),
-            },
-        );
+
+        let tls_listener = self.tls.clone().map(|tls| TlsListener {
+            address: tls.listen,
+            config: Arc::new(move || tls.certificate.server_config()),
+        });
         let proxy = match &self.proxy {
             ProxySetting::Environment => proxy_from_environment(),
             ProxySetting::Disabled => None,
@@ -86,7 +76,7 @@ impl FallbackSettings {
         };
         Ok(FallbackConfig {
             proxy,
-            roots: Arc::new(roots),
+            roots,
             tls_listener,
             reverse_proxies: self.reverse_proxies.clone(),
         })
@@ -96,17 +86,12 @@ impl FallbackSettings {
 /// Returns the proxy that the environment names. An unusable one must not prevent startup, because it may be meant for
 /// other programs.
 fn proxy_from_environment() -> Option<Proxy> {
-    let variable = |name: &str| {
-        let values = [name.to_lowercase(), name.to_owned()]
-            .into_iter()
-            .filter_map(|name| std::env::var(name).ok());
-        values.into_iter().find(|value| !value.is_empty())
-    };
-    let proxy = Proxy::new(
-        &variable("HTTPS_PROXY")?,
-        &variable("NO_PROXY").unwrap_or_default(),
-    );
-    proxy
-        .inspect_err(|error| tracing::warn!(%error, "ignoring HTTPS_PROXY; links use no proxy"))
-        .ok()
+    let variables = ProxyVariables::read()?;
+    match Proxy::new(&variables.url, &variables.exemptions) {
+        Ok(proxy) => Some(proxy),
+        Err(error) => {
+            tracing::warn!(%error, "ignoring HTTPS_PROXY; links use no proxy");
+            None
+        }
+    }
 }

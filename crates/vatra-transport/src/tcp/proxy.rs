@@ -1,12 +1,10 @@
 //! HTTP CONNECT proxies (RFC 9110, section 9.3.6), with Basic authentication (RFC 7617).
 
-use std::sync::Arc;
 use std::{fmt, io};
 
-use http::{HeaderValue, Uri};
-use hyper_util::client::proxy::matcher::Matcher;
-use thiserror::Error;
+use http::HeaderValue;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use vatra_egress::proxy::{ParseProxyError, ProxyConfig};
 
 use super::Io;
 use crate::address::{DialAddress, Host};
@@ -19,8 +17,7 @@ const FIELDS_MAX: usize = 64;
 #[derive(Clone)]
 pub struct Proxy {
     server: ProxyServer,
-    matcher: Arc<Matcher>,
-    exemptions: String,
+    config: ProxyConfig,
 }
 
 /// The address and credentials of a proxy.
@@ -32,13 +29,6 @@ pub(crate) struct ProxyServer {
     authorisation: Option<HeaderValue>,
 }
 
-/// Error returned for an invalid proxy URL. It does not repeat the URL, which may contain a password.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error(
-    "expected an HTTP proxy, such as http://proxy.example.org:3128 or http://USER:PASSWORD@192.0.2.1:3128 (percent-encode the password)"
-)]
-pub struct ParseProxyError;
-
 impl Proxy {
     /// Parses a proxy URL and a list of exempt hosts, in the formats of `HTTPS_PROXY` and `NO_PROXY`.
     ///
@@ -47,43 +37,22 @@ impl Proxy {
     /// # Errors
     /// Fails if `url` is not an `http` or `https` URL with a valid host.
     pub fn new(url: &str, exemptions: &str) -> Result<Proxy, ParseProxyError> {
-        // Such a character is an unencoded part of the password, whose start would otherwise be displayed as the host.
-        if url
-            .split_once("://")
-            .map_or(url, |(_, rest)| rest)
-            .trim_end_matches('/')
-            .contains(['/', '?', '#'])
-        {
-            return Err(ParseProxyError);
-        }
-        let any = Uri::from_static("https://node.invalid");
-        let parsed = Matcher::builder()
-            .all(url)
-            .build()
-            .intercept(&any)
-            .ok_or(ParseProxyError)?;
-        let (has_tls, default_port) = match parsed.uri().scheme_str() {
-            Some("http") => (false, 80),
-            Some("https") => (true, 443),
-            _ => return Err(ParseProxyError),
+        let config = ProxyConfig::parse(url, exemptions)?;
+
+        let authority = config.uri().authority().ok_or(ParseProxyError)?;
+        let address = if authority.as_str() == authority.host() {
+            let default_port = if config.has_tls() { 443 } else { 80 };
+            format!("{authority}:{default_port}")
+        } else {
+            authority.to_string()
         };
-        let authority = parsed.uri().authority().ok_or(ParseProxyError)?;
-        let address = match authority.as_str() == authority.host() {
-            true => format!("{authority}:{default_port}").parse(),
-            false => authority.as_str().parse(),
-        };
-        let address = address.map_err(|_| ParseProxyError)?;
+
         let server = ProxyServer {
-            address,
-            has_tls,
-            authorisation: parsed.basic_auth().cloned(),
+            address: address.parse().map_err(|_| ParseProxyError)?,
+            has_tls: config.has_tls(),
+            authorisation: config.authorization().cloned(),
         };
-        let matcher = Arc::new(Matcher::builder().all(url).no(exemptions).build());
-        Ok(Proxy {
-            server,
-            matcher,
-            exemptions: exemptions.to_owned(),
-        })
+        Ok(Proxy { server, config })
     }
 
     pub(crate) fn host(&self) -> &Host {
@@ -92,14 +61,14 @@ impl Proxy {
 
     /// Returns the proxy server, unless `target` is exempt.
     pub(crate) fn server_for(&self, target: &DialAddress) -> Option<&ProxyServer> {
-        let uri = format!("https://{}", target.authority()).parse().ok()?;
-        self.matcher.intercept(&uri).map(|_| &self.server)
+        let origin = format!("https://{}", target.authority());
+        self.config.applies_to(&origin).then_some(&self.server)
     }
 }
 
 impl PartialEq for Proxy {
     fn eq(&self, other: &Proxy) -> bool {
-        self.server == other.server && self.exemptions == other.exemptions
+        self.server == other.server && self.config.exemptions() == other.config.exemptions()
     }
 }
 

@@ -3,15 +3,13 @@
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::Args;
-use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use vatra_client::reqwest::Url;
+use vatra_egress::address::host;
+use vatra_egress::tls::{self, ClientCertificateError, Roots};
 use vatra_node::privileges::as_owner;
 
 use crate::cli::exit::usage;
@@ -39,10 +37,7 @@ impl TlsArgs {
         let Some(address) = address.filter(|_| !self.plain && !is_from_node_dir) else {
             return Ok(());
         };
-        let host = address
-            .host_str()
-            .unwrap_or_default()
-            .trim_matches(['[', ']']);
+        let host = host(&address);
         if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
             return Ok(());
         }
@@ -56,40 +51,36 @@ impl TlsArgs {
         if !Url::parse(url).is_ok_and(|url| url.scheme() == "https") {
             return Ok(None);
         }
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match &self.ca {
-            Some(file) => certificates("--ca", file)?,
-            // Ignore unreadable system certificates. If the node needs one of them, the handshake reports the failure.
-            None => rustls_native_certs::load_native_certs().certs,
-        });
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots);
-        let Some(file) = &self.cert else {
-            return Ok(Some(builder.with_no_client_auth()));
+
+        let roots = match &self.ca {
+            Some(file) => Roots::from_pem(&read_pem("--ca", file)?),
+            None => Roots::system(),
         };
-        let chain = certificates("--cert", file)?;
-        let invalid = |reason: String| usage(format!("--cert {}: {reason}", file.display()));
-        let key = PrivateKeyDer::from_pem_slice(&as_owner(file, || fs::read(file))?)
-            .map_err(|error| invalid(format!("no PEM private key found: {error}")))?;
-        builder
-            .with_client_auth_cert(chain, key)
-            .map(Some)
-            .map_err(|error| invalid(error.to_string()))
+        let Some(file) = &self.cert else {
+            return Ok(Some(tls::client_config(&roots)));
+        };
+
+        let pem = read_pem("--cert", file)?;
+        let reason = match tls::client_config_with_certificate(&roots, &pem) {
+            Ok(config) => return Ok(Some(config)),
+            Err(ClientCertificateError::NoKey(error)) => {
+                format!("no PEM private key found: {error}")
+            }
+            Err(ClientCertificateError::Unusable(error)) => error.to_string(),
+        };
+        Err(usage(format!("--cert {}: {reason}", file.display())))
     }
 }
 
-fn certificates(option: &str, file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+/// Reads the file that `option` names, and checks that it contains a certificate.
+fn read_pem(option: &str, file: &Path) -> anyhow::Result<Vec<u8>> {
     let pem = as_owner(file, || fs::read(file))
         .with_context(|| format!("{option} {}", file.display()))?;
-    let found: Vec<_> = CertificateDer::pem_slice_iter(&pem)
-        .filter_map(Result::ok)
-        .collect();
-    if found.is_empty() {
+    if tls::parse_certificates(&pem).is_empty() {
         return Err(usage(format!(
             "{option} {}: no PEM certificate found",
             file.display()
         )));
     }
-    Ok(found)
+    Ok(pem)
 }

@@ -1,0 +1,120 @@
+//! TLS client configuration, with ring as the cryptography provider.
+//!
+//! [`client_config`] and [`client_config_with_certificate`] verify the server's certificate chain against [`Roots`].
+//! [`ServerSettings`] also accepts a self-signed certificate or a pinned fingerprint.
+
+mod roots;
+mod verifier;
+
+use std::sync::Arc;
+
+use rustls::client::WantsClientCert;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
+use thiserror::Error;
+use vatra_model::draft::DraftError;
+
+pub use self::roots::Roots;
+use self::verifier::Verifier;
+
+/// Builds a configuration that trusts `roots` and presents no client certificate.
+#[must_use]
+pub fn client_config(roots: &Roots) -> ClientConfig {
+    builder()
+        .with_root_certificates(roots.store())
+        .with_no_client_auth()
+}
+
+/// Builds a configuration that trusts `roots` and presents the certificate chain and private key in `pem`.
+///
+/// # Errors
+/// Fails if `pem` has no private key, or no certificate for that key.
+pub fn client_config_with_certificate(
+    roots: &Roots,
+    pem: &[u8],
+) -> Result<ClientConfig, ClientCertificateError> {
+    present_certificate(builder().with_root_certificates(roots.store()), pem)
+}
+
+/// Returns the certificates in `pem`, skipping malformed sections.
+#[must_use]
+pub fn parse_certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem).flatten().collect()
+}
+
+/// The TLS settings for one server, such as the receiver of a sink or an identity provider.
+///
+/// Without `ca` and `pin`, the system's roots are trusted.
+#[derive(Clone, Copy, Default)]
+pub struct ServerSettings<'a> {
+    /// The only trusted authorities, or the server's self-signed certificate, in PEM format.
+    pub ca: Option<&'a str>,
+    /// The SHA-256 fingerprint of the only acceptable certificate, in hexadecimal. It takes precedence over `ca`.
+    pub pin: Option<&'a str>,
+    /// A client certificate and its private key, in PEM format.
+    pub certificate: Option<&'a str>,
+}
+
+impl ServerSettings<'_> {
+    /// Builds the configuration for connections to the server.
+    ///
+    /// # Errors
+    /// Fails with the name of the field if a certificate, key or fingerprint is malformed, or if no root is trusted.
+    pub fn client_config(&self) -> Result<ClientConfig, DraftError> {
+        let verifier = match self.pin {
+            Some(pin) => Verifier::pinned(pin)?,
+            None => Verifier::trusting(self.ca)?,
+        };
+        let builder = builder()
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+
+        match self.certificate {
+            Some(pem) => Ok(present_certificate(builder, pem.as_bytes())?),
+            None => Ok(builder.with_no_client_auth()),
+        }
+    }
+}
+
+/// Error returned for an unusable client certificate.
+#[derive(Debug, Error)]
+pub enum ClientCertificateError {
+    /// The text contains no private key.
+    #[error(transparent)]
+    NoKey(#[from] pem::Error),
+    /// The key is unsupported, or the certificate is missing or belongs to another key.
+    #[error(transparent)]
+    Unusable(#[from] rustls::Error),
+}
+
+/// Reports the error for the `certificate` setting of a sink or source.
+impl From<ClientCertificateError> for DraftError {
+    fn from(error: ClientCertificateError) -> DraftError {
+        DraftError::new(
+            "certificate",
+            format!("is invalid: {error}"),
+            "provide a certificate and its private key in PEM format",
+        )
+    }
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("the ring provider supports the default TLS versions")
+}
+
+fn present_certificate(
+    builder: ConfigBuilder<ClientConfig, WantsClientCert>,
+    pem: &[u8],
+) -> Result<ClientConfig, ClientCertificateError> {
+    let chain = parse_certificates(pem);
+    let key = PrivateKeyDer::from_pem_slice(pem)?;
+    Ok(builder.with_client_auth_cert(chain, key)?)
+}
