@@ -24,9 +24,13 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
         .create_new(true)
         .mode(mode)
         .open(&temporary)?;
-    file.write_all(content)?;
-    file.sync_all()?;
+    if let Err(error) = file.write_all(content).and_then(|()| file.sync_all()) {
+        // Do not let partial files accumulate on a full disk.
+        let _ = fs::remove_file(&temporary);
+        return Err(error);
+    }
     drop(file);
+
     fs::rename(&temporary, path)?;
     sync_parent(path)
 }

@@ -4,9 +4,7 @@
 //! pending, an `envelope` file.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{DirBuilder, File};
-use std::io::Write as _;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::File;
 use std::path::PathBuf;
 use std::{fs, io};
 
@@ -14,6 +12,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use vatra_api_types::{Problem, ServiceError, ServiceErrorKind, Submission, SubmissionState};
 use vatra_model::WallMs;
+use vatra_store::{create_private_dir, replace_file};
 
 use super::collection::Collection;
 use super::now;
@@ -283,19 +282,12 @@ impl InboxStorage {
         })
     }
 
-    /// Writes a file atomically and durably, by syncing a temporary file and renaming it. The caller must hold the index.
+    /// Writes a file atomically and durably. The caller must hold the index.
     fn write(&self, request: &str, extension: &str, bytes: &[u8]) -> Result<(), Problem> {
         let write = || {
-            DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&self.path)?;
-            let staged = self.path.join("staged");
-            let mut file = File::create(&staged)?;
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            fs::rename(staged, self.file(request, extension))?;
-            File::open(&self.path)?.sync_all()?;
+            create_private_dir(&self.path)?;
+            replace_file(&self.file(request, extension), bytes)?;
+            // The inbox directory itself may be new.
             File::open(self.path.join(".."))?.sync_all()
         };
         write().map_err(unavailable)

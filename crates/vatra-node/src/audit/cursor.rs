@@ -1,10 +1,11 @@
 //! Durable read positions in the audit log, for forwarding.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Seek, SeekFrom};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use vatra_store::replace_file;
 
 use super::AuditLine;
 
@@ -39,17 +40,17 @@ impl Cursor {
             .unwrap_or_default()
     }
 
-    /// Replaces the file at `path` atomically. A power failure can leave the previous cursor in place.
+    /// Replaces the file at `path` atomically.
     pub(crate) fn save(&self, path: &Path, reader: &str) -> io::Result<()> {
-        path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let temporary = path.with_extension("new");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec(&Saved {
+        if let Some(parent) = path.parent() {
+            fs::create_dir_all(parent)?;
+        }
+
+        let saved = Saved {
             reader: reader.to_owned(),
             cursor: self.clone(),
-        })?)?;
-        file.sync_data()?;
-        fs::rename(temporary, path)
+        };
+        replace_file(path, &serde_json::to_vec(&saved)?)
     }
 
     /// Returns up to `limit` of the following lines in the audit log of `dir`, each with its own cursor.
