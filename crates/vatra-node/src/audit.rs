@@ -23,6 +23,8 @@ use sha2::{Digest, Sha256};
 use vatra_api::AuditEvent;
 use vatra_model::WallMs;
 
+use crate::config::layout::AUDIT_DIR;
+
 pub(crate) use self::cursor::Cursor;
 pub(crate) use self::queue::{Disclosure, Reads};
 pub(crate) use self::restore::restore;
@@ -111,7 +113,7 @@ impl AuditLine {
 /// # Errors
 /// Fails if `dir/audit` does not exist or cannot be read.
 pub fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut files = fs::read_dir(dir.join("audit"))?
+    let mut files = fs::read_dir(dir.join(AUDIT_DIR))?
         .map(|item| Ok(item?.path()))
         .collect::<io::Result<Vec<_>>>()?;
     files.retain(|path| {
@@ -180,7 +182,7 @@ impl Appender {
 
     /// Appends `entries`, and deletes the files that have expired at the time `now`.
     fn append(&mut self, entries: &[Entry], now: WallMs, sync: bool) -> io::Result<()> {
-        let path = self.dir.join("audit");
+        let path = self.dir.join(AUDIT_DIR);
         match fs::DirBuilder::new().mode(0o700).create(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             created => created?,

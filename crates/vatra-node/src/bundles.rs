@@ -19,13 +19,12 @@ use vatra_replica::Trust;
 
 pub(crate) use self::spool::RESERVED_BYTES;
 use crate::config::NodeConfig;
+use crate::config::layout::BUNDLE_SPOOL_FILE;
 use crate::core::LogInventory;
 use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
 use crate::service::shutdown_error;
 
-/// Name of the temporary file in the node directory that contains a bundle while it is verified and applied.
-const SPOOL_FILE: &str = "bundle.spool";
 /// Maximum decompressed size of a bundle's entries, as a multiple of the bundle size limit.
 ///
 /// Repetitive text compresses well, so the factor is generous. The limit stops a decompression bomb from occupying a
@@ -53,7 +52,7 @@ impl Bundles {
             shared,
             secret: config.key.secret(),
             certificate: config.certificate.clone(),
-            spool: config.dir.join(SPOOL_FILE),
+            spool: config.dir.join(BUNDLE_SPOOL_FILE),
             config: running,
             import_slot: Semaphore::new(1),
         }

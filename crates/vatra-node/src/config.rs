@@ -1,7 +1,7 @@
 //! Node configuration: loading and validation of `node.toml`, the node key and the charter.
 //!
-//! A node directory contains `node.toml`, `tokens.toml`, `node.key`, `charter.vatra`, `admin.token` and `store/`. An
-//! error about a setting gives the file, line, key, value and the expected values.
+//! [`layout`] lists the files of a node directory. An error about a setting gives the file, line, key, value and the
+//! expected values.
 
 mod admission;
 pub(crate) mod backup_keys;
@@ -11,6 +11,7 @@ mod error;
 mod file;
 pub mod keys;
 mod kind;
+pub mod layout;
 mod mesh;
 mod oidc;
 #[cfg(test)]
@@ -46,28 +47,18 @@ pub use self::changes::Change;
 pub use self::error::ConfigError;
 pub use self::file::{ConfigFile, decode_certificate};
 pub use self::kind::FileKind;
+pub use self::layout::{
+    ACCESS_FILE, ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, HELPER_TOKEN_FILE, KEY_FILE,
+    TOKENS_FILE,
+};
 pub use self::mesh::{FallbackSettings, MeshConfig, ProxySetting};
 pub use self::tokens::{TokensFile, check_token_name};
 pub use self::values::{EngineKind, LogLevel, PeerSource, TokenRole};
 use crate::config::keys::{Key, KeyKind, Purpose};
 use crate::core::SealingConfig;
 
-/// Name of the configuration file in a node directory.
-pub const CONFIG_FILE: &str = "node.toml";
-/// Name of the file in which `vatra token` stores API tokens.
-pub const TOKENS_FILE: &str = "tokens.toml";
-/// Name of the file that contains the initial admin token, written once by `vatra node init`.
-pub const ADMIN_TOKEN_FILE: &str = "admin.token";
-/// Name of the file with the token for health checks, reloads and backups. The node replaces it at every start.
-pub const HELPER_TOKEN_FILE: &str = "helper.token";
-/// Name under which that token appears in logs.
+/// Name under which the token in [`HELPER_TOKEN_FILE`] appears in logs.
 pub(crate) const HELPER_TOKEN_NAME: &str = "local helper";
-/// Name of the file with the open sessions and the last use of each token.
-pub const ACCESS_FILE: &str = "access.json";
-/// Default name of the node's key file.
-pub const KEY_FILE: &str = "node.key";
-/// Default name of the charter file.
-pub const CHARTER_FILE: &str = "charter.vatra";
 
 /// Validated configuration, with everything that a node needs to start.
 #[derive(Clone, Debug)]

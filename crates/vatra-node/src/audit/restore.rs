@@ -9,6 +9,7 @@ use vatra_api::AuditEvent;
 use vatra_model::WallMs;
 
 use super::{Appender, AuditLine, Entry, files, read};
+use crate::config::layout::AUDIT_DIR;
 
 /// Number of lines that are appended at once.
 const BATCH_LINES: usize = 4096;
@@ -74,14 +75,14 @@ pub(crate) fn restore(dir: &Path, backup: &Path, now: WallMs) -> io::Result<bool
     )?;
     appender.append(&batch, now, true)?;
     let (log, aside) = (
-        dir.join("audit"),
-        dir.join(format!("audit.before-restore-{}", now.0)),
+        dir.join(AUDIT_DIR),
+        dir.join(format!("{AUDIT_DIR}.before-restore-{}", now.0)),
     );
     let has_log = log.try_exists()?;
     if has_log {
         fs::rename(&log, &aside)?;
     }
-    fs::rename(backup.join("audit"), &log)?;
+    fs::rename(backup.join(AUDIT_DIR), &log)?;
     File::open(dir)?.sync_all()?;
     if has_log && !has_others {
         fs::remove_dir_all(&aside)?;

@@ -133,7 +133,7 @@ impl Fixture {
 }
 
 fn spool_is_removed(dir: &Path) -> bool {
-    !dir.join(SPOOL_FILE).exists()
+    !dir.join(BUNDLE_SPOOL_FILE).exists()
 }
 
 fn seqs(entries: &[Entry]) -> Vec<u64> {

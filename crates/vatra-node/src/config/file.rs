@@ -17,6 +17,7 @@ use vatra_model::{MemberCode, NodeKey};
 use vatra_transport::{DialAddress, ParseAddressError, Proxy};
 
 use super::error::ConfigError;
+use super::layout::STORE_DIR;
 use super::schema::{self, Integer, Raw, RawPeer, RawTls};
 use super::source::Source;
 use super::tokens::add_tokens;
@@ -254,7 +255,7 @@ impl ConfigFile {
         let store = &self.raw.store;
         let engine = store.engine.as_ref();
         Ok(StoreConfig {
-            path: dir.join(self.file_name("store.path", store.path.as_ref(), schema::STORE_DIR)?),
+            path: dir.join(self.file_name("store.path", store.path.as_ref(), STORE_DIR)?),
             engine: self.source.enum_value(
                 "store.engine",
                 engine,

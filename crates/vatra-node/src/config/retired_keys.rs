@@ -10,9 +10,8 @@ use vatra_store::replace_file;
 
 use super::keys::Key;
 use super::read_file;
+use crate::config::layout::RETIRED_KEYS_FILE;
 
-/// Name of the file in the node directory. Each line has a public key and its local secret, in hexadecimal.
-pub(crate) const FILE: &str = "retired-keys";
 /// Maximum number of keys in the file. A backup that was encrypted only to an older key cannot be restored.
 const KEYS_MAX: usize = 16;
 
@@ -32,7 +31,7 @@ pub(super) fn local_secret(key: &Key) -> [u8; 32] {
 }
 
 fn read_lines(dir: &Path) -> io::Result<Vec<String>> {
-    match read_file(&dir.join(FILE), KEYS_MAX * 256) {
+    match read_file(&dir.join(RETIRED_KEYS_FILE), KEYS_MAX * 256) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes)
             .lines()
             .map(str::to_owned)
@@ -54,7 +53,10 @@ pub(super) fn add(dir: &Path, key: &Key) -> io::Result<()> {
         ),
     );
     lines.truncate(KEYS_MAX);
-    replace_file(&dir.join(FILE), (lines.join("\n") + "\n").as_bytes())
+    replace_file(
+        &dir.join(RETIRED_KEYS_FILE),
+        (lines.join("\n") + "\n").as_bytes(),
+    )
 }
 
 /// Returns the node's `current` key, followed by its retired keys.
@@ -69,7 +71,7 @@ pub(crate) fn own_keys(dir: &Path, current: &Key) -> Vec<OwnKey> {
 /// Like [`own_keys`], with the local secret of each key.
 pub(crate) fn local_secrets(dir: &Path, current: &Key) -> Vec<(NodeKey, [u8; 32])> {
     let lines = read_lines(dir).unwrap_or_else(|error| {
-        tracing::error!(%error, file = FILE, "failed to read retired keys; sinks that they created are paused");
+        tracing::error!(%error, file = RETIRED_KEYS_FILE, "failed to read retired keys; sinks that they created are paused");
         Vec::new()
     });
     let parse = |line: &String| {

@@ -63,8 +63,6 @@ pub(super) const SESSION_HOURS: Integer<u32> = Integer {
 pub(super) const SCOPE: &str = "profile";
 pub(super) const NAME_CLAIM: &str = "preferred_username";
 pub(super) const GROUPS_CLAIM: &str = "groups";
-/// Default store directory, relative to the node directory.
-pub(super) const STORE_DIR: &str = "store";
 
 /// The whole file.
 #[derive(Debug, Deserialize)]
@@ -299,7 +297,7 @@ pub(super) struct RawToken {
 #[serde(deny_unknown_fields)]
 pub(super) struct RawStore {
     /// Path of the store directory.
-    #[cfg_attr(test, schemars(with = "Option<String>", extend("default" = STORE_DIR)))]
+    #[cfg_attr(test, schemars(with = "Option<String>", extend("default" = super::layout::STORE_DIR)))]
     pub path: Option<Spanned<String>>,
     /// Storage engine. `sled` requires a build with the Cargo feature `sled`. `memory` is for tests and loses all data
     /// when the node stops.

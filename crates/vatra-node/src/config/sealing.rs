@@ -8,9 +8,10 @@ use vatra_seal::{SEALING_KEYS_MAX, SealingKeys};
 
 use super::directory::create_private_dir;
 use super::keys::{Key, KeyKind};
+use crate::config::layout::SEALING_DIR;
 
-/// Name of the key directory, and the prefix of sealing key file names and credential names.
-const SEALING: &str = "sealing";
+/// Prefix of the names of sealing key files and of credentials.
+const FILE_PREFIX: &str = "sealing";
 
 /// Loads all sealing keys of a node, from its directory and from systemd credentials.
 pub(super) fn load(dir: &Path) -> anyhow::Result<SealingKeys> {
@@ -30,7 +31,7 @@ pub(super) fn load(dir: &Path) -> anyhow::Result<SealingKeys> {
 
 /// Loads the sealing keys stored in the node directory `dir`.
 pub fn node_keys(dir: &Path) -> anyhow::Result<Vec<Key>> {
-    keys_in(&dir.join(SEALING))
+    keys_in(&dir.join(SEALING_DIR))
 }
 
 /// Loads every `sealing*.key` file in `dir`, which may be a member's key directory.
@@ -50,8 +51,11 @@ pub fn add(dir: &Path, keys: &[Key]) -> anyhow::Result<()> {
             .all(|installed| installed.public() != key.public())
         {
             check_count(dir, installed.len() + 1)?;
-            create_private_dir(&dir.join(SEALING))?;
-            key.write(&dir.join(SEALING).join(file_name(key)), KeyKind::Sealing)?;
+            create_private_dir(&dir.join(SEALING_DIR))?;
+            key.write(
+                &dir.join(SEALING_DIR).join(file_name(key)),
+                KeyKind::Sealing,
+            )?;
         }
     }
     Ok(())
@@ -60,7 +64,7 @@ pub fn add(dir: &Path, keys: &[Key]) -> anyhow::Result<()> {
 /// Returns the file name for a sealing key, derived from its public key.
 #[must_use]
 pub fn file_name(key: &Key) -> String {
-    format!("{SEALING}-{}.key", hex::encode(&key.public()[..8]))
+    format!("{FILE_PREFIX}-{}.key", hex::encode(&key.public()[..8]))
 }
 
 fn check_count(dir: &Path, count: usize) -> anyhow::Result<()> {
@@ -68,7 +72,7 @@ fn check_count(dir: &Path, count: usize) -> anyhow::Result<()> {
         count <= SEALING_KEYS_MAX,
         "a node can have at most {SEALING_KEYS_MAX} sealing keys; delete the oldest key in {} (records sealed \
              to it become unreadable)",
-        dir.join(SEALING).display()
+        dir.join(SEALING_DIR).display()
     );
     Ok(())
 }
@@ -81,7 +85,7 @@ fn files_in(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let keys = items.iter().filter(|item| {
         item.file_name()
             .to_str()
-            .is_some_and(|name| name.starts_with(SEALING) && name.ends_with(".key"))
+            .is_some_and(|name| name.starts_with(FILE_PREFIX) && name.ends_with(".key"))
     });
     Ok(keys.map(fs::DirEntry::path).collect())
 }

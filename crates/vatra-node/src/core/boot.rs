@@ -53,7 +53,7 @@ pub struct CoreConfig {
 
 /// Returns the path of the crash marker file in the node directory.
 pub(crate) fn crash_marker_path(config: &NodeConfig) -> PathBuf {
-    config.dir.join("crash-marker")
+    config.dir.join(crate::config::layout::CRASH_MARKER_FILE)
 }
 
 impl NodeCore {
@@ -265,7 +265,7 @@ pub(crate) fn open_at(config: &NodeConfig, path: &Path) -> Result<Store, OpenErr
 /// Returns the path of the fence file. It is outside the store directory, so that restoring the store does not also
 /// roll back the fence.
 pub(crate) fn fence_path(dir: &Path) -> PathBuf {
-    dir.join("fence")
+    dir.join(crate::config::layout::FENCE_FILE)
 }
 
 /// Selects the incarnation for this start.

@@ -9,6 +9,7 @@ mod latest;
 mod repair;
 mod restore;
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -35,26 +36,11 @@ pub use self::repair::{RepairOutcome, StoreOwner, rebuild, repair};
 pub(crate) use self::repair::{check_space, earlier_repair};
 pub use self::restore::{BackupSource, restore_archive, verify_backup};
 use crate::config::directory::ensure_absent;
-use crate::config::{
-    ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, KEY_FILE, NodeConfig, TOKENS_FILE,
-    retired_keys,
-};
+use crate::config::layout::{self, CONFIG_FILE, Locations, Policy, STORE_DIR};
+use crate::config::{ConfigFile, NodeConfig, retired_keys};
 use crate::core::boot::{self, restore_logs};
 use crate::privileges::as_owner;
 
-/// Name of the store directory inside a backup.
-const BACKUP_STORE: &str = "store";
-/// Name of the inbox directory inside a backup.
-const BACKUP_INBOX: &str = "store.inbox";
-/// The files and directories that a backup restores only on a disk where the node has not run. They hold tokens, sinks,
-/// sources and the progress of outputs.
-const STATE_FILES: [&str; 5] = [
-    TOKENS_FILE,
-    "site-state",
-    "accepted-sinks",
-    "audit-cursors",
-    "served",
-];
 /// Suffix of the snapshot directory, which is named after the store.
 const SNAPSHOT: &str = "snapshot";
 
@@ -192,27 +178,24 @@ fn back_up_from(
 /// Lists the files of a backup, each with its path in the archive and its path on disk.
 fn files_of(config: &NodeConfig, store: &Path) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
     let file = ConfigFile::read(&config.dir)?;
-    let renamed = [
-        (KEY_FILE, config.dir.join(file.identity()?.key_file)),
-        (CHARTER_FILE, config.charter_file.clone()),
-        (BACKUP_STORE, store.to_owned()),
-        (BACKUP_INBOX, config.store.inbox_path()),
-    ];
-    let names = [
-        CONFIG_FILE,
-        ADMIN_TOKEN_FILE,
-        retired_keys::FILE,
-        "sealing",
-        "audit",
-    ]
-    .into_iter()
-    .chain(STATE_FILES);
-    let names = names
-        .map(Path::new)
-        .chain(file.tls_files().filter(|path| is_inside(path)));
-    let mut roots =
-        std::collections::BTreeMap::from_iter(names.map(|name| (name, config.dir.join(name))));
-    roots.extend(renamed.map(|(name, path)| (Path::new(name), path)));
+    let locations = Locations {
+        dir: &config.dir,
+        key: config.dir.join(file.identity()?.key_file),
+        charter: config.charter_file.clone(),
+        store: store.to_owned(),
+        inbox: config.store.inbox_path(),
+    };
+
+    let mut roots = BTreeMap::new();
+    for name in file.tls_files().filter(|path| is_inside(path)) {
+        roots.insert(name, config.dir.join(name));
+    }
+    for &(name, policy) in layout::FILES {
+        if policy != Policy::Excluded {
+            roots.insert(Path::new(name), locations.path_of(name));
+        }
+    }
+
     let mut files = Vec::new();
     for (name, path) in roots {
         match list_files(&path, name, &mut files) {
@@ -427,7 +410,7 @@ fn check_declared_owner(from: &Path, own: &[vatra_model::NodeKey]) -> anyhow::Re
 
 /// Locates the store in `from`, which may be a copy of a node directory or of a store directory.
 fn find_store(from: &Path) -> anyhow::Result<PathBuf> {
-    for store in [from.to_owned(), from.join(BACKUP_STORE)] {
+    for store in [from.to_owned(), from.join(STORE_DIR)] {
         if store
             .join("FORMAT")
             .try_exists()
@@ -443,7 +426,7 @@ fn find_store(from: &Path) -> anyhow::Result<PathBuf> {
         }
     }
     bail!(
-        "no store found in {}: neither FORMAT nor {BACKUP_STORE}/FORMAT exists",
+        "no store found in {}: neither FORMAT nor {STORE_DIR}/FORMAT exists",
         from.display()
     )
 }

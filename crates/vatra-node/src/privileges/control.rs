@@ -14,6 +14,7 @@ use rustix::io::Errno;
 
 use super::NODE;
 use super::account::Account;
+use crate::config::layout::{AUDIT_DIR, SEALING_DIR, STORE_DIR};
 use crate::config::{ADMIN_TOKEN_FILE, CONFIG_FILE, ConfigFile, TOKENS_FILE};
 
 /// Maximum number of symbolic links in one path, as in Linux.
@@ -47,11 +48,11 @@ pub(super) fn node_user(dir: &Path) -> anyhow::Result<Option<Account>> {
     }
     let fixed = [
         CONFIG_FILE,
-        "store",
+        STORE_DIR,
         TOKENS_FILE,
         ADMIN_TOKEN_FILE,
-        "sealing",
-        "audit",
+        SEALING_DIR,
+        AUDIT_DIR,
     ]
     .map(|name| dir.join(name));
     if let Some(user) = first_owner(&fixed)? {

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use vatra_model::WallMs;
 
+use crate::config::layout::SERVED_FILE;
+
 /// The file `served` in the node directory, and the time that it contains.
 pub(crate) struct ServedFile {
     path: PathBuf,
@@ -16,7 +18,7 @@ pub(crate) struct ServedFile {
 impl ServedFile {
     /// Reads the file in `dir`. A missing or invalid file means that nothing has been served.
     pub(crate) fn load(dir: &Path) -> ServedFile {
-        let path = dir.join("served");
+        let path = dir.join(SERVED_FILE);
         let saved = std::fs::read_to_string(&path)
             .ok()
             .and_then(|text| WallMs::parse(text.trim()));

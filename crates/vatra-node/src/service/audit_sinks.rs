@@ -17,6 +17,7 @@ use vatra_stream::Origin;
 
 use super::NodeService;
 use crate::audit::Cursor;
+use crate::config::layout::AUDIT_CURSORS_DIR;
 
 /// Interval at which the log is checked for new lines. CLI commands also append to it, so the node cannot signal them.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -155,6 +156,6 @@ impl Forwarder {
 
 /// Returns the cursor file of a sink. The name comes from another node, so it is encoded instead of used as a path.
 fn cursor_path(dir: &Path, name: &str) -> PathBuf {
-    dir.join("audit-cursors")
+    dir.join(AUDIT_CURSORS_DIR)
         .join(format!("{}.json", hex::encode(name)))
 }

@@ -12,18 +12,16 @@ use vatra_model::{WallMs, codec};
 use vatra_site::{SavedLedger, Site, SiteState};
 use vatra_store::replace_file;
 
+use crate::config::layout::{RESTORED_REVOCATIONS_FILE, SITE_STATE_FILE};
 use crate::config::read_file;
 
-const FILE: &str = "site-state";
-/// The token revocations of restored backups, until the node has merged them into its ledger.
-const REVOCATIONS_FILE: &str = "restored-revocations.json";
 const BYTES_MAX: usize = 16 << 20;
 const NEW_NODE: &[u8] = b"new node\n";
 const NEW_MEMBER: &[u8] = b"new member\n";
 
 /// Records that the node in `dir` has never run, so that its first start is not mistaken for the loss of a disk.
 pub(crate) fn mark_new_node(dir: &Path) -> io::Result<()> {
-    replace_file(&dir.join(FILE), NEW_NODE)
+    replace_file(&dir.join(SITE_STATE_FILE), NEW_NODE)
 }
 
 /// Records that the member of the new node in `dir` has never published an alert. The node can then issue serial
@@ -33,12 +31,12 @@ pub(crate) fn mark_new_node(dir: &Path) -> io::Result<()> {
 ///
 /// Fails if the node directory is not writable.
 pub fn mark_new_member(dir: &Path) -> io::Result<()> {
-    replace_file(&dir.join(FILE), NEW_MEMBER)
+    replace_file(&dir.join(SITE_STATE_FILE), NEW_MEMBER)
 }
 
 /// Reads the ledger. Without a fence, the file did not survive on this disk but was restored from a backup.
 pub(crate) fn load(dir: &Path, has_fence: bool) -> SavedLedger {
-    let file = read_file(&dir.join(FILE), BYTES_MAX).unwrap_or_default();
+    let file = read_file(&dir.join(SITE_STATE_FILE), BYTES_MAX).unwrap_or_default();
     match file
         .split_first_chunk::<32>()
         .filter(|(checksum, bytes)| Sha256::digest(bytes)[..] == checksum[..])
@@ -52,8 +50,10 @@ pub(crate) fn load(dir: &Path, has_fence: bool) -> SavedLedger {
 }
 
 fn read_revocations(dir: &Path) -> BTreeMap<String, WallMs> {
-    serde_json::from_slice(&read_file(&dir.join(REVOCATIONS_FILE), BYTES_MAX).unwrap_or_default())
-        .unwrap_or_default()
+    serde_json::from_slice(
+        &read_file(&dir.join(RESTORED_REVOCATIONS_FILE), BYTES_MAX).unwrap_or_default(),
+    )
+    .unwrap_or_default()
 }
 
 /// Keeps the token revocations of the extracted `backup` for [`apply_restored_revocations`].
@@ -71,7 +71,10 @@ pub(crate) fn restore_revocations(dir: &Path, backup: &Path) -> anyhow::Result<(
             .or_insert(at);
     }
     if !revoked.is_empty() {
-        replace_file(&dir.join(REVOCATIONS_FILE), &serde_json::to_vec(&revoked)?)?;
+        replace_file(
+            &dir.join(RESTORED_REVOCATIONS_FILE),
+            &serde_json::to_vec(&revoked)?,
+        )?;
     }
     Ok(())
 }
@@ -81,13 +84,13 @@ pub(crate) async fn apply_restored_revocations(dir: &Path, site: &Site) {
     let revoked = read_revocations(dir);
     if !revoked.is_empty() && site.revoke_tokens(revoked).await {
         // Merging them again at the next start does no harm.
-        let _ = std::fs::remove_file(dir.join(REVOCATIONS_FILE));
+        let _ = std::fs::remove_file(dir.join(RESTORED_REVOCATIONS_FILE));
     }
 }
 
 pub(super) fn save(dir: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_file(
-        &dir.join(FILE),
+        &dir.join(SITE_STATE_FILE),
         &[&Sha256::digest(bytes)[..], bytes].concat(),
     )
 }

@@ -29,6 +29,7 @@ use vatra_sinks::{SinkConfig, SinkKind};
 use vatra_site::{SUBSCRIPTIONS_MAX, Subscription, Version};
 use vatra_store::replace_file;
 
+use crate::config::layout::ACCEPTED_SINKS_FILE;
 use crate::config::retired_keys::{OwnKey, own_keys};
 use crate::config::{NodeConfig, TokenConfig, TokenRole, decode_certificate, read_file};
 use crate::runtime::clock::wall;
@@ -41,8 +42,6 @@ const TOKEN_REVOKED: &str = "the token that created it was removed or lost its p
 /// The reason that a site's only node records when it pauses a sink after a rollback.
 pub(crate) const ROLLED_BACK: &str =
     "this node was rolled back, and the sink may have been removed since";
-/// Name of the file in the node directory that lists the tags of the sinks that the node has accepted.
-const ACCEPTED_FILE: &str = "accepted-sinks";
 
 /// The settings of a subscription that every node of the site can read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -483,7 +482,7 @@ struct CachedInspection {
 impl SinkInspector {
     pub(crate) fn new(config: &NodeConfig) -> SinkInspector {
         let own = Arc::new(own_keys(&config.dir, &config.key));
-        let accepted_path = config.dir.join(ACCEPTED_FILE);
+        let accepted_path = config.dir.join(ACCEPTED_SINKS_FILE);
         // Without the file, sinks under a replaced sealing key need an administrator's approval.
         let tags = read_file(&accepted_path, SUBSCRIPTIONS_MAX * 32).unwrap_or_default();
         let accepted = Mutex::new(tags.chunks(32).map(<[u8]>::to_vec).collect());
@@ -589,7 +588,7 @@ impl SinkInspector {
         if let Ok(Ok(Err(error))) =
             tokio::time::timeout(std::time::Duration::from_secs(1), write).await
         {
-            tracing::warn!(%error, file = ACCEPTED_FILE, "failed to record the accepted sinks");
+            tracing::warn!(%error, file = ACCEPTED_SINKS_FILE, "failed to record the accepted sinks");
         }
     }
 }

@@ -13,6 +13,7 @@ use vatra_api_types::routes::WriteSnapshot;
 use vatra_client::blocking::wait;
 use vatra_model::certificate::SignedCertificate;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
+use vatra_node::config::layout::STORE_DIR;
 use vatra_node::config::{NodeConfig, TOKENS_FILE, sealing};
 use vatra_node::maintenance::{self, BackupSource, Manifest};
 use vatra_node::privileges::as_owner;
@@ -352,7 +353,7 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         args.mesh
     );
     as_owner(&args.to, || plan.check(&args.to))?;
-    let (charter, entries) = maintenance::clone_store(&source, &args.to.join("store"))?;
+    let (charter, entries) = maintenance::clone_store(&source, &args.to.join(STORE_DIR))?;
     plan.charter = Some(charter.encode());
     let sealing_keys = sealing::node_keys(&source.dir)?;
     let certificate = as_owner(&args.to, || {

@@ -15,6 +15,7 @@ use vatra_node::config::directory::{
     NodePlan, PeerAddition, add_peers, create_private_dir, ensure_absent, install_key,
 };
 use vatra_node::config::keys::{Key, KeyKind, Purpose};
+use vatra_node::config::layout::{PENDING_KEY_FILE, PENDING_REQUEST_FILE};
 use vatra_node::config::{CONFIG_FILE, EngineKind, NodeConfig, PeerSource, decode_certificate};
 use vatra_node::maintenance;
 use vatra_node::privileges::as_owner;
@@ -29,11 +30,6 @@ use crate::founding::signing_request::{
     EncodedCharter, NewNode, NodeToCertify, Sibling, SigningRequest, SigningResponse,
 };
 use crate::founding::{MemberKeys, current_charter, install_charter, write_charter, write_public};
-
-/// The node key that waits for its certificate, in the node directory.
-const PENDING_KEY: &str = "pending.key";
-/// The node's copy of the request for that certificate.
-const PENDING_REQUEST: &str = "pending.request";
 
 /// The two ways to obtain a signature by the root key.
 #[derive(Debug, Args)]
@@ -124,8 +120,8 @@ pub(super) fn request_certificate(
     request.certify = Some(describe(NodeKey(key.public())));
     create_private_dir(dir)?;
     for (name, text) in [
-        (PENDING_KEY, key.to_text(KeyKind::Node, None)?),
-        (PENDING_REQUEST, request.to_text()?),
+        (PENDING_KEY_FILE, key.to_text(KeyKind::Node, None)?),
+        (PENDING_REQUEST_FILE, request.to_text()?),
     ] {
         replace_file(&dir.join(name), text.as_bytes())
             .with_context(|| dir.display().to_string())?;
@@ -315,8 +311,8 @@ pub(super) fn accept(
         .context("certificate")?;
     let pending = || {
         anyhow::Ok((
-            SigningRequest::read(&dir.join(PENDING_REQUEST))?,
-            Key::load(&dir.join(PENDING_KEY), KeyKind::Node)?,
+            SigningRequest::read(&dir.join(PENDING_REQUEST_FILE))?,
+            Key::load(&dir.join(PENDING_KEY_FILE), KeyKind::Node)?,
         ))
     };
     let (request, key) = pending().with_context(|| {
@@ -356,7 +352,7 @@ pub(super) fn accept(
         )?,
         None => rotate_key(dir, &request, &key, &certificate, charter)?,
     }
-    [PENDING_KEY, PENDING_REQUEST]
+    [PENDING_KEY_FILE, PENDING_REQUEST_FILE]
         .iter()
         .try_for_each(|name| fs::remove_file(dir.join(name)))?;
     let NodeCertificate {

@@ -12,10 +12,9 @@ use vatra_store::replace_file;
 
 use super::Manifest;
 use super::files::display_path;
+use crate::config::layout::LATEST_BACKUP_FILE;
 use crate::config::read_file;
 
-/// Name of the file in the node directory.
-const FILE: &str = "latest-backup.json";
 /// Maximum size of the file, in bytes.
 const FILE_BYTES_MAX: usize = 1024;
 
@@ -31,7 +30,7 @@ pub(crate) struct LatestBackup {
 impl LatestBackup {
     /// Reads the record in `dir`. Returns `None` if it is missing or unreadable.
     pub(crate) fn read(dir: &Path) -> Option<LatestBackup> {
-        serde_json::from_slice(&read_file(&dir.join(FILE), FILE_BYTES_MAX).ok()?).ok()
+        serde_json::from_slice(&read_file(&dir.join(LATEST_BACKUP_FILE), FILE_BYTES_MAX).ok()?).ok()
     }
 }
 
@@ -42,7 +41,7 @@ impl LatestBackup {
 /// Fails on an I/O error.
 pub fn record_backup(dir: &Path, manifest: &Manifest) -> anyhow::Result<()> {
     let (path, latest) = (
-        dir.join(FILE),
+        dir.join(LATEST_BACKUP_FILE),
         LatestBackup {
             node: manifest.node,
             made_at: manifest.made_at,

@@ -19,25 +19,20 @@ use super::files::{
     copy_store, display_path, exchange, remove_dir, sibling_path, sync, sync_parent,
 };
 use super::latest::{LatestBackup, record_backup};
-use super::{
-    BACKUP_INBOX, BACKUP_STORE, Restoration, STATE_FILES, check_store_owner, prepare,
-    without_copy_path,
-};
+use super::{Restoration, check_store_owner, prepare, without_copy_path};
 use crate::config::backup_keys::node_identities;
 use crate::config::directory::lock_files;
 use crate::config::keys::{Key, KeyKind};
-use crate::config::retired_keys::{self, local_secrets};
-use crate::config::{
-    ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, KEY_FILE, NodeConfig, TokensFile,
-    read_charter, read_file, sealing,
+use crate::config::layout::{
+    self, CONFIG_FILE, KEY_FILE, Locations, Policy, RESTORE_STAGING_DIR, STORE_DIR,
 };
+use crate::config::retired_keys::local_secrets;
+use crate::config::{ConfigFile, NodeConfig, TokensFile, read_charter, read_file, sealing};
 use crate::core::boot::fence_path;
 use crate::maintenance::fsck;
 use crate::privileges::as_owner;
 use crate::site::ledger_file;
 
-/// Name of the temporary directory, in the node directory, for everything but the store.
-const STAGING: &str = "backup.extracting";
 /// Suffix of the temporary store, which is next to the node's store because that may have a larger disk.
 const STAGED_STORE: &str = "extracting";
 /// Maximum size of an age identity file, in bytes.
@@ -62,7 +57,7 @@ struct Staging {
 impl Staging {
     /// Locks the directories, and removes what an interrupted command has left in them.
     fn new(dir: &Path, store: &Path) -> anyhow::Result<Staging> {
-        let path = dir.join(STAGING);
+        let path = dir.join(RESTORE_STAGING_DIR);
         create_private_dir(&path).with_context(|| display_path(&path))?;
         let (_lock, files, store) = (
             lock_files(&path)?,
@@ -80,7 +75,7 @@ impl Staging {
 
 /// Deletes what an interrupted restore or verification has left, unless another one is in progress.
 pub(super) fn remove_staging(config: &NodeConfig) {
-    if config.dir.join(STAGING).exists() {
+    if config.dir.join(RESTORE_STAGING_DIR).exists() {
         drop(Staging::new(&config.dir, &config.store.path));
     }
 }
@@ -173,34 +168,7 @@ pub fn restore_archive(
 
     ledger_file::restore_revocations(dir, &archived.dir)
         .context("failed to restore the token revocations")?;
-    let mut installed = Vec::new();
-    let mut install = |name: &Path, to: PathBuf| {
-        if exists(&archived.dir.join(name))? && !exists(&to)? {
-            move_path(&archived.dir.join(name), &to)?;
-            installed.push(display_path(name));
-        }
-        anyhow::Ok(())
-    };
-    if identity.certificate.certificate().key == manifest.node {
-        install(KEY_FILE.as_ref(), dir.join(&identity.key_file))?;
-    }
-    install(CHARTER_FILE.as_ref(), dir.join(&identity.charter_file))?;
-    // A node with a fence has run on this disk, so a missing file was deleted deliberately or never existed.
-    let has_run = exists(&fence_path(dir))?;
-    if !has_run {
-        STATE_FILES
-            .iter()
-            .try_for_each(|name| install(name.as_ref(), dir.join(name)))?;
-        install(retired_keys::FILE.as_ref(), dir.join(retired_keys::FILE))?;
-    }
-    install(BACKUP_INBOX.as_ref(), store.inbox_path())?;
-    file.tls_files()
-        .filter(|name| is_inside(name))
-        .try_for_each(|name| install(name, dir.join(name)))?;
-    if is_new {
-        install(ADMIN_TOKEN_FILE.as_ref(), dir.join(ADMIN_TOKEN_FILE))?;
-        install(CONFIG_FILE.as_ref(), dir.join(CONFIG_FILE))?;
-    }
+    let mut installed = install_missing(dir, &file, &archived.dir, &manifest, is_new)?;
     let (own_keys, mut missing) = (sealing::node_keys(dir)?, sealing::node_keys(&archived.dir)?);
     missing.retain(|key| {
         !file.is_relay_only() && own_keys.iter().all(|own| own.public() != key.public())
@@ -243,6 +211,59 @@ pub fn restore_archive(
     })
 }
 
+/// Moves the files that the node in `dir` lacks out of the extracted backup in `archived`, as far as their policies
+/// allow. Returns their names.
+fn install_missing(
+    dir: &Path,
+    config: &ConfigFile,
+    archived: &Path,
+    manifest: &Manifest,
+    is_new: bool,
+) -> anyhow::Result<Vec<String>> {
+    let identity = config.identity()?;
+    let store = config.store(dir)?;
+    let locations = Locations {
+        dir,
+        key: dir.join(&identity.key_file),
+        charter: dir.join(&identity.charter_file),
+        inbox: store.inbox_path(),
+        store: store.path,
+    };
+    let has_same_key = identity.certificate.certificate().key == manifest.node;
+    let has_run = exists(&fence_path(dir))?;
+
+    let mut installed = Vec::new();
+    let mut install = |name: &Path, to: PathBuf| {
+        let from = archived.join(name);
+        if exists(&from)? && !exists(&to)? {
+            move_path(&from, &to)?;
+            installed.push(display_path(name));
+        }
+        anyhow::Ok(())
+    };
+
+    for &(name, policy) in layout::FILES {
+        let is_wanted = match policy {
+            Policy::IfMissing => true,
+            Policy::IfSameKey => has_same_key,
+            Policy::IfNeverRun => !has_run,
+            Policy::IfNewNode | Policy::Merged | Policy::Replaced | Policy::Excluded => false,
+        };
+        if is_wanted {
+            install(name.as_ref(), locations.path_of(name))?;
+        }
+    }
+    for name in config.tls_files().filter(|name| is_inside(name)) {
+        install(name, dir.join(name))?;
+    }
+    for &(name, policy) in layout::FILES {
+        if is_new && policy == Policy::IfNewNode {
+            install(name.as_ref(), locations.path_of(name))?;
+        }
+    }
+    Ok(installed)
+}
+
 fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
     let BackupSource {
         file: from,
@@ -270,11 +291,11 @@ fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
     let file = as_owner(from, || File::open(from)).with_context(|| display_path(from))?;
     let store = ConfigFile::read(dir)
         .and_then(|file| file.store(dir))
-        .map_or_else(|_| dir.join(BACKUP_STORE), |it| it.path);
+        .map_or_else(|_| dir.join(STORE_DIR), |it| it.path);
     let staging = Staging::new(dir, &store)?;
     let root = staging.files.clone();
     let place = |name: &Path| {
-        name.strip_prefix(BACKUP_STORE)
+        name.strip_prefix(STORE_DIR)
             .map_or_else(|_| root.join(name), |it| staging.store.join(it))
     };
     let check = || {
