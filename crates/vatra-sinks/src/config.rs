@@ -9,25 +9,55 @@ use vatra_model::schema::enums::Tlp;
 
 /// Parses the URL, and checks that it and the other settings are valid for this kind of sink.
 pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
-    let (schemes, fields): (&[&str], &[&str]) = match config.kind {
-        SinkKind::Webhook => (
-            &["https", "http"],
-            &[
-                "secrets",
-                "pin",
-                "allow_private",
-                "binary",
-                "headers",
-                "proxy",
-                "template",
-                "preset",
-            ],
-        ),
-        SinkKind::Syslog => (&["tls", "tcp"], &["pin"]),
-        SinkKind::Nats => (&["tls", "nats"], &["secrets", "pin", "subject"]),
-        SinkKind::Email => (&["smtps", "starttls", "smtp"], &["secrets", "from", "to"]),
-    };
-    let given = [
+    check_fields(config)?;
+    if config.audit {
+        check_audit_settings(config)?;
+    }
+
+    let url = parse_url(config)?;
+    if needs_tls(config, &url) && !is_encrypted(&url) {
+        return Err(DraftError::new(
+            "url",
+            "does not use TLS, which is required for restricted alerts, passwords, headers and certificates",
+            format!("start it with {}://", schemes(config.kind)[0]),
+        ));
+    }
+    Ok(url)
+}
+
+/// Returns the URL schemes of a kind of sink, the preferred one first.
+fn schemes(kind: SinkKind) -> &'static [&'static str] {
+    match kind {
+        SinkKind::Webhook => &["https", "http"],
+        SinkKind::Syslog => &["tls", "tcp"],
+        SinkKind::Nats => &["tls", "nats"],
+        SinkKind::Email => &["smtps", "starttls", "smtp"],
+    }
+}
+
+/// Returns the optional settings that a kind of sink supports.
+fn supported_fields(kind: SinkKind) -> &'static [&'static str] {
+    match kind {
+        SinkKind::Webhook => &[
+            "ca",
+            "secrets",
+            "pin",
+            "allow_private",
+            "binary",
+            "headers",
+            "proxy",
+            "template",
+            "preset",
+        ],
+        SinkKind::Syslog => &["ca", "pin"],
+        SinkKind::Nats => &["ca", "secrets", "pin", "subject"],
+        SinkKind::Email => &["ca", "secrets", "from", "to"],
+    }
+}
+
+/// Checks that the kind of sink supports the given settings, and that they can be combined.
+fn check_fields(config: &SinkConfig) -> Result<(), DraftError> {
+    let fields = [
         ("secrets", !config.secrets.is_empty()),
         ("allow_private", config.allow_private),
         ("binary", config.binary),
@@ -41,28 +71,25 @@ pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
         ("template", config.template.is_some()),
         ("preset", config.preset.is_some()),
     ];
-    let given = Vec::from_iter(
-        given
-            .into_iter()
-            .filter_map(|(field, is_given)| is_given.then_some(field)),
-    );
-    if let Some(field) = given
-        .iter()
-        .find(|field| **field != "ca" && !fields.contains(field))
-    {
-        return Err(DraftError::new(
-            *field,
-            "is not supported by this kind of sink",
-            "remove it",
-        ));
+    for (field, is_given) in fields {
+        if is_given && !supported_fields(config.kind).contains(&field) {
+            return Err(DraftError::new(
+                field,
+                "is not supported by this kind of sink",
+                "remove it",
+            ));
+        }
     }
-    for (field, other) in [
+
+    let is_given = |field| fields.contains(&(field, true));
+    let conflicts = [
         ("pin", "ca"),
         ("template", "preset"),
         ("template", "binary"),
         ("preset", "binary"),
-    ] {
-        if given.contains(&field) && given.contains(&other) {
+    ];
+    for (field, other) in conflicts {
+        if is_given(field) && is_given(other) {
             return Err(DraftError::new(
                 field,
                 format!("cannot be combined with {other}"),
@@ -70,35 +97,47 @@ pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
             ));
         }
     }
-    if config.audit && config.preset == Some(SinkPreset::Slack) {
+    Ok(())
+}
+
+fn check_audit_settings(config: &SinkConfig) -> Result<(), DraftError> {
+    if config.preset == Some(SinkPreset::Slack) {
         return Err(DraftError::new(
             "preset",
             "cannot carry the audit log",
             "remove it",
         ));
     }
-    if config.audit && config.kind == SinkKind::Email {
+    if config.kind == SinkKind::Email {
         return Err(DraftError::new(
             "audit",
             "is not supported for e-mail",
             "use a webhook, syslog or NATS",
         ));
     }
-    if config.audit && config.tlp != Tlp::Red {
-        let problem =
-            "must be red for an audit sink, because the audit log names records of every label";
-        return Err(DraftError::new("tlp", problem, "set it to red"));
+    if config.tlp != Tlp::Red {
+        return Err(DraftError::new(
+            "tlp",
+            "must be red for an audit sink, because the audit log names records of every label",
+            "set it to red",
+        ));
     }
-    let url = Url::parse(&config.url)
-        .ok()
-        .filter(|url| url.has_host() && schemes.contains(&url.scheme()));
-    let url = url.ok_or_else(|| {
-        DraftError::new(
-            "url",
-            "is not a valid URL for this kind of sink",
-            format!("start it with {}://", schemes.join(":// or ")),
-        )
-    })?;
+    Ok(())
+}
+
+fn parse_url(config: &SinkConfig) -> Result<Url, DraftError> {
+    let schemes = schemes(config.kind);
+    let url = match Url::parse(&config.url) {
+        Ok(url) if url.has_host() && schemes.contains(&url.scheme()) => url,
+        _ => {
+            return Err(DraftError::new(
+                "url",
+                "is not a valid URL for this kind of sink",
+                format!("start it with {}://", schemes.join(":// or ")),
+            ));
+        }
+    };
+
     if has_credentials(&url) {
         return Err(DraftError::new(
             "url",
@@ -106,20 +145,19 @@ pub(crate) fn checked_url(config: &SinkConfig) -> Result<Url, DraftError> {
             "pass them as a secret instead",
         ));
     }
-    let is_local = is_loopback(&url) && own_proxy(config).is_none();
-    let has_password = !config.headers.is_empty()
-        || (config.kind != SinkKind::Webhook && !config.secrets.is_empty());
-    let needs_tls = config.tlp > Tlp::Green || config.whole || has_password;
+    Ok(url)
+}
+
+/// Returns whether the sink has TLS settings, or would send something confidential to another host.
+fn needs_tls(config: &SinkConfig, url: &Url) -> bool {
     let has_certificate =
         config.ca.is_some() || config.pin.is_some() || config.certificate.is_some();
-    if !is_encrypted(&url) && ((needs_tls && !is_local) || has_certificate) {
-        return Err(DraftError::new(
-            "url",
-            "does not use TLS, which is required for restricted alerts, passwords, headers and certificates",
-            format!("start it with {}://", schemes[0]),
-        ));
-    }
-    Ok(url)
+    let has_password = !config.headers.is_empty()
+        || (config.kind != SinkKind::Webhook && !config.secrets.is_empty());
+    let is_confidential = config.tlp > Tlp::Green || config.whole || has_password;
+    let is_local = is_loopback(url) && own_proxy(config).is_none();
+
+    has_certificate || (is_confidential && !is_local)
 }
 
 /// Returns the URL of the proxy that the sink itself names.

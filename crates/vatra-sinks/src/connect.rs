@@ -65,12 +65,9 @@ impl Endpoint {
     }
 
     pub(crate) async fn resolve(&self, default_port: u16) -> io::Result<Vec<SocketAddr>> {
-        Ok(lookup_host((
-            host(&self.url),
-            self.url.port_or_known_default().unwrap_or(default_port),
-        ))
-        .await?
-        .collect())
+        let port = self.url.port_or_known_default().unwrap_or(default_port);
+        let addresses = lookup_host((host(&self.url), port)).await?;
+        Ok(addresses.collect())
     }
 
     /// Performs the TLS handshake on `stream`, if the endpoint uses TLS.
@@ -78,12 +75,12 @@ impl Endpoint {
         let Some(tls) = &self.tls else {
             return Ok(stream);
         };
+
         let name = ServerName::try_from(host(&self.url).to_owned()).map_err(io::Error::other)?;
-        Ok(Box::new(
-            TlsConnector::from(tls.clone())
-                .connect(name, stream)
-                .await?,
-        ))
+        let stream = TlsConnector::from(tls.clone())
+            .connect(name, stream)
+            .await?;
+        Ok(Box::new(stream))
     }
 }
 

@@ -13,17 +13,26 @@ const FULL_WIDTH_OFFSET: u32 = 0xFEE0;
 
 /// Defangs every URL scheme, IPv4 address and dotted name in `text`, in linear time.
 pub(crate) fn defang(text: &str) -> String {
-    let schemes = String::from_iter(text.split_inclusive("://").map(defang_scheme));
-    let numbers = schemes.split_inclusive(|c: char| !c.is_ascii_digit() && c != '.');
-    let addresses = String::from_iter(numbers.map(|run| {
+    let text: String = text.split_inclusive("://").map(defang_scheme).collect();
+    defang_names(&defang_addresses(&text))
+}
+
+fn defang_addresses(text: &str) -> String {
+    let mut defanged = String::with_capacity(text.len());
+    for run in text.split_inclusive(|c: char| !c.is_ascii_digit() && c != '.') {
         let number = run.trim_matches(|c: char| !c.is_ascii_digit());
-        match number.parse::<Ipv4Addr>() {
-            Ok(_) => run.replace(number, &number.replace('.', "[.]")),
-            Err(_) => run.to_owned(),
+        if number.parse::<Ipv4Addr>().is_ok() {
+            defanged.push_str(&run.replace(number, &number.replace('.', "[.]")));
+        } else {
+            defanged.push_str(run);
         }
-    }));
-    let mut defanged = String::with_capacity(addresses.len());
-    for (index, part) in addresses.split('.').enumerate() {
+    }
+    defanged
+}
+
+fn defang_names(text: &str) -> String {
+    let mut defanged = String::with_capacity(text.len());
+    for (index, part) in text.split('.').enumerate() {
         // Every top-level domain starts with two letters, unlike the parts of `e.g.` or of a version number.
         let is_label = part.chars().take(2).filter(|c| c.is_alphabetic()).count() == 2;
         let follows_word = defanged.ends_with(|c: char| !c.is_whitespace() && c != '.');
@@ -40,10 +49,8 @@ fn defang_scheme(text: &str) -> String {
     let Some(head) = text.strip_suffix("://") else {
         return text.to_owned();
     };
-    let (before, scheme) = head.split_at(
-        head.trim_end_matches(|c: char| c.is_ascii_alphabetic())
-            .len(),
-    );
+    let before = head.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let scheme = &head[before.len()..];
     match &*scheme.to_ascii_lowercase() {
         "http" | "hxxp" => format!("{before}hxxp://"),
         "https" | "hxxps" => format!("{before}hxxps://"),
@@ -55,14 +62,21 @@ fn defang_scheme(text: &str) -> String {
 ///
 /// The two have no escape syntax in common, so markup characters are replaced by their full-width forms.
 pub(crate) fn chat(text: &str) -> String {
-    let line = Vec::from_iter(text.split_whitespace()).join(" ");
-    let literal = |c: char| match CHAT_MARKUP.contains(c) {
-        true => char::from_u32(u32::from(c) + FULL_WIDTH_OFFSET).unwrap_or(' '),
-        false => c,
-    };
-    let mut start = String::from_iter(line.chars().take(CHAT_CHARS_MAX).map(literal));
-    start.extend(line.chars().nth(CHAT_CHARS_MAX).map(|_| '…'));
-    defang(&start)
+    let words: Vec<&str> = text.split_whitespace().collect();
+
+    let mut literal = String::new();
+    for (index, c) in words.join(" ").chars().enumerate() {
+        if index == CHAT_CHARS_MAX {
+            literal.push('…');
+            break;
+        }
+        if CHAT_MARKUP.contains(c) {
+            literal.push(char::from_u32(u32::from(c) + FULL_WIDTH_OFFSET).unwrap_or(' '));
+        } else {
+            literal.push(c);
+        }
+    }
+    defang(&literal)
 }
 
 #[cfg(test)]

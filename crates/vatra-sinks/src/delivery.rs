@@ -66,17 +66,32 @@ impl Report {
             .filter(|c| matches!(c, ' '..='~') && !matches!(c, '"' | '\\'))
             .take(REASON_CHARS_MAX)
             .collect();
-        let since = self
-            .failing
-            .as_ref()
-            .map_or_else(now, |failure| failure.since);
-        self.failing
-            .replace(Failure {
-                since,
-                reason,
-                withdrawal: None,
-            })
-            .is_none()
+        let failing_since = self.failing.as_ref().map(|failure| failure.since);
+
+        self.failing = Some(Failure {
+            since: failing_since.unwrap_or_else(now),
+            reason,
+            withdrawal: None,
+        });
+        failing_since.is_none()
+    }
+
+    /// Turns the current failure into a dead letter if the receiver has rejected `message` often enough. Returns whether
+    /// it did.
+    fn give_up_on(&mut self, message: &Message, rejections: u32) -> bool {
+        let is_due = if self.dead_letters.contains_key(&message.record) {
+            rejections > 0
+        } else {
+            rejections >= REJECTIONS_MAX && self.dead_letters.len() < DEAD_LETTERS_MAX
+        };
+
+        if is_due && let Some(failure) = self.failing.take() {
+            let letter = self.dead_letters.entry(message.record).or_insert(failure);
+            if message.is_withdrawal() {
+                letter.withdrawal = Some(message.kind().to_owned());
+            }
+        }
+        is_due
     }
 }
 
@@ -208,23 +223,7 @@ impl Sink {
             {
                 items.push(item);
             }
-            let events = items.iter().filter_map(|item| {
-                if let Item::Event(event) = item {
-                    self.message(event)
-                } else {
-                    None
-                }
-            });
-            // Bulk alerts trigger no notifications, because one import can create thousands.
-            let is_news = |message: &Message| {
-                message.is_notable
-                    && message
-                        .encoded
-                        .summary()
-                        .is_none_or(|it| it.class != Some(Class::Bulk))
-            };
-            let batch =
-                Vec::from_iter(events.filter(|message| !self.is_for_people || is_news(message)));
+            let batch = self.messages(&items);
             self.send(batch, &subscription, progress).await?;
             progress.send_modify(|progress| progress.position = subscription.position());
         }
@@ -245,11 +244,10 @@ impl Sink {
             .iter()
             .for_each(|item| (self.on_sent)(item.alert, item.tlp));
         // The same items get the same message id on every node, so that a mailbox can discard a duplicate.
-        let keys = String::from_iter(
-            items
-                .iter()
-                .map(|item| format!("{} {}\n", item.alert, item.key)),
-        );
+        let keys: String = items
+            .iter()
+            .map(|item| format!("{} {}\n", item.alert, item.key))
+            .collect();
         let id = format!("attention.{}", hex::encode(&Sha256::digest(keys)[..16]));
         let (thread, content) = (
             first.alert.to_string(),
@@ -271,61 +269,84 @@ impl Sink {
         progress: &watch::Sender<Progress>,
     ) -> Result<(), SinkStopReason> {
         let message = match (subscription.redeliver(record).await?, &failure.withdrawal) {
-            (Some(event), _) => self.message(&event).map(|mut message| {
-                // The latest event may be a response to the cancelled alert. The receiver must still get the
-                // cancellation, under an ID that it does not discard as a duplicate.
-                if let Some(kind) = failure
-                    .withdrawal
-                    .as_ref()
-                    .filter(|_| follows_cancellation(&message, failure))
-                {
-                    message.envelope.event["id"] =
-                        format!("{}.cancelled", message.attribute("id")).into();
-                    message.envelope.event["type"] = format!("vatra.{kind}").into();
-                }
-                message
-            }),
+            (Some(event), _) => self.repeated_message(&event, failure),
             (None, _) if !subscription.is_removed(record) => None,
             (None, None) => {
                 progress.send_modify(|progress| drop(progress.report.dead_letters.remove(&record)));
                 None
             }
-            // The store has no event left for an erased record, so build one. A cancelled record is not reported as
-            // erased: after a failover, this node may simply not have received it yet.
+            // A cancelled record is not reported as erased: after a failover, this node may simply not have received it
+            // yet.
             (None, Some(kind)) if kind.ends_with(".cancelled") => None,
+            // The store has no event left for an erased record, so build one.
             (None, Some(kind)) => {
                 let notice =
                     subscription.erasure_notice(record, kind.contains("contact."), failure.since);
-                self.message(&notice).map(|mut message| {
-                    if kind.starts_with("exercise.") {
-                        message.envelope.event["type"] =
-                            EventType::in_exercise(message.attribute("type")).into();
-                    }
-                    message
-                })
+                let mut message = self.message(&notice);
+                if kind.starts_with("exercise.")
+                    && let Some(message) = &mut message
+                {
+                    message.envelope.event["type"] =
+                        EventType::in_exercise(message.attribute("type")).into();
+                }
+                message
             }
         };
-        self.send(message.into_iter().collect(), subscription, progress)
-            .await
+
+        match message {
+            Some(message) => self.send(vec![message], subscription, progress).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Builds the message that redelivers the dead letter `failure`, from the latest event of its record.
+    fn repeated_message(&self, event: &Arc<EncodedEvent>, failure: &Failure) -> Option<Message> {
+        let mut message = self.message(event)?;
+
+        // The latest event may be a response to the cancelled alert. The receiver must still get the cancellation,
+        // under an ID that it does not discard as a duplicate.
+        if let Some(kind) = &failure.withdrawal
+            && follows_cancellation(&message, failure)
+        {
+            message.envelope.event["id"] = format!("{}.cancelled", message.attribute("id")).into();
+            message.envelope.event["type"] = format!("vatra.{kind}").into();
+        }
+        Some(message)
+    }
+
+    /// Returns the messages for the events among `items`, without those that people need not read.
+    fn messages(&self, items: &[Item]) -> Vec<Message> {
+        let mut messages = Vec::new();
+        for item in items {
+            if let Item::Event(event) = item
+                && let Some(message) = self.message(event)
+                && (!self.is_for_people || is_news(&message))
+            {
+                messages.push(message);
+            }
+        }
+        messages
     }
 
     fn message(&self, event: &Arc<EncodedEvent>) -> Option<Message> {
         // These limits leave room for the envelope within the size that Standard Webhooks recommends and the defaults
         // of rsyslog and NATS.
-        let (with_indicators, total) = match self.transport {
+        let limits = match self.transport {
             // The text of an alert matters more than the recommended size.
-            Transport::Webhook(_) => (19_000, 250_000),
-            Transport::Syslog(_) => (7_000, 7_000),
-            Transport::Nats(_) | Transport::Email(_) => (1_000_000, 1_000_000),
-        };
-        Message::from_event(
-            event,
-            self.whole,
-            SizeLimits {
-                with_indicators,
-                total,
+            Transport::Webhook(_) => SizeLimits {
+                with_indicators: 19_000,
+                total: 250_000,
             },
-        )
+            Transport::Syslog(_) => SizeLimits {
+                with_indicators: 7_000,
+                total: 7_000,
+            },
+            Transport::Nats(_) | Transport::Email(_) => SizeLimits {
+                with_indicators: 1_000_000,
+                total: 1_000_000,
+            },
+        };
+        Message::from_event(event, self.whole, limits)
     }
 
     /// Sends a batch, retrying until the receiver accepts it or the record becomes a dead letter. Only syslog batches
@@ -347,9 +368,11 @@ impl Sink {
             if !(self.is_permitted)() {
                 return Err(SinkStopReason::Closed);
             }
-            for message in batch.iter().filter(|_| retries == 0) {
-                if let Some(tlp) = message.field("tlp").and_then(|tlp| tlp.parse().ok()) {
-                    (self.on_sent)(message.record, tlp);
+            if retries == 0 {
+                for message in &batch {
+                    if let Some(tlp) = message.field("tlp").and_then(|tlp| tlp.parse().ok()) {
+                        (self.on_sent)(message.record, tlp);
+                    }
                 }
             }
             let sent = async {
@@ -375,18 +398,7 @@ impl Sink {
                 if report.record_failure(&reason) {
                     tracing::warn!(reason, "failed to deliver event to sink receiver");
                 }
-                let dead = &mut report.dead_letters;
-                is_dead_letter = if dead.contains_key(&first.record) {
-                    rejections > 0
-                } else {
-                    rejections >= REJECTIONS_MAX && dead.len() < DEAD_LETTERS_MAX
-                };
-                if let Some(failure) = report.failing.take_if(|_| is_dead_letter) {
-                    let letter = dead.entry(first.record).or_insert(failure);
-                    if first.is_withdrawal() {
-                        letter.withdrawal = Some(first.kind().to_owned());
-                    }
-                }
+                is_dead_letter = report.give_up_on(first, rejections);
             });
             if is_dead_letter {
                 return Ok(());
@@ -405,6 +417,12 @@ impl Sink {
         });
         Ok(())
     }
+}
+
+/// Returns whether a person should be notified. Bulk alerts are left out, because one import can create thousands.
+fn is_news(message: &Message) -> bool {
+    let class = message.encoded.summary().and_then(|summary| summary.class);
+    message.is_notable && class != Some(Class::Bulk)
 }
 
 /// Returns whether `message` is some other event of an alert whose cancellation is the dead letter `failure`.

@@ -25,73 +25,45 @@ pub(crate) struct Email {
     relay: AsyncSmtpTransport<Tokio1Executor>,
     from: Mailbox,
     to: Vec<Mailbox>,
-    /// ID of the event being sent, and the indices of the recipients that have accepted it. Retries skip those
-    /// recipients.
-    sent: (String, BTreeSet<usize>),
+    /// ID of the event being sent.
+    sending: String,
+    /// Indices of the recipients that have accepted that event. Retries skip them.
+    accepted: BTreeSet<usize>,
+}
+
+/// The text of an e-mail, before it is defanged.
+pub(crate) struct Content {
+    subject: String,
+    body: String,
 }
 
 impl Email {
     pub(crate) fn new(config: &SinkConfig, url: &Url) -> Result<Email, DraftError> {
-        let invalid = |field| {
-            DraftError::new(
-                field,
-                "requires a valid e-mail address",
-                "use an address such as duty@cert.example",
-            )
-        };
-        let from = config
-            .from
-            .as_ref()
-            .and_then(|from| from.parse().ok())
-            .ok_or_else(|| invalid("from"))?;
-        let to: Option<Vec<Mailbox>> = config.to.iter().map(|to| to.parse().ok()).collect();
-        let to = to
-            .filter(|to| !to.is_empty())
-            .ok_or_else(|| invalid("to"))?;
-        let tls = || {
-            tls(config, url).map_err(|error| {
-                DraftError::new(
-                    "ca",
-                    format!("is invalid: {error}"),
-                    "provide certificates in PEM format",
-                )
-            })
-        };
-        let (port, tls) = match url.scheme() {
-            "smtps" => (465, Tls::Wrapper(tls()?)),
-            "starttls" => (587, Tls::Required(tls()?)),
-            _ => (25, Tls::None),
-        };
-        let mut relay = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host(url))
-            .port(url.port().unwrap_or(port))
-            .tls(tls);
-        if let Some(secret) = config.secrets.first() {
-            let pair = secret.split_once(':').ok_or_else(|| {
-                DraftError::new(
-                    "secrets",
-                    "must include a user name",
-                    "use the form user:password",
-                )
-            })?;
-            relay = relay.credentials(pair.into());
+        let from = mailbox("from", config.from.as_deref().unwrap_or_default())?;
+        if config.to.is_empty() {
+            return Err(invalid_address("to"));
         }
+        let to = config
+            .to
+            .iter()
+            .map(|to| mailbox("to", to))
+            .collect::<Result<_, _>>()?;
+
         Ok(Email {
-            relay: relay.build(),
+            relay: relay(config, url)?,
             from,
             to,
-            sent: Default::default(),
+            sending: String::new(),
+            accepted: BTreeSet::new(),
         })
     }
 
     /// Sends the message in a separate envelope for each recipient, so that one invalid mailbox does not block the
     /// others.
     pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
-        self.send_text(
-            message.attribute("id"),
-            message.attribute("subject"),
-            compose(message),
-        )
-        .await
+        let name = message.attribute("id");
+        let thread = message.attribute("subject");
+        self.send_text(name, thread, compose(message)).await
     }
 
     /// Sends a subject and body, both defanged, under the id `name`, in the thread of the record `thread`.
@@ -99,38 +71,26 @@ impl Email {
         &mut self,
         name: &str,
         thread: &str,
-        (subject, text): (String, String),
+        content: Content,
     ) -> Result<(), SendError> {
-        let id = |name: &str| format!("<{name}@{}>", self.from.email.domain());
-        let mail = self
-            .to
-            .iter()
-            .fold(lettre::Message::builder(), |mail, to| mail.to(to.clone()));
-        let mail = mail
-            .from(self.from.clone())
-            .message_id(Some(id(name)))
-            .references(id(thread));
-        let mail = mail
-            .subject(defang(&subject))
-            .singlepart(SinglePart::plain(defang(&text)))?
-            .formatted();
-        if self.sent.0 != name {
-            self.sent = (name.to_owned(), BTreeSet::new());
+        let mail = self.format(name, thread, &content)?;
+        if self.sending != name {
+            self.sending = name.to_owned();
+            self.accepted.clear();
         }
-        let (mut rejected, mut failed) = (None, None);
+
+        let mut rejected = None;
+        let mut failed = None;
         for (index, to) in self.to.iter().enumerate() {
-            if self.sent.1.contains(&index) {
+            if self.accepted.contains(&index) {
                 continue;
             }
-            match self
-                .relay
-                .send_raw(
-                    &Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()])?,
-                    &mail,
-                )
-                .await
-            {
-                Ok(_) => drop(self.sent.1.insert(index)),
+
+            let envelope = Envelope::new(Some(self.from.email.clone()), vec![to.email.clone()])?;
+            match self.relay.send_raw(&envelope, &mail).await {
+                Ok(_) => {
+                    self.accepted.insert(index);
+                }
                 Err(error) if error.is_permanent() => {
                     tracing::warn!(%to, %error, "SMTP relay rejected the message");
                     rejected = Some(SendError::Rejected(error.to_string()));
@@ -138,11 +98,75 @@ impl Email {
                 Err(error) => failed = Some(error.into()),
             }
         }
+
         // A temporary failure is always retried. A permanent one counts only if no recipient accepted the message.
-        failed
-            .or(rejected.filter(|_| self.sent.1.is_empty()))
-            .map_or(Ok(()), Err)
+        match (failed, rejected) {
+            (Some(error), _) => Err(error),
+            (None, Some(error)) if self.accepted.is_empty() => Err(error),
+            (None, _) => Ok(()),
+        }
     }
+
+    /// Returns the message in the format of RFC 5322.
+    fn format(&self, name: &str, thread: &str, content: &Content) -> Result<Vec<u8>, SendError> {
+        let mut builder = lettre::Message::builder();
+        for to in &self.to {
+            builder = builder.to(to.clone());
+        }
+
+        let id = |name: &str| format!("<{name}@{}>", self.from.email.domain());
+        let mail = builder
+            .from(self.from.clone())
+            .message_id(Some(id(name)))
+            .references(id(thread))
+            .subject(defang(&content.subject))
+            .singlepart(SinglePart::plain(defang(&content.body)))?;
+        Ok(mail.formatted())
+    }
+}
+
+fn mailbox(field: &str, text: &str) -> Result<Mailbox, DraftError> {
+    text.parse().map_err(|_| invalid_address(field))
+}
+
+fn invalid_address(field: &str) -> DraftError {
+    DraftError::new(
+        field,
+        "requires a valid e-mail address",
+        "use an address such as duty@cert.example",
+    )
+}
+
+fn relay(config: &SinkConfig, url: &Url) -> Result<AsyncSmtpTransport<Tokio1Executor>, DraftError> {
+    let parameters = || {
+        tls(config, url).map_err(|error| {
+            DraftError::new(
+                "ca",
+                format!("is invalid: {error}"),
+                "provide certificates in PEM format",
+            )
+        })
+    };
+    let (default_port, tls) = match url.scheme() {
+        "smtps" => (465, Tls::Wrapper(parameters()?)),
+        "starttls" => (587, Tls::Required(parameters()?)),
+        _ => (25, Tls::None),
+    };
+    let mut builder = AsyncSmtpTransport::<Tokio1Executor>::builder_dangerous(host(url))
+        .port(url.port().unwrap_or(default_port))
+        .tls(tls);
+
+    if let Some(secret) = config.secrets.first() {
+        let Some(credentials) = secret.split_once(':') else {
+            return Err(DraftError::new(
+                "secrets",
+                "must include a user name",
+                "use the form user:password",
+            ));
+        };
+        builder = builder.credentials(credentials.into());
+    }
+    Ok(builder.build())
 }
 
 /// Builds the TLS settings for the relay. `lettre` does not accept the `rustls` configuration of `vatra-egress`.
@@ -162,101 +186,131 @@ fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transpor
 /// Returns the subject and body for one or more attention items.
 ///
 /// The content of a restricted alert is included only if `whole` is set, and never in the subject.
-pub(crate) fn compose_attention(items: &[AttentionItem], whole: bool) -> (String, String) {
-    let label = |tlp: Tlp| format!("TLP:{}", tlp.as_str().to_uppercase());
-    let is_open = |item: &AttentionItem| !item.sealed && item.tlp <= Tlp::Green;
-    let summary = |item: &AttentionItem| {
-        format!(
-            "{} {}: {} {}",
-            label(item.tlp),
-            item.headline(),
-            item.owner,
-            item.code
-        )
-    };
-    let describe = |item: &AttentionItem| {
-        let mut lines = vec![summary(item)];
-        if is_open(item) || whole {
-            lines[0] += &format!(": {}", item.title);
-            // Quote the text, so that it cannot imitate another item.
-            lines.extend(item.detail().lines().map(|line| format!("> {line}")));
-        } else {
-            lines.extend(item.phone.is_some().then(|| item.detail()));
-        }
-        lines.push(format!(
-            "For full details, run: vatra alert show {}",
-            item.alert
-        ));
-        lines.join("\n")
-    };
-    let mut text = Vec::from_iter(items.iter().take(ATTENTION_ITEMS_MAX).map(describe));
+pub(crate) fn compose_attention(items: &[AttentionItem], whole: bool) -> Content {
+    let mut paragraphs: Vec<String> = items
+        .iter()
+        .take(ATTENTION_ITEMS_MAX)
+        .map(|item| describe(item, whole))
+        .collect();
+
     let subject = match items {
-        [only] if is_open(only) => format!("{}: {}", summary(only), only.title),
-        [only] => summary(only),
+        [only] if is_open(only) => format!("{}: {}", summarise(only), only.title),
+        [only] => summarise(only),
         _ => {
-            let strictest = items
-                .iter()
-                .map(|item| item.tlp)
-                .max()
-                .unwrap_or(Tlp::Clear);
-            text.insert(
-                0,
-                format!("{} {} items need attention", label(strictest), items.len()),
-            );
-            text.push("To list all open items, run: vatra duty".to_owned());
-            text[0].clone()
+            let strictest = items.iter().map(|item| item.tlp).max();
+            let label = label(strictest.unwrap_or(Tlp::Clear));
+            let heading = format!("{label} {} items need attention", items.len());
+            paragraphs.insert(0, heading.clone());
+            paragraphs.push("To list all open items, run: vatra duty".to_owned());
+            heading
         }
     };
-    (subject, text.join("\n\n") + "\n")
+
+    Content {
+        subject,
+        body: paragraphs.join("\n\n") + "\n",
+    }
+}
+
+fn label(tlp: Tlp) -> String {
+    format!("TLP:{}", tlp.as_str().to_uppercase())
+}
+
+fn is_open(item: &AttentionItem) -> bool {
+    !item.sealed && item.tlp <= Tlp::Green
+}
+
+/// Returns one line about `item` that has none of the alert's content.
+fn summarise(item: &AttentionItem) -> String {
+    format!(
+        "{} {}: {} {}",
+        label(item.tlp),
+        item.headline(),
+        item.owner,
+        item.code
+    )
+}
+
+fn describe(item: &AttentionItem, whole: bool) -> String {
+    let mut lines = Vec::new();
+    if is_open(item) || whole {
+        lines.push(format!("{}: {}", summarise(item), item.title));
+        // Quote the text, so that it cannot imitate another item.
+        lines.extend(item.detail().lines().map(|line| format!("> {line}")));
+    } else {
+        lines.push(summarise(item));
+        if item.phone.is_some() {
+            lines.push(item.detail());
+        }
+    }
+
+    lines.push(format!(
+        "For full details, run: vatra alert show {}",
+        item.alert
+    ));
+    lines.join("\n")
 }
 
 /// Returns the subject and body of the e-mail. TLP 2.0 requires the label at the start of both.
 ///
 /// Subjects appear in relay logs and on lock screens, so the title of a sealed record is only in the body.
-fn compose(message: &Message) -> (String, String) {
-    let (summary, data) = (message.headline(), &message.event["data"]);
+fn compose(message: &Message) -> Content {
+    let data = &message.event["data"];
     let field = |name| message.field(name).unwrap_or_default();
+    let summary = message.headline();
     let title = message
         .field("title")
         .or(message.field("name"))
         .unwrap_or("see the node for details");
-    let mut text = vec![format!("{summary}: {title}")];
+    let heading = format!("{summary}: {title}");
+
     // An outdated translation may contradict the alert.
-    let translations = data["translations"].as_object().into_iter().flatten();
-    let translations =
-        Vec::from_iter(translations.filter(|(_, translation)| translation["outdated"] != true));
-    let english = translations
+    let translations: Vec<_> = data["translations"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(_, translation)| translation["outdated"] != true)
+        .collect();
+    let english_title = translations
         .iter()
-        .find(|(lang, _)| lang.split('-').next() == Some("en"));
+        .find(|(lang, _)| lang.split('-').next() == Some("en"))
+        .and_then(|(_, translation)| translation["title"].as_str());
+
     let is_open = matches!(field("tlp"), "clear" | "green") && data.get("audience").is_none();
-    let subject = match english.and_then(|(_, translation)| translation["title"].as_str()) {
+    let subject = match english_title {
         _ if !is_open => summary,
-        Some(english) => format!("{} / {english}", text[0]),
-        None => text[0].clone(),
+        Some(english) => format!("{heading} / {english}"),
+        None => heading.clone(),
     };
+
+    let mut paragraphs = vec![heading];
     if message.field("end_reason") == Some("member_removed") {
-        text.push(format!(
+        paragraphs.push(format!(
             "This record ended because {} was removed from the federation.",
             field("owner")
         ));
     }
-    text.extend(message.field("body").map(str::to_owned));
-    text.extend(
-        message
-            .field("instruction")
-            .map(|instruction| format!("Recommended action: {instruction}")),
-    );
-    for (lang, translation) in translations {
-        text.push(format!(
-            "Translation ({lang}): {}",
-            translation["title"].as_str().unwrap_or_default()
-        ));
-        text.extend(translation["body"].as_str().map(str::to_owned));
+    if let Some(body) = message.field("body") {
+        paragraphs.push(body.to_owned());
     }
-    text.push(format!(
+    if let Some(instruction) = message.field("instruction") {
+        paragraphs.push(format!("Recommended action: {instruction}"));
+    }
+    for (lang, translation) in translations {
+        let title = translation["title"].as_str().unwrap_or_default();
+        paragraphs.push(format!("Translation ({lang}): {title}"));
+        if let Some(body) = translation["body"].as_str() {
+            paragraphs.push(body.to_owned());
+        }
+    }
+    paragraphs.push(format!(
         "Updated at {}. For full details, run: vatra alert show {}\n",
         message.attribute("time"),
         message.record
     ));
-    (subject, text.join("\n\n"))
+
+    Content {
+        subject,
+        body: paragraphs.join("\n\n"),
+    }
 }

@@ -61,49 +61,51 @@ impl Message {
     ) -> Option<Message> {
         let mut event: Value = serde_json::from_slice(&encoded.line()).ok()?;
         let record: RecordId = event["subject"].as_str()?.parse().ok()?;
+
         let data = event["data"].as_object_mut()?;
         if data.contains_key("audience") && !whole {
-            data.retain(|field, _| THIN_FIELDS.contains(&&**field));
+            data.retain(|field, _| THIN_FIELDS.contains(&field.as_str()));
             data.insert("thin".to_owned(), json!(true));
         } else {
             let is_large = !whole && encoded.view().len() > limits.with_indicators;
             if is_large && data.remove("indicators").is_some() {
                 mark_omitted(data, "indicators");
             }
-            let included = data
-                .get("indicators")
-                .and_then(Value::as_array)
-                .map_or(0, Vec::len);
-            if data
-                .get("indicators_total")
-                .and_then(Value::as_u64)
-                .is_some_and(|total| total > included as u64)
-            {
-                data.insert(
-                    "indicators_url".to_owned(),
-                    json!(format!("/api/v1/alerts/{record}/indicators")),
-                );
-            }
+            link_missing_indicators(data, record);
             if is_large {
                 shrink(data, limits.total);
             }
         }
+
         // Take the label from the data rather than the summary, because only the ID of a record above the sink's
         // clearance may be disclosed.
         if let Some(tlp) = event["data"]["tlp"].as_str() {
             event["dataclassification"] = format!("TLP:{}", tlp.to_uppercase()).into();
         }
         event["partitionkey"] = event["subject"].clone();
-        let is_edit = matches!(
-            event["type"].as_str()?.rsplit('.').next(),
-            Some("updated" | "responded")
-        );
+
+        let action = event["type"].as_str()?.rsplit('.').next();
+        let is_edit = matches!(action, Some("updated" | "responded"));
         Some(Message {
             encoded: encoded.clone(),
             record,
             is_notable: !is_edit || encoded.is_significant(),
             envelope: Envelope { event },
         })
+    }
+}
+
+/// Adds the URL of an alert's indicators if `data` does not contain all of them.
+fn link_missing_indicators(data: &mut Map<String, Value>, record: RecordId) {
+    let included = data
+        .get("indicators")
+        .and_then(Value::as_array)
+        .map_or(0, Vec::len);
+    let total = data.get("indicators_total").and_then(Value::as_u64);
+
+    if total.is_some_and(|total| total > included as u64) {
+        let url = format!("/api/v1/alerts/{record}/indicators");
+        data.insert("indicators_url".to_owned(), json!(url));
     }
 }
 
@@ -118,10 +120,13 @@ fn mark_omitted(data: &mut Map<String, Value>, field: &str) {
 
 /// Truncates or removes the largest field of a record until the record has at most `bytes_max` bytes.
 fn shrink(data: &mut Map<String, Value>, bytes_max: usize) {
-    while let excess @ 1.. =
-        serde_json::to_vec(data).map_or(0, |json| json.len().saturating_sub(bytes_max))
-    {
-        let is_kept = |field: &str| THIN_FIELDS.contains(&field) || KEPT_FIELDS.contains(&field);
+    let is_kept = |field: &str| THIN_FIELDS.contains(&field) || KEPT_FIELDS.contains(&field);
+    loop {
+        let bytes = serde_json::to_vec(data).map_or(0, |json| json.len());
+        if bytes <= bytes_max {
+            return;
+        }
+
         let largest = data
             .iter()
             .filter(|(field, _)| !is_kept(field))
@@ -129,24 +134,28 @@ fn shrink(data: &mut Map<String, Value>, bytes_max: usize) {
         let Some(field) = largest.map(|(field, _)| field.clone()) else {
             return;
         };
+
         match data.get_mut(&field) {
             Some(Value::String(text)) if text.len() > TEXT_BYTES_MIN => {
-                // Remove at most half, because another field may then be the largest.
-                let length = text
-                    .len()
-                    .saturating_sub(excess + TEXT_BYTES_MIN)
-                    .max(text.len() / 2);
-                text.truncate(
-                    (0..=length)
-                        .rfind(|at| text.is_char_boundary(*at))
-                        .unwrap_or(0),
-                );
-                text.push('…');
+                truncate(text, bytes - bytes_max)
             }
             _ => drop(data.remove(&field)),
         }
         mark_omitted(data, &field);
     }
+}
+
+/// Shortens `text` by somewhat more than `excess_bytes`, and appends an ellipsis.
+fn truncate(text: &mut String, excess_bytes: usize) {
+    // Remove at most half, because another field may then be the largest.
+    let wanted = text.len().saturating_sub(excess_bytes + TEXT_BYTES_MIN);
+    let mut length = wanted.max(text.len() / 2);
+    while !text.is_char_boundary(length) {
+        length -= 1;
+    }
+
+    text.truncate(length);
+    text.push('…');
 }
 
 impl Deref for Message {
@@ -177,9 +186,14 @@ impl Envelope {
     /// or erased, or is no longer meant for this sink.
     pub(crate) fn is_withdrawal(&self) -> bool {
         matches!(
-            self.kind().rsplit('.').next(),
-            Some("cancelled" | "removed" | "retracted" | "left")
+            self.action(),
+            "cancelled" | "removed" | "retracted" | "left"
         )
+    }
+
+    /// Returns the last part of the event type, such as `created`.
+    fn action(&self) -> &str {
+        self.kind().rsplit('.').next().unwrap_or_default()
     }
 
     pub(crate) fn is_exercise(&self) -> bool {
@@ -190,30 +204,25 @@ impl Envelope {
     /// text.
     pub(crate) fn headline(&self) -> String {
         let field = |name| self.field(name).unwrap_or_default();
-        let state = match (
-            self.kind().rsplit('.').next().unwrap_or_default(),
-            self.field("status"),
-        ) {
+        let mut state = match (self.action(), self.field("status")) {
             (_, Some(status)) if status != "active" => status.to_owned(),
             ("created", _) => field("severity").to_owned(),
             ("updated" | "responded", _) => format!("now {}", field("severity")),
             ("left", _) => "no longer matches filter".to_owned(),
             (other, _) => other.to_owned(),
         };
-        let state = if self.is_exercise() {
-            format!("exercise {state}")
-        } else {
-            state
-        };
+        if self.is_exercise() {
+            state.insert_str(0, "exercise ");
+        }
+
         let label = self.attribute("dataclassification");
-        format!(
+        let headline = format!(
             "{label} {} {} {}",
             state.to_uppercase(),
             field("owner"),
             field("code")
-        )
-        .trim()
-        .to_owned()
+        );
+        headline.trim().to_owned()
     }
 
     /// Returns a string field of the record.

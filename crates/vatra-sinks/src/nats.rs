@@ -52,16 +52,15 @@ impl Nats {
         if let Some(tls) = &self.endpoint.tls {
             options = options.require_tls(true).tls_client_config((**tls).clone());
         }
-        match self
-            .secret
-            .as_deref()
-            .map(|secret| (secret, secret.split_once(':')))
-        {
-            Some((_, Some((user, password)))) => {
+
+        let Some(secret) = &self.secret else {
+            return options;
+        };
+        match secret.split_once(':') {
+            Some((user, password)) => {
                 options.user_and_password(user.to_owned(), password.to_owned())
             }
-            Some((token, None)) => options.token(token.to_owned()),
-            None => options,
+            None => options.token(secret.clone()),
         }
     }
 
@@ -70,39 +69,40 @@ impl Nats {
             Some(client) => client,
             None => self.options().connect(self.endpoint.url.as_str()).await?,
         };
+
         let body = message.event.to_string();
         if body.len() + HEADER_BYTES > client.server_info().max_payload {
             return Err(SendError::Rejected(
                 "the message exceeds the server's max_payload".to_owned(),
             ));
         }
+
+        let subject = format!("{}.{}", self.prefix, message.kind());
         let mut headers = HeaderMap::new();
         // JetStream deduplicates messages by this ID within its duplicate window.
         headers.insert("Nats-Msg-Id", message.attribute("id"));
         headers.insert("Content-Type", "application/cloudevents+json");
+
         let response = client
-            .request_with_headers(
-                format!("{}.{}", self.prefix, message.kind()),
-                headers,
-                body.into(),
-            )
-            .await;
-        let response = response.map_err(|error| {
-            SendError::Unavailable(format!(
-                "no JetStream stream acknowledged the message: {error}"
-            ))
-        })?;
+            .request_with_headers(subject, headers, body.into())
+            .await
+            .map_err(|error| {
+                SendError::Unavailable(format!(
+                    "no JetStream stream acknowledged the message: {error}"
+                ))
+            })?;
         self.client = Some(client);
+
         let response: Value = serde_json::from_slice(&response.payload).unwrap_or_default();
-        match response["error"]["description"].as_str() {
-            Some(description) if response["error"]["err_code"] == TOO_LARGE => {
+        let error = &response["error"];
+        match error["description"].as_str() {
+            Some(description) if error["err_code"] == TOO_LARGE => {
                 Err(SendError::Rejected(description.to_owned()))
             }
+            Some(description) => Err(SendError::Unavailable(description.to_owned())),
             None if response["seq"].as_u64() > Some(0) => Ok(()),
-            description => Err(SendError::Unavailable(
-                description
-                    .unwrap_or("the responder on this subject is not a JetStream stream")
-                    .to_owned(),
+            None => Err(SendError::Unavailable(
+                "the responder on this subject is not a JetStream stream".to_owned(),
             )),
         }
     }

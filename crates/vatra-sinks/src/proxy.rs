@@ -77,41 +77,45 @@ impl Proxy {
     ) -> Result<Box<dyn Stream>, SendError> {
         // The proxy resolves the name again. It needs the name rather than an address to apply its own rules.
         if !allow_private {
-            let reason =
-                "cannot resolve the receiver to check that it is public; use --allow-private";
-            check_public(
-                &receiver
-                    .resolve(443)
-                    .await
-                    .map_err(|_| SendError::Unavailable(reason.to_owned()))?,
-            )?;
+            let Ok(addresses) = receiver.resolve(443).await else {
+                let reason =
+                    "cannot resolve the receiver to check that it is public; use --allow-private";
+                return Err(SendError::Unavailable(reason.to_owned()));
+            };
+            check_public(&addresses)?;
         }
-        let url = &receiver.url;
-        let target = format!(
-            "{}:{}",
-            url.host_str().unwrap_or_default(),
-            url.port_or_known_default().unwrap_or(443)
-        );
+
+        let tunnel = self.open_tunnel(&receiver.url).await?;
+        Ok(receiver.secure(tunnel).await?)
+    }
+
+    async fn open_tunnel(&self, receiver: &Url) -> Result<Box<dyn Stream>, SendError> {
+        let host = receiver.host_str().unwrap_or_default();
+        let port = receiver.port_or_known_default().unwrap_or(443);
+        let target = format!("{host}:{port}");
         let mut request = Request::connect(&target).header("host", &target);
         if let Some(authorization) = self.config.authorization() {
             request = request.header("proxy-authorization", authorization);
         }
-        let stream = self.server.connect(80, true).await;
-        let stream = stream
-            .map_err(|error| SendError::Unavailable(format!("cannot reach the proxy: {error}")))?;
+
+        let stream =
+            self.server.connect(80, true).await.map_err(|error| {
+                SendError::Unavailable(format!("cannot reach the proxy: {error}"))
+            })?;
         let (mut sender, driver) = handshake(TokioIo::new(stream)).await?;
         tokio::spawn(driver.with_upgrades());
-        let response = sender
-            .send_request(request.body(Empty::<Bytes>::new())?)
-            .await?;
-        if !response.status().is_success() {
+
+        let request = request.body(Empty::<Bytes>::new())?;
+        let response = sender.send_request(request).await?;
+        let status = response.status();
+        if !status.is_success() {
             return Err(SendError::Unavailable(format!(
-                "the proxy responded with HTTP {}",
-                response.status()
+                "the proxy responded with HTTP {status}"
             )));
         }
-        let tunnel = TokioIo::new(hyper::upgrade::on(response).await?);
-        Ok(receiver.secure(Box::new(tunnel)).await?)
+
+        let tunnel = hyper::upgrade::on(response).await?;
+        Ok(Box::new(TokioIo::new(tunnel)))
     }
 }
 

@@ -55,33 +55,39 @@ pub(crate) async fn send(
 }
 
 fn line(node: &str, message: &Envelope) -> String {
-    // Never use severity 0 (emergency), which syslog daemons broadcast to every terminal.
-    let severity = match message
-        .field("severity")
-        .filter(|_| message.field("status") == Some("active") && !message.is_exercise())
-    {
+    let priority = FACILITY * 8 + severity(message);
+    let time = message.attribute("recordedtime");
+    let kind = message.kind();
+    let event = label_first(&message.event);
+    format!("<{priority}>1 {time} {node} vatra - {kind} - {event}")
+}
+
+/// Returns the syslog severity. It is never 0 (emergency), which syslog daemons broadcast to every terminal.
+fn severity(message: &Envelope) -> u8 {
+    const INFORMATIONAL: u8 = 6;
+
+    if message.field("status") != Some("active") || message.is_exercise() {
+        return INFORMATIONAL;
+    }
+    match message.field("severity") {
         Some("extreme") => 1,
         Some("severe") => 2,
         Some("moderate") => 4,
         Some(_) => 5,
-        None => 6,
-    };
-    let (priority, time) = (FACILITY * 8 + severity, message.attribute("recordedtime"));
-    format!(
-        "<{priority}>1 {time} {node} vatra - {} - {}",
-        message.kind(),
-        label_first(&message.event)
-    )
+        None => INFORMATIONAL,
+    }
 }
 
 /// Serialises an event with its TLP label as the first member, because receivers truncate long messages.
 fn label_first(event: &Value) -> String {
-    let members = event.as_object().into_iter().flatten();
-    let (label, rest): (Vec<_>, Vec<_>) =
-        members.partition(|(name, _)| *name == "dataclassification");
-    let members = label
-        .into_iter()
-        .chain(rest)
-        .map(|(name, value)| format!("{}:{value}", Value::from(&**name)));
-    format!("{{{}}}", Vec::from_iter(members).join(","))
+    let mut members = Vec::new();
+    for (name, value) in event.as_object().into_iter().flatten() {
+        let member = format!("{}:{value}", Value::from(name.as_str()));
+        if name == "dataclassification" {
+            members.insert(0, member);
+        } else {
+            members.push(member);
+        }
+    }
+    format!("{{{}}}", members.join(","))
 }

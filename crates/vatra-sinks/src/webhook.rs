@@ -45,14 +45,19 @@ enum Key {
 
 impl Key {
     fn parse(text: &str) -> Option<Key> {
-        let (kind, bytes) = text.split_once('_')?;
-        let bytes = BASE64_STANDARD.decode(bytes).ok()?;
+        let (kind, encoded) = text.split_once('_')?;
+        let bytes = BASE64_STANDARD.decode(encoded).ok()?;
+
         match (kind, bytes.len()) {
-            ("whsec", 24..=64) => Some(Key::Shared(Box::new(Hmac::new_from_slice(&bytes).ok()?))),
+            ("whsec", 24..=64) => {
+                let key = Hmac::new_from_slice(&bytes).ok()?;
+                Some(Key::Shared(Box::new(key)))
+            }
             // The Ed25519 seed, optionally followed by the public key.
-            ("whsk", 32 | 64) => Some(Key::Private(Box::new(SigningKey::from_bytes(
-                bytes.first_chunk()?,
-            )))),
+            ("whsk", 32 | 64) => {
+                let key = SigningKey::from_bytes(bytes.first_chunk()?);
+                Some(Key::Private(Box::new(key)))
+            }
             _ => None,
         }
     }
@@ -60,22 +65,30 @@ impl Key {
     fn sign(&self, content: &[u8]) -> String {
         match self {
             Key::Shared(key) => {
-                format!(
-                    "v1,{}",
-                    BASE64_STANDARD.encode(
-                        (**key)
-                            .clone()
-                            .chain_update(content)
-                            .finalize()
-                            .into_bytes()
-                    )
-                )
+                let tag = Hmac::clone(key).chain_update(content).finalize();
+                format!("v1,{}", BASE64_STANDARD.encode(tag.into_bytes()))
             }
-            Key::Private(key) => format!(
-                "v1a,{}",
-                BASE64_STANDARD.encode(key.sign(content).to_bytes())
-            ),
+            Key::Private(key) => {
+                let signature = key.sign(content);
+                format!("v1a,{}", BASE64_STANDARD.encode(signature.to_bytes()))
+            }
         }
+    }
+}
+
+/// Interprets the status of a receiver's response.
+fn outcome(status: StatusCode) -> Result<(), SendError> {
+    match status.as_u16() {
+        200..300 => Ok(()),
+        300..400 => Err(SendError::Unavailable(format!(
+            "HTTP {status}; redirects are not followed"
+        ))),
+        410 => Err(SendError::Gone),
+        // A web application firewall may respond with 403 or 406 to an alert that quotes an attack payload.
+        400 | 403 | 406 | 409 | 413 | 422 | 500 => {
+            Err(SendError::Rejected(format!("HTTP {status}")))
+        }
+        _ => Err(SendError::Unavailable(format!("HTTP {status}"))),
     }
 }
 
@@ -88,31 +101,36 @@ fn parse_headers(lines: &[String]) -> Result<HeaderMap, DraftError> {
             "remove some",
         ));
     }
-    let parse = |line: &str| {
-        let (name, value) = line.split_once(':')?;
-        let (name, mut value) = (
-            name.trim().parse::<HeaderName>().ok()?,
-            value.trim().parse::<HeaderValue>().ok()?,
-        );
-        value.set_sensitive(true);
-        let is_reserved = RESERVED_HEADERS.contains(&name.as_str())
-            || ["ce-", "proxy-", "webhook-"]
-                .iter()
-                .any(|prefix| name.as_str().starts_with(prefix));
-        (!is_reserved).then_some((name, value))
-    };
-    let header = |(number, line): (usize, &String)| {
-        parse(line).ok_or_else(|| {
-            let remedy =
-                "use the form `Name: value`, and no header that the sink sets itself, such as Host";
-            DraftError::new(
+
+    let mut headers = HeaderMap::new();
+    for (number, line) in (1..).zip(lines) {
+        let Some((name, value)) = parse_header(line) else {
+            return Err(DraftError::new(
                 "headers",
                 format!("has an invalid or reserved header at position {number}"),
-                remedy,
-            )
-        })
-    };
-    (1..).zip(lines).map(header).collect()
+                "use the form `Name: value`, and no header that the sink sets itself, such as Host",
+            ));
+        };
+        headers.append(name, value);
+    }
+    Ok(headers)
+}
+
+/// Parses one header. Returns `None` if it is malformed or reserved.
+fn parse_header(line: &str) -> Option<(HeaderName, HeaderValue)> {
+    let (name, value) = line.split_once(':')?;
+
+    let name: HeaderName = name.trim().parse().ok()?;
+    let has_reserved_prefix = ["ce-", "proxy-", "webhook-"]
+        .iter()
+        .any(|prefix| name.as_str().starts_with(prefix));
+    if has_reserved_prefix || RESERVED_HEADERS.contains(&name.as_str()) {
+        return None;
+    }
+
+    let mut value: HeaderValue = value.trim().parse().ok()?;
+    value.set_sensitive(true);
+    Some((name, value))
 }
 
 pub(crate) struct Webhook {
@@ -141,9 +159,8 @@ impl Webhook {
             ));
         };
         if !config.allow_private
-            && host(&endpoint.url)
-                .parse()
-                .is_ok_and(|address| !is_public(address))
+            && let Ok(address) = host(&endpoint.url).parse()
+            && !is_public(address)
         {
             return Err(DraftError::new(
                 "url",
@@ -165,35 +182,22 @@ impl Webhook {
 
     pub(crate) async fn send(&mut self, message: &Envelope) -> Result<(), SendError> {
         let request = self.request(message)?;
+
         // The receiver may have closed the idle connection, so fall back to a new one on any error.
-        let reused = match self.connection.take() {
-            Some(connection) => self.post(connection, request.clone()).await.ok(),
-            None => None,
-        };
-        let status = match reused {
-            Some(status) => status,
-            None => {
-                let stream = match &self.proxy {
-                    Some(proxy) => proxy.connect(&self.endpoint, self.allow_private).await?,
-                    None => self.endpoint.connect(443, self.allow_private).await?,
-                };
-                let (connection, driver) = handshake(TokioIo::new(stream)).await?;
-                tokio::spawn(driver);
-                self.post(connection, request).await?
-            }
-        };
-        match status.as_u16() {
-            200..300 => Ok(()),
-            300..400 => Err(SendError::Unavailable(format!(
-                "HTTP {status}; redirects are not followed"
-            ))),
-            410 => Err(SendError::Gone),
-            // A web application firewall may respond with 403 or 406 to an alert that quotes an attack payload.
-            400 | 403 | 406 | 409 | 413 | 422 | 500 => {
-                Err(SendError::Rejected(format!("HTTP {status}")))
-            }
-            _ => Err(SendError::Unavailable(format!("HTTP {status}"))),
+        if let Some(connection) = self.connection.take()
+            && let Ok(status) = self.post(connection, request.clone()).await
+        {
+            return outcome(status);
         }
+
+        let stream = match &self.proxy {
+            Some(proxy) => proxy.connect(&self.endpoint, self.allow_private).await?,
+            None => self.endpoint.connect(443, self.allow_private).await?,
+        };
+        let (connection, driver) = handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(driver);
+
+        outcome(self.post(connection, request).await?)
     }
 
     async fn post(
@@ -203,57 +207,65 @@ impl Webhook {
     ) -> Result<StatusCode, SendError> {
         connection.ready().await?;
         let (head, body) = connection.send_request(request).await?.into_parts();
-        if Limited::new(body, RESPONSE_BYTES_MAX)
-            .collect()
-            .await
-            .is_ok()
-        {
+        let drained = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+        if drained.is_ok() {
             self.connection = Some(connection);
         }
         Ok(head.status)
     }
 
     fn request(&self, message: &Envelope) -> Result<Request<Full<Bytes>>, SendError> {
-        let url = &self.endpoint.url;
-        let (body, media_type) = match &self.template {
-            Some(template) => {
-                let body = template.render(message);
-                (
-                    body.map_err(|problem| SendError::Rejected(format!("template {problem}")))?,
-                    "application/json",
-                )
-            }
-            None if self.binary => (message.event["data"].to_string(), "application/json"),
-            None => (message.event.to_string(), "application/cloudevents+json"),
-        };
+        let (body, media_type) = self.body(message)?;
         // Dots separate the fields of the signed content, so the ID must not contain any.
-        let (id, seconds) = (message.attribute("id").replace('.', "_"), now().0 / 1000);
-        let content = format!("{id}.{seconds}.{body}");
+        let id = message.attribute("id").replace('.', "_");
+        let seconds = now().0 / 1000;
+
+        let url = &self.endpoint.url;
         let mut request = Request::post(&url[Position::BeforePath..Position::AfterQuery])
             .header("host", &url[Position::BeforeHost..Position::AfterPort])
             .header("user-agent", concat!("vatra/", env!("CARGO_PKG_VERSION")))
             .header("content-type", media_type)
-            .header("webhook-id", id)
+            .header("webhook-id", &id)
             .header("webhook-timestamp", seconds);
+
         if !self.keys.is_empty() {
-            let signatures =
-                Vec::from_iter(self.keys.iter().map(|key| key.sign(content.as_bytes())));
+            let content = format!("{id}.{seconds}.{body}");
+            let signatures: Vec<String> = self
+                .keys
+                .iter()
+                .map(|key| key.sign(content.as_bytes()))
+                .collect();
             request = request.header("webhook-signature", signatures.join(" "));
         }
-        for (name, value) in message
-            .event
-            .as_object()
-            .filter(|_| self.binary)
-            .into_iter()
-            .flatten()
+
+        // In the binary mode of CloudEvents, the attributes travel as headers.
+        if self.binary
+            && let Some(attributes) = message.event.as_object()
         {
-            if let Some(value) = value.as_str().filter(|_| name != "datacontenttype") {
-                request = request.header(format!("ce-{name}"), value);
+            for (name, value) in attributes {
+                if name != "datacontenttype"
+                    && let Some(value) = value.as_str()
+                {
+                    request = request.header(format!("ce-{name}"), value);
+                }
             }
         }
+
         let mut request = request.body(Full::from(body))?;
         // These replace a default of the same name, such as the content type.
         request.headers_mut().extend(self.headers.clone());
         Ok(request)
+    }
+
+    /// Returns the body for `message`, and its media type.
+    fn body(&self, message: &Envelope) -> Result<(String, &'static str), SendError> {
+        match &self.template {
+            Some(template) => match template.render(message) {
+                Ok(body) => Ok((body, "application/json")),
+                Err(problem) => Err(SendError::Rejected(format!("template {problem}"))),
+            },
+            None if self.binary => Ok((message.event["data"].to_string(), "application/json")),
+            None => Ok((message.event.to_string(), "application/cloudevents+json")),
+        }
     }
 }

@@ -27,13 +27,13 @@ impl Sink {
         } else {
             1
         };
-        let envelopes = Vec::from_iter(
-            lines
-                .iter()
-                .take(count)
-                .map(|line| envelope(origin, &self.node, line)),
-        );
-        let (Some(first), batch) = (envelopes.first(), Vec::from_iter(&envelopes)) else {
+        let envelopes: Vec<Envelope> = lines
+            .iter()
+            .take(count)
+            .map(|line| envelope(origin, &self.node, line))
+            .collect();
+        let batch: Vec<&Envelope> = envelopes.iter().collect();
+        let Some(first) = envelopes.first() else {
             return Ok(0);
         };
         let sent = async {
@@ -57,8 +57,14 @@ impl Sink {
 
 fn envelope(origin: Origin, node: &str, line: &Value) -> Envelope {
     let event = json!({
-        "specversion": "1.0", "id": line["hash"], "type": "vatra.audit.logged", "source": origin.to_string(),
-        "subject": node, "time": line["at"], "recordedtime": line["at"], "datacontenttype": "application/json",
+        "specversion": "1.0",
+        "id": line["hash"],
+        "type": "vatra.audit.logged",
+        "source": origin.to_string(),
+        "subject": node,
+        "time": line["at"],
+        "recordedtime": line["at"],
+        "datacontenttype": "application/json",
         "data": line,
     });
     Envelope { event }
