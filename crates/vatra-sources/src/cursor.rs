@@ -99,14 +99,17 @@ impl Cursor {
     /// Schedules another attempt for an entry, and returns its number of permanent errors. Returns `None` if too many
     /// entries are waiting. The entry then remains new.
     pub(crate) fn defer(&mut self, key: Key, is_permanent: bool) -> Option<u8> {
-        let earlier = self.retries.iter().position(|(retry, _)| *retry == key);
-        let errors = earlier
-            .map_or(0, |index| self.retries.remove(index).1)
-            .saturating_add(is_permanent.into());
-        (self.retries.len() < RETRIES_MAX).then(|| {
-            self.retries.push((key, errors));
-            errors
-        })
+        let earlier_errors = match self.retries.iter().position(|(retry, _)| *retry == key) {
+            Some(index) => self.retries.remove(index).1,
+            None => 0,
+        };
+        if self.retries.len() >= RETRIES_MAX {
+            return None;
+        }
+
+        let errors = earlier_errors.saturating_add(is_permanent.into());
+        self.retries.push((key, errors));
+        Some(errors)
     }
 
     /// Restores the size bound, given the sorted `keys` of the current index.

@@ -46,18 +46,12 @@ impl Document {
             let mut importer = import(&bytes, format, &defaults);
             let items = Vec::from_iter(&mut importer);
             // A TAXII response or a CAP feed can be in order even if its only item is invalid.
-            if let [
-                Imported {
-                    result: Err(problem),
-                    external_id,
-                    location,
-                    ..
-                },
-            ] = &items[..]
+            let is_container = matches!(format, Format::Stix | Format::Cap);
+            if let [only] = &items[..]
+                && let Err(problem) = &only.result
                 && problem.cause == ProblemCause::Invalid
-                && external_id.is_empty()
-                && (!matches!(format, Format::Stix | Format::Cap)
-                    || *location == ItemLocation::File)
+                && only.external_id.is_empty()
+                && (!is_container || only.location == ItemLocation::File)
             {
                 return Err(PollError::permanent(format!(
                     "not a valid {format} document: {problem}"

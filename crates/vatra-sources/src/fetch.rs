@@ -56,14 +56,16 @@ impl Response {
     }
 
     pub(crate) fn validator(&self) -> Option<Validator> {
+        if let Some(etag) = self.header("etag") {
+            return Some(Validator::Etag(etag.to_owned()));
+        }
+
         // A file that was modified in the second of the response can change again without getting a later date.
-        let modified = self
-            .header("last-modified")
-            .filter(|modified| Some(*modified) != self.header("date"));
-        let etag = self
-            .header("etag")
-            .map(|etag| Validator::Etag(etag.to_owned()));
-        etag.or_else(|| modified.map(|date| Validator::Modified(date.to_owned())))
+        let modified = self.header("last-modified")?;
+        if self.header("date") == Some(modified) {
+            return None;
+        }
+        Some(Validator::Modified(modified.to_owned()))
     }
 }
 
@@ -124,25 +126,20 @@ impl Fetcher {
     ) -> Result<Response, PollError> {
         for _ in 0..=REDIRECTS_MAX {
             let response = self.send(&url, options).await?;
-            let location = response
-                .headers()
-                .get(header::LOCATION)
-                .and_then(|location| location.to_str().ok());
-            match location.filter(|_| matches!(response.status().as_u16(), 301..=303 | 307 | 308)) {
-                Some(location) => url = join(&url, location)?,
-                None => {
-                    // A server that the source merely links to must not postpone its polls.
-                    let is_own = url.origin() == self.url.origin();
-                    let limit = |it: PollError| PollError {
-                        retry_after: it.retry_after.filter(|_| is_own),
-                        ..it
-                    };
-                    return read(url, response, options.validator.is_some())
-                        .await
-                        .map_err(limit);
-                }
+            if let Some(location) = redirect_location(&response) {
+                url = join(&url, location)?;
+                continue;
             }
+
+            let is_own = url.origin() == self.url.origin();
+            let mut result = read(url, response, options.validator.is_some()).await;
+            // A server that the source merely links to must not postpone its polls.
+            if !is_own && let Err(error) = &mut result {
+                error.retry_after = None;
+            }
+            return result;
         }
+
         Err(PollError::permanent(format!(
             "more than {REDIRECTS_MAX} redirects"
         )))
@@ -171,7 +168,7 @@ impl Fetcher {
                 .body(body.to_owned()),
             None => client.get(url.clone()),
         };
-        if let Some(authorization) = self.authorization.as_ref().filter(|_| is_own) {
+        if is_own && let Some(authorization) = &self.authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
         request = match options.validator {
@@ -188,37 +185,25 @@ impl Fetcher {
 
     /// Returns a client that connects only to the checked addresses of the host, which defeats DNS rebinding.
     async fn foreign_client(&mut self, url: &Url) -> Result<Client, PollError> {
-        if let Some((_, client)) = self
-            .foreign
-            .as_ref()
-            .filter(|(origin, _)| *origin == url.origin())
+        if let Some((origin, client)) = &self.foreign
+            && *origin == url.origin()
         {
             return Ok(client.clone());
         }
-        let addresses: Vec<SocketAddr> = match url.host() {
-            Some(Host::Ipv4(address)) => vec![(IpAddr::from(address), 0).into()],
-            Some(Host::Ipv6(address)) => vec![(IpAddr::from(address), 0).into()],
-            // Behind a proxy, public names may not resolve here. Without addresses, only a proxy can be used.
-            Some(Host::Domain(name)) => tokio::net::lookup_host((name, 0))
-                .await
-                .map(Vec::from_iter)
-                .unwrap_or_default(),
-            None => Vec::new(),
-        };
+
+        let addresses = resolve(url).await;
         if let Some(private) = first_private(&addresses) {
             return Err(PollError::permanent(format!(
                 "refused a link to the private address {private}"
             )));
         }
-        let builder = client_builder(self.foreign_tls.clone(), self.foreign_proxy.clone());
-        let client = builder
+
+        let client = client_builder(self.foreign_tls.clone(), self.foreign_proxy.clone())
             .resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses)
-            .build();
-        Ok(self
-            .foreign
-            .insert((url.origin(), client.map_err(network_error)?))
-            .1
-            .clone())
+            .build()
+            .map_err(network_error)?;
+        self.foreign = Some((url.origin(), client.clone()));
+        Ok(client)
     }
 }
 
@@ -228,37 +213,72 @@ pub(crate) fn join(base: &Url, link: &str) -> Result<Url, PollError> {
         .map_err(|error| PollError::permanent(format!("invalid link: {error}")))
 }
 
+/// Returns the addresses of the URL's host, with port 0.
+async fn resolve(url: &Url) -> Vec<SocketAddr> {
+    match url.host() {
+        Some(Host::Ipv4(address)) => vec![(IpAddr::from(address), 0).into()],
+        Some(Host::Ipv6(address)) => vec![(IpAddr::from(address), 0).into()],
+        Some(Host::Domain(name)) => match tokio::net::lookup_host((name, 0)).await {
+            Ok(addresses) => addresses.collect(),
+            // Behind a proxy, public names may not resolve here. Without addresses, only a proxy can be used.
+            Err(_) => Vec::new(),
+        },
+        None => Vec::new(),
+    }
+}
+
+fn redirect_location(response: &reqwest::Response) -> Option<&str> {
+    if !matches!(response.status().as_u16(), 301..=303 | 307 | 308) {
+        return None;
+    }
+    response.headers().get(header::LOCATION)?.to_str().ok()
+}
+
 async fn read(
     url: Url,
     mut response: reqwest::Response,
     is_conditional: bool,
 ) -> Result<Response, PollError> {
-    let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
+    let status = response.status();
+    let headers = std::mem::take(response.headers_mut());
     let is_unchanged = is_conditional && status == StatusCode::NOT_MODIFIED;
     if !status.is_success() && !is_unchanged {
-        let seconds = headers
-            .get(header::RETRY_AFTER)
-            .and_then(|value| value.to_str().ok()?.parse().ok());
-        return Err(PollError {
-            retry_after: seconds.map(Duration::from_secs),
-            is_permanent: status.is_client_error()
-                && !matches!(status.as_u16(), 401 | 407 | 408 | 429),
-            status: Some(status.as_u16()),
-            ..PollError::temporary(format!("HTTP {status}"))
-        });
+        return Err(status_error(status, &headers));
     }
+
+    let body = read_body(response).await?;
+    Ok(Response {
+        url,
+        headers,
+        body,
+        is_unchanged,
+    })
+}
+
+fn status_error(status: StatusCode, headers: &HeaderMap) -> PollError {
+    let seconds = headers
+        .get(header::RETRY_AFTER)
+        .and_then(|value| value.to_str().ok()?.parse().ok());
+    PollError {
+        retry_after: seconds.map(Duration::from_secs),
+        is_permanent: status.is_client_error() && !matches!(status.as_u16(), 401 | 407 | 408 | 429),
+        status: Some(status.as_u16()),
+        ..PollError::temporary(format!("HTTP {status}"))
+    }
+}
+
+/// Reads a body of at most [`RESPONSE_BYTES_MAX`] bytes, and removes any UTF-8 byte order mark.
+async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, PollError> {
     let too_large = || {
         PollError::permanent(format!(
             "the response exceeds {} MiB",
             RESPONSE_BYTES_MAX >> 20
         ))
     };
-    if response
-        .content_length()
-        .is_some_and(|length| length > RESPONSE_BYTES_MAX as u64)
-    {
+    if response.content_length().unwrap_or(0) > RESPONSE_BYTES_MAX as u64 {
         return Err(too_large());
     }
+
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(network_error)? {
         if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
@@ -266,15 +286,11 @@ async fn read(
         }
         body.extend_from_slice(&chunk);
     }
+
     if body.starts_with(b"\xef\xbb\xbf") {
         body.drain(..3);
     }
-    Ok(Response {
-        url,
-        headers,
-        body,
-        is_unchanged,
-    })
+    Ok(body)
 }
 
 /// Returns the causes of `error` without the URL, which may be secret.
@@ -323,35 +339,35 @@ fn fixed_proxy(text: &str) -> Result<ProxyPolicy, DraftError> {
 }
 
 fn http_url(field: &str, text: &str) -> Result<Url, DraftError> {
-    let url = Url::parse(text)
-        .ok()
-        .filter(|url| matches!(url.scheme(), "https" | "http"));
-    url.ok_or_else(|| {
-        DraftError::new(
+    match Url::parse(text) {
+        Ok(url) if matches!(url.scheme(), "https" | "http") => Ok(url),
+        _ => Err(DraftError::new(
             field,
             "is not a valid URL",
             "start it with https:// or http://",
-        )
-    })
+        )),
+    }
 }
 
 fn authorization(kind: SourceKind, secret: &str) -> Result<HeaderValue, DraftError> {
-    let value = match secret.split_once(' ') {
-        Some(("Basic" | "Bearer", _)) => secret.to_owned(),
-        _ if kind == SourceKind::Misp => secret.to_owned(),
-        _ if secret.contains(':') => format!("Basic {}", BASE64_STANDARD.encode(secret)),
-        _ => format!("Bearer {secret}"),
-    };
-    let value = HeaderValue::try_from(value)
-        .ok()
-        .filter(|_| !secret.is_empty() && !secret.contains(char::is_control));
-    let mut value = value.ok_or_else(|| {
+    let invalid = || {
         DraftError::new(
             "secret",
             "must be one line of text",
             "provide an API key, a token or user:password",
         )
-    })?;
+    };
+    if secret.is_empty() || secret.contains(char::is_control) {
+        return Err(invalid());
+    }
+
+    let text = match secret.split_once(' ') {
+        Some(("Basic" | "Bearer", _)) => secret.to_owned(),
+        _ if kind == SourceKind::Misp => secret.to_owned(),
+        _ if secret.contains(':') => format!("Basic {}", BASE64_STANDARD.encode(secret)),
+        _ => format!("Bearer {secret}"),
+    };
+    let mut value = HeaderValue::try_from(text).map_err(|_| invalid())?;
     value.set_sensitive(true);
     Ok(value)
 }

@@ -36,6 +36,29 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
+    /// Creates an entry whose key changes with its link, time and `version`.
+    fn new(base: &Arc<Url>, link: String, time: Option<WallMs>, version: &str) -> Entry {
+        let key = Key(
+            time.map_or(UNDATED, |time| time.0),
+            fingerprint(&format!("{link} {time:?} {version}")),
+        );
+        Entry {
+            key,
+            link,
+            base: base.clone(),
+        }
+    }
+
+    /// Creates an entry from the time that a feed gives as text.
+    fn dated(base: &Arc<Url>, link: String, time: Option<&str>) -> Entry {
+        Entry::new(
+            base,
+            link,
+            time.and_then(feed_time),
+            time.unwrap_or_default(),
+        )
+    }
+
     /// Returns the document's file name.
     pub(crate) fn name(&self) -> &str {
         let path = self.link.split(['?', '#']).next().unwrap_or_default();
@@ -98,102 +121,108 @@ fn unix_time(json: &str) -> Option<WallMs> {
 
 /// Parses a time in the format of Atom (RFC 3339) or RSS (RFC 822).
 fn feed_time(text: &str) -> Option<WallMs> {
-    let rss = || {
-        DateTimeParser::new()
-            .relaxed_weekday(true)
-            .parse_timestamp(text)
-            .ok()
-    };
-    WallMs::parse(text).or_else(|| u64::try_from(rss()?.as_millisecond()).ok().map(WallMs))
+    if let Some(time) = WallMs::parse(text) {
+        return Some(time);
+    }
+
+    let rss_parser = DateTimeParser::new().relaxed_weekday(true);
+    let time = rss_parser.parse_timestamp(text).ok()?;
+    u64::try_from(time.as_millisecond()).ok().map(WallMs)
 }
 
 /// Returns the entries of an index, in the order in which it lists them.
 pub(crate) fn entries(config: &SourceConfig, index: &Response) -> Result<Vec<Entry>, PollError> {
-    let (bytes, base) = (index.body.as_slice(), Arc::new(index.url.clone()));
-    let entry = |link: String, time: Option<WallMs>, version: &str| {
-        let key = Key(
-            time.map_or(UNDATED, |time| time.0),
-            fingerprint(&format!("{link} {time:?} {version}")),
-        );
-        Entry {
-            key,
-            link,
-            base: base.clone(),
-        }
-    };
-    let dated = |link: String, time: Option<&str>| {
-        entry(link, time.and_then(feed_time), time.unwrap_or_default())
-    };
+    let bytes = index.body.as_slice();
+    let base = Arc::new(index.url.clone());
+
     match config.kind {
-        SourceKind::Misp => {
-            let listed = |MispResult { event }| {
-                let edited = json_of(event.timestamp.as_deref());
-                let published = json_of(event.publish_timestamp.as_deref());
-                let time = unix_time(if config.include_unpublished {
-                    edited
-                } else {
-                    published
-                });
-                entry(
-                    event.uuid.unwrap_or_default(),
-                    time,
-                    &format!("{edited} {published}"),
-                )
-            };
-            Ok(serde_json::from_slice::<MispSearch>(bytes)?
-                .response
-                .into_iter()
-                .map(listed)
-                .collect())
-        }
-        // PHP writes an empty map as an array.
-        SourceKind::MispFeed if bytes.trim_ascii() == b"[]" => Ok(Vec::new()),
-        SourceKind::MispFeed => {
-            let manifest: BTreeMap<String, MispEvent> = serde_json::from_slice(bytes)?;
-            let time = |event: &MispEvent| unix_time(json_of(event.timestamp.as_deref()));
-            Ok(manifest
-                .iter()
-                .map(|(uuid, event)| entry(format!("./{uuid}.json"), time(event), ""))
-                .collect())
-        }
+        SourceKind::Misp => misp_search_entries(&base, bytes, config.include_unpublished),
+        SourceKind::MispFeed => misp_manifest_entries(&base, bytes),
         SourceKind::Csaf if bytes.trim_ascii_start().starts_with(b"{") => {
-            let listed = serde_json::from_slice::<Rolie>(bytes)?
-                .feed
-                .entry
-                .into_iter();
-            Ok(listed
-                .map(|it| dated(it.content.src, it.updated.as_deref()))
-                .collect())
+            rolie_entries(&base, bytes)
         }
-        // `changes.csv` (CSAF 2.0, section 7.1.13).
-        SourceKind::Csaf => {
-            let reader = csv::ReaderBuilder::new()
-                .has_headers(false)
-                .trim(csv::Trim::All)
-                .from_reader(bytes);
-            let listed = reader
-                .into_records()
-                .zip(1_usize..)
-                .take(ENTRIES_MAX + 1)
-                .map(|(record, line)| match record {
-                    Ok(record) if record.len() == 2 => {
-                        Ok(dated(record[0].to_owned(), Some(&record[1])))
-                    }
-                    _ => Err(PollError::permanent(format!(
-                        "line {line} is not a file name and a time"
-                    ))),
-                });
-            listed.collect()
-        }
-        SourceKind::Cap => {
-            let links = feed_links(bytes).map_err(PollError::permanent)?;
-            Ok(links
-                .into_iter()
-                .map(|link| dated(link.url, link.updated.as_deref()))
-                .collect())
-        }
+        SourceKind::Csaf => change_list_entries(&base, bytes),
+        SourceKind::Cap => cap_feed_entries(&base, bytes),
         SourceKind::Taxii | SourceKind::Kev => Ok(Vec::new()),
     }
+}
+
+fn misp_search_entries(
+    base: &Arc<Url>,
+    bytes: &[u8],
+    include_unpublished: bool,
+) -> Result<Vec<Entry>, PollError> {
+    let search: MispSearch = serde_json::from_slice(bytes)?;
+
+    let mut entries = Vec::new();
+    for MispResult { event } in search.response {
+        let edited = json_of(event.timestamp.as_deref());
+        let published = json_of(event.publish_timestamp.as_deref());
+        let time = if include_unpublished {
+            edited
+        } else {
+            published
+        };
+        let uuid = event.uuid.unwrap_or_default();
+        let version = format!("{edited} {published}");
+        entries.push(Entry::new(base, uuid, unix_time(time), &version));
+    }
+    Ok(entries)
+}
+
+fn misp_manifest_entries(base: &Arc<Url>, bytes: &[u8]) -> Result<Vec<Entry>, PollError> {
+    // PHP writes an empty map as an array.
+    if bytes.trim_ascii() == b"[]" {
+        return Ok(Vec::new());
+    }
+    let manifest: BTreeMap<String, MispEvent> = serde_json::from_slice(bytes)?;
+
+    let mut entries = Vec::new();
+    for (uuid, event) in manifest {
+        let time = unix_time(json_of(event.timestamp.as_deref()));
+        entries.push(Entry::new(base, format!("./{uuid}.json"), time, ""));
+    }
+    Ok(entries)
+}
+
+fn rolie_entries(base: &Arc<Url>, bytes: &[u8]) -> Result<Vec<Entry>, PollError> {
+    let Rolie { feed } = serde_json::from_slice(bytes)?;
+    let entries = feed
+        .entry
+        .into_iter()
+        .map(|entry| Entry::dated(base, entry.content.src, entry.updated.as_deref()));
+    Ok(entries.collect())
+}
+
+/// Parses a `changes.csv` (CSAF 2.0, section 7.1.13).
+fn change_list_entries(base: &Arc<Url>, bytes: &[u8]) -> Result<Vec<Entry>, PollError> {
+    let reader = csv::ReaderBuilder::new()
+        .has_headers(false)
+        .trim(csv::Trim::All)
+        .from_reader(bytes);
+
+    let mut entries = Vec::new();
+    for (line, record) in (1..=ENTRIES_MAX + 1).zip(reader.into_records()) {
+        match record {
+            Ok(record) if record.len() == 2 => {
+                entries.push(Entry::dated(base, record[0].to_owned(), Some(&record[1])));
+            }
+            _ => {
+                return Err(PollError::permanent(format!(
+                    "line {line} is not a file name and a time"
+                )));
+            }
+        }
+    }
+    Ok(entries)
+}
+
+fn cap_feed_entries(base: &Arc<Url>, bytes: &[u8]) -> Result<Vec<Entry>, PollError> {
+    let links = feed_links(bytes).map_err(PollError::permanent)?;
+    let entries = links
+        .into_iter()
+        .map(|link| Entry::dated(base, link.url, link.updated.as_deref()));
+    Ok(entries.collect())
 }
 
 /// Returns the indexes that a `provider-metadata.json` names (CSAF 2.0, section 7.1.7) and that the source may read.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use tokio::time::Instant;
 use url::Url;
 use vatra_api_types::{SourceConfig, SourceKind};
@@ -66,42 +66,8 @@ impl Source {
     /// # Errors
     /// The error names the invalid field.
     pub fn new(config: SourceConfig, federation: Option<String>) -> Result<Source, DraftError> {
-        if config
-            .interval_seconds
-            .is_some_and(|seconds| !(1..=INTERVAL_SECONDS_MAX).contains(&seconds))
-        {
-            return Err(DraftError::new(
-                "interval_seconds",
-                "must be between 1 second and 7 days",
-                "correct it",
-            ));
-        }
-        if config.tlp > Tlp::Green && config.audience.is_none() {
-            return Err(DraftError::new(
-                "audience",
-                "is required when tlp is stricter than green",
-                "add it",
-            ));
-        }
-        for (field, label) in [
-            ("unlabelled_tlp", config.unlabelled_tlp),
-            ("relabel_tlp", config.relabel_tlp),
-        ] {
-            if label > Some(config.tlp) {
-                return Err(DraftError::new(
-                    field,
-                    "is stricter than the source's tlp",
-                    "raise tlp",
-                ));
-            }
-        }
-        if config.kind == SourceKind::Misp && config.secret.is_none() {
-            return Err(DraftError::new(
-                "secret",
-                "is required for a MISP server",
-                "provide an API key",
-            ));
-        }
+        check_settings(&config)?;
+
         let defaults = ImportDefaults {
             unlabelled_tlp: config.unlabelled_tlp,
             relabel_tlp: config.relabel_tlp,
@@ -154,7 +120,10 @@ impl Source {
         cursor.validators.clear();
         let result = self.import_entries(&listing, cursor, consumer, now).await;
         cursor.compact(&listing.keys, now);
-        result.map(|()| cursor.validators = listing.validators)
+        if result.is_ok() {
+            cursor.validators = listing.validators;
+        }
+        result
     }
 
     async fn poll_catalogue(
@@ -192,16 +161,11 @@ impl Source {
     }
 
     async fn fetch_if_changed(&mut self, url: Url, cursor: &Cursor) -> Result<Response, PollError> {
-        let validator = cursor.validators.get(&fingerprint(url.as_str()));
-        self.fetcher
-            .fetch(
-                url,
-                Options {
-                    validator,
-                    ..Options::default()
-                },
-            )
-            .await
+        let options = Options {
+            validator: cursor.validators.get(&fingerprint(url.as_str())),
+            ..Options::default()
+        };
+        self.fetcher.fetch(url, options).await
     }
 
     async fn index_urls(&mut self) -> Result<Vec<Url>, PollError> {
@@ -234,22 +198,15 @@ impl Source {
         consumer: &mut impl Consumer,
     ) -> Result<Option<Listing>, PollError> {
         let about = |error: PollError| error.about("index");
-        let (urls, mut changed) = (self.index_urls().await?, None);
-        for url in &urls {
-            let response = self
-                .fetch_if_changed(url.clone(), cursor)
-                .await
-                .map_err(about)?;
-            if !response.is_unchanged {
-                changed = Some((url.clone(), response));
-                break;
-            }
-        }
+        let urls = self.index_urls().await?;
+        let mut changed = self.first_changed(&urls, cursor).await.map_err(about)?;
         if changed.is_none() {
             return Ok(None);
         }
+
         // The cursor describes the union of the indexes, so the unchanged ones are needed too.
-        let (mut entries, mut validators) = (Vec::new(), BTreeMap::new());
+        let mut entries = Vec::new();
+        let mut validators = BTreeMap::new();
         for url in urls {
             let id = fingerprint(url.as_str());
             let response = match changed.take_if(|(known, _)| *known == url) {
@@ -260,23 +217,62 @@ impl Source {
                     .await
                     .map_err(about)?,
             };
-            validators.extend(response.validator().map(|validator| (id, validator)));
+            if let Some(validator) = response.validator() {
+                validators.insert(id, validator);
+            }
+
             // The entries of a CAP feed can contain their messages instead of linking to them.
             let feed = (self.config.kind == SourceKind::Cap).then(|| response.body.clone());
             self.add_entries(response, &mut entries)
                 .await
                 .map_err(about)?;
             if let Some(feed) = feed {
-                consumer
-                    .apply(Document::parse("feed", feed, Format::Cap, &self.defaults).await?)
-                    .await?;
+                let document = Document::parse("feed", feed, Format::Cap, &self.defaults).await?;
+                consumer.apply(document).await?;
             }
         }
+
         self.listing(entries, validators).await.map(Some)
+    }
+
+    /// Returns the first of `urls` that has changed since `cursor`, with its response.
+    async fn first_changed(
+        &mut self,
+        urls: &[Url],
+        cursor: &Cursor,
+    ) -> Result<Option<(Url, Response)>, PollError> {
+        for url in urls {
+            let response = self.fetch_if_changed(url.clone(), cursor).await?;
+            if !response.is_unchanged {
+                return Ok(Some((url.clone(), response)));
+            }
+        }
+        Ok(None)
     }
 
     /// Lists the events of a MISP server without their attributes.
     async fn search_misp(&mut self, cursor: &Cursor) -> Result<Listing, PollError> {
+        let about = |error: PollError| error.about("search");
+        let mut search = self.misp_search(cursor);
+
+        let mut entries = Vec::new();
+        // `add_entries` bounds the number of pages.
+        for page in 1..=usize::MAX {
+            search["page"] = json!(page);
+            let response = self.rest_search(search.clone()).await.map_err(about)?;
+            self.add_entries(response, &mut entries)
+                .await
+                .map_err(about)?;
+            if entries.len() != page * MISP_PAGE_EVENTS {
+                break;
+            }
+        }
+
+        self.listing(entries, BTreeMap::new()).await
+    }
+
+    /// Builds the search for the events that `cursor` may not cover. The query string of the URL supplies further filters.
+    fn misp_search(&self, cursor: &Cursor) -> Value {
         let mut filters = BTreeMap::<String, Vec<String>>::new();
         for (name, value) in self.fetcher.url.query_pairs() {
             filters
@@ -284,12 +280,17 @@ impl Source {
                 .or_default()
                 .push(value.into_owned());
         }
-        let filter = |(name, values): (String, Vec<String>)| match &values[..] {
-            [value] => (name, json!(value)),
-            _ => (name, json!(values)),
-        };
-        let mut search = Value::Object(Map::from_iter(filters.into_iter().map(filter)));
-        (search["metadata"], search["limit"]) = (json!(true), json!(MISP_PAGE_EVENTS));
+
+        let mut search = json!({});
+        for (name, values) in filters {
+            search[name] = match &values[..] {
+                [value] => json!(value),
+                _ => json!(values),
+            };
+        }
+
+        search["metadata"] = json!(true);
+        search["limit"] = json!(MISP_PAGE_EVENTS);
         if !self.config.include_unpublished {
             search["published"] = json!(true);
         }
@@ -301,38 +302,21 @@ impl Source {
             };
             search[field] = json!(since.0 / 1000);
         }
-        let mut entries = Vec::new();
-        // `add_entries` bounds the number of pages.
-        for page in 1..=usize::MAX {
-            search["page"] = json!(page);
-            let response = self
-                .rest_search(search.clone())
-                .await
-                .map_err(|error| error.about("search"))?;
-            self.add_entries(response, &mut entries)
-                .await
-                .map_err(|error| error.about("search"))?;
-            if entries.len() != page * MISP_PAGE_EVENTS {
-                break;
-            }
-        }
-        self.listing(entries, BTreeMap::new()).await
+        search
     }
 
     async fn rest_search(&mut self, mut search: Value) -> Result<Response, PollError> {
-        search["returnFormat"] = json!("json");
-        let (mut url, body) = (self.fetcher.url_of("events/restSearch"), search.to_string());
+        let mut url = self.fetcher.url_of("events/restSearch");
         url.set_query(None);
-        self.fetcher
-            .fetch(
-                url,
-                Options {
-                    accept: Some("application/json"),
-                    body: Some(&body),
-                    validator: None,
-                },
-            )
-            .await
+
+        search["returnFormat"] = json!("json");
+        let body = search.to_string();
+        let options = Options {
+            accept: Some("application/json"),
+            body: Some(&body),
+            validator: None,
+        };
+        self.fetcher.fetch(url, options).await
     }
 
     async fn add_entries(
@@ -444,7 +428,10 @@ impl Source {
                 }
             }
         }
-        failure.map_or(Ok(()), Err)
+        match failure {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     async fn read_entry(&mut self, entry: &Entry) -> Result<Document, PollError> {
@@ -455,11 +442,11 @@ impl Source {
             }
             SourceKind::Misp => self.rest_search(json!({"uuid": entry.link})).await?,
             _ => {
-                self.fetcher
-                    .fetch(join(&entry.base, &entry.link)?, Options::default())
-                    .await?
+                let url = join(&entry.base, &entry.link)?;
+                self.fetcher.fetch(url, Options::default()).await?
             }
         };
+
         let format = match self.config.kind {
             SourceKind::Csaf => Format::Csaf,
             SourceKind::Cap => Format::Cap,
@@ -467,4 +454,47 @@ impl Source {
         };
         Document::parse(entry.name(), response.body, format, &self.defaults).await
     }
+}
+
+/// Checks the settings that do not concern the connection.
+fn check_settings(config: &SourceConfig) -> Result<(), DraftError> {
+    if let Some(seconds) = config.interval_seconds
+        && !(1..=INTERVAL_SECONDS_MAX).contains(&seconds)
+    {
+        return Err(DraftError::new(
+            "interval_seconds",
+            "must be between 1 second and 7 days",
+            "correct it",
+        ));
+    }
+    if config.tlp > Tlp::Green && config.audience.is_none() {
+        return Err(DraftError::new(
+            "audience",
+            "is required when tlp is stricter than green",
+            "add it",
+        ));
+    }
+
+    let labels = [
+        ("unlabelled_tlp", config.unlabelled_tlp),
+        ("relabel_tlp", config.relabel_tlp),
+    ];
+    for (field, label) in labels {
+        if label > Some(config.tlp) {
+            return Err(DraftError::new(
+                field,
+                "is stricter than the source's tlp",
+                "raise tlp",
+            ));
+        }
+    }
+
+    if config.kind == SourceKind::Misp && config.secret.is_none() {
+        return Err(DraftError::new(
+            "secret",
+            "is required for a MISP server",
+            "provide an API key",
+        ));
+    }
+    Ok(())
 }

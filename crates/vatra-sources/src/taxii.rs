@@ -16,7 +16,7 @@ use vatra_model::WallMs;
 use crate::cursor::Cursor;
 use crate::document::{Document, parse_blocking};
 use crate::error::PollError;
-use crate::fetch::{Fetcher, Options, RESPONSE_BYTES_MAX};
+use crate::fetch::{Fetcher, Options, RESPONSE_BYTES_MAX, Response};
 use crate::poll::Consumer;
 
 const MEDIA_TYPE: &str = "application/taxii+json;version=2.1";
@@ -76,65 +76,64 @@ impl Batch {
         }
         self.json.push_str(object.get());
         self.known.insert(links.id);
-        let is_id = |id: &String| {
-            id.len() <= 100
-                && id
-                    .bytes()
-                    .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-        };
+
         let author = links
             .created_by_ref
             .and_then(|json| serde_json::from_str::<String>(json.get()).ok());
-        self.referenced.extend(
-            links
-                .object_refs
-                .into_iter()
-                .chain(links.object_marking_refs)
-                .chain(author)
-                .filter(is_id),
-        );
+        let references = links
+            .object_refs
+            .into_iter()
+            .chain(links.object_marking_refs)
+            .chain(author);
+        self.referenced
+            .extend(references.filter(|id| is_plain_id(id)));
     }
 
     /// Adds the referenced objects that the collection has.
     async fn complete(&mut self, fetcher: &mut Fetcher) -> Result<(), PollError> {
+        for _ in 0..REFERENCE_DEPTH {
+            let missing: Vec<String> = self
+                .referenced
+                .difference(&self.known)
+                .take(REFERENCES_MAX)
+                .cloned()
+                .collect();
+            self.known.extend(missing.iter().cloned());
+
+            for ids in missing.chunks(IDS_PER_REQUEST) {
+                self.add_by_id(fetcher, ids).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Requests the objects with the given IDs, and adds those that the server returns.
+    async fn add_by_id(&mut self, fetcher: &mut Fetcher, ids: &[String]) -> Result<(), PollError> {
         let mut url = fetcher.url_of("objects/");
         url.set_query(None);
-        for _ in 0..REFERENCE_DEPTH {
-            let missing = Vec::from_iter(
-                self.referenced
-                    .difference(&self.known)
-                    .take(REFERENCES_MAX)
-                    .cloned(),
-            );
-            self.known.extend(missing.iter().cloned());
-            for ids in missing.chunks(IDS_PER_REQUEST) {
-                let (filter, mut wanted, mut next) =
-                    (ids.join(","), BTreeSet::from_iter(ids), None);
-                while !wanted.is_empty() && self.json.len() < RESPONSE_BYTES_MAX {
-                    let page = match read_page(
-                        fetcher,
-                        &url,
-                        ("match[id]", Some(&filter)),
-                        next.as_deref(),
-                    )
-                    .await
-                    {
-                        // Support for this filter is optional, and some servers respond with 404 if nothing matches.
-                        Err(error) if matches!(error.status, Some(400 | 404 | 414 | 422)) => break,
-                        page => page?,
-                    };
-                    let before = wanted.len();
-                    for (object, links) in page.objects {
-                        if wanted.remove(&links.id) {
-                            self.add(&object, links);
-                        }
-                    }
-                    next = page.next;
-                    if !page.has_more || wanted.len() == before {
-                        break;
-                    }
+        let filter = ids.join(",");
+
+        let mut wanted: BTreeSet<&String> = ids.iter().collect();
+        let mut next = None;
+        while !wanted.is_empty() && self.json.len() < RESPONSE_BYTES_MAX {
+            let url = page_url(&url, "match[id]", Some(&filter), next.as_deref());
+            let page = match read_page(fetcher, url).await {
+                // Support for this filter is optional, and some servers respond with 404 if nothing matches.
+                Err(error) if matches!(error.status, Some(400 | 404 | 414 | 422)) => break,
+                page => page?,
+            };
+
+            let wanted_before = wanted.len();
+            for (object, links) in page.objects {
+                if wanted.remove(&links.id) {
+                    self.add(&object, links);
                 }
             }
+
+            if !page.has_more || wanted.len() == wanted_before {
+                break;
+            }
+            next = page.next;
         }
         Ok(())
     }
@@ -145,64 +144,68 @@ impl Batch {
     }
 }
 
-async fn read_page(
-    fetcher: &mut Fetcher,
-    url: &Url,
-    (filter, value): (&str, Option<&str>),
-    next: Option<&str>,
-) -> Result<Page, PollError> {
-    let mut url = url.clone();
+/// Returns whether `id` is safe to put into a filter.
+fn is_plain_id(id: &str) -> bool {
+    id.len() <= 100
+        && id
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+/// Returns the URL of a page of the objects for which `filter` has `value`.
+fn page_url(objects: &Url, filter: &str, value: Option<&str>, next: Option<&str>) -> Url {
+    let mut url = objects.clone();
     // A request with `next` must repeat the other parameters, and medallion fails if `limit` is not among them.
-    for (name, value) in [
-        ("limit", Some(PAGE_OBJECTS)),
-        (filter, value),
-        ("next", next),
-    ] {
-        url.query_pairs_mut()
-            .extend_pairs(value.map(|value| (name, value)));
+    url.query_pairs_mut().append_pair("limit", PAGE_OBJECTS);
+    if let Some(value) = value {
+        url.query_pairs_mut().append_pair(filter, value);
     }
-    let response = fetcher
-        .fetch(
-            url,
-            Options {
-                accept: Some(MEDIA_TYPE),
-                ..Options::default()
-            },
-        )
-        .await?;
-    parse_blocking(move || {
-        let json: &[u8] = if response.body.is_empty() {
-            b"{}"
-        } else {
-            &response.body
-        };
-        // Counting the objects allocates nothing.
-        let counted = serde_json::from_slice::<Envelope<IgnoredAny>>(json)?.objects;
-        if counted.is_some_and(|objects| objects.len() > PAGE_OBJECTS_MAX) {
-            return Err(PollError::permanent(format!(
-                "a page has more than {PAGE_OBJECTS_MAX} objects"
-            )));
-        }
-        let Envelope {
-            more,
-            next,
-            objects,
-        } = serde_json::from_slice::<Envelope<Box<RawValue>>>(json)?;
-        let with_links = |object: Box<RawValue>| {
-            let links = serde_json::from_str(object.get()).unwrap_or_default();
-            (object, links)
-        };
-        let last_added = response.header("x-taxii-date-added-last");
-        Ok(Page {
-            objects: objects.into_iter().flatten().map(with_links).collect(),
-            has_more: more == Some(true),
-            next: next.filter(|next| !next.is_empty()),
-            last_added: last_added
-                .filter(|time| time.len() <= 40 && WallMs::parse(time).is_some())
-                .map(str::to_owned),
-        })
+    if let Some(next) = next {
+        url.query_pairs_mut().append_pair("next", next);
+    }
+    url
+}
+
+async fn read_page(fetcher: &mut Fetcher, url: Url) -> Result<Page, PollError> {
+    let options = Options {
+        accept: Some(MEDIA_TYPE),
+        ..Options::default()
+    };
+    let response = fetcher.fetch(url, options).await?;
+    parse_blocking(move || parse_page(&response)).await
+}
+
+fn parse_page(response: &Response) -> Result<Page, PollError> {
+    let json: &[u8] = if response.body.is_empty() {
+        b"{}"
+    } else {
+        &response.body
+    };
+
+    // Counting the objects allocates nothing.
+    let counted = serde_json::from_slice::<Envelope<IgnoredAny>>(json)?.objects;
+    if counted.is_some_and(|objects| objects.len() > PAGE_OBJECTS_MAX) {
+        return Err(PollError::permanent(format!(
+            "a page has more than {PAGE_OBJECTS_MAX} objects"
+        )));
+    }
+
+    let envelope: Envelope<Box<RawValue>> = serde_json::from_slice(json)?;
+    let mut objects = Vec::new();
+    for object in envelope.objects.unwrap_or_default() {
+        let links = serde_json::from_str(object.get()).unwrap_or_default();
+        objects.push((object, links));
+    }
+
+    let last_added = response
+        .header("x-taxii-date-added-last")
+        .filter(|time| time.len() <= 40 && WallMs::parse(time).is_some());
+    Ok(Page {
+        objects,
+        has_more: envelope.more == Some(true),
+        next: envelope.next.filter(|next| !next.is_empty()),
+        last_added: last_added.map(str::to_owned),
     })
-    .await
 }
 
 /// Imports the objects that were added after the cursor, or after `since` in the first poll.
@@ -220,31 +223,22 @@ pub(crate) async fn poll(
         .or_else(|| since.map(|since| since.to_string()));
     let (mut batch, mut next, mut last_added) = (Batch::default(), None, None);
     for number in 1..=PAGES_MAX {
-        let page = read_page(
-            fetcher,
-            &url,
-            ("added_after", added_after.as_deref()),
-            next.as_deref(),
-        )
-        .await?;
+        let url = page_url(&url, "added_after", added_after.as_deref(), next.as_deref());
+        let page = read_page(fetcher, url).await?;
         if !page.objects.is_empty() {
             last_added = page.last_added.or(last_added);
         }
         for (object, links) in page.objects {
             batch.add(&object, links);
         }
-        if !batch.json.is_empty()
-            && (!page.has_more || batch.json.len() >= BATCH_BYTES || number == PAGES_MAX)
-        {
+        let is_due = !page.has_more || batch.json.len() >= BATCH_BYTES || number == PAGES_MAX;
+        if is_due && !batch.json.is_empty() {
             batch.complete(fetcher).await?;
-            consumer
-                .apply(std::mem::take(&mut batch).into_document(defaults).await?)
-                .await?;
+            let document = std::mem::take(&mut batch).into_document(defaults).await?;
+            consumer.apply(document).await?;
             // The next page can have further objects with the same time.
-            if let Some(time) = last_added
-                .as_deref()
-                .and_then(WallMs::parse)
-                .filter(|_| page.has_more)
+            if page.has_more
+                && let Some(time) = last_added.as_deref().and_then(WallMs::parse)
             {
                 cursor.added_after = Some(WallMs(time.0.saturating_sub(1)).to_string());
                 consumer.checkpoint(cursor).await;
