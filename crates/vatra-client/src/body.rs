@@ -79,23 +79,22 @@ impl Download {
         if status.is_success() {
             return Ok(self);
         }
+
         let body = self.bytes(JSON_BYTES_MAX).await?;
-        Err(Error::Rejected(
-            serde_json::from_slice(&body).unwrap_or_else(|_| {
-                let title = status.canonical_reason().unwrap_or("Request rejected");
-                let text: String = String::from_utf8_lossy(&body)
-                    .trim()
-                    .chars()
-                    .take(ERROR_CHARS_MAX)
-                    .collect();
-                Problem::new(
-                    status,
-                    "unknown",
-                    title,
-                    if text.is_empty() { title } else { &text },
-                )
-            }),
-        ))
+        if let Ok(problem) = serde_json::from_slice(&body) {
+            return Err(Error::Rejected(problem));
+        }
+
+        let title = status.canonical_reason().unwrap_or("Request rejected");
+        let text: String = String::from_utf8_lossy(&body)
+            .trim()
+            .chars()
+            .take(ERROR_CHARS_MAX)
+            .collect();
+        let detail = if text.is_empty() { title } else { &text };
+        Err(Error::Rejected(Problem::new(
+            status, "unknown", title, detail,
+        )))
     }
 
     fn unexpected(&self, reason: impl ToString) -> Error {
@@ -137,14 +136,10 @@ impl<T> LineStream<T> {
         T: DeserializeOwned,
     {
         loop {
-            if let Some(offset) = self.buffer[self.searched..]
-                .iter()
-                .position(|byte| *byte == b'\n')
-            {
-                self.last = self
-                    .buffer
-                    .split_to(std::mem::take(&mut self.searched) + offset + 1)
-                    .freeze();
+            let unsearched = &self.buffer[self.searched..];
+            if let Some(offset) = unsearched.iter().position(|byte| *byte == b'\n') {
+                self.last = self.buffer.split_to(self.searched + offset + 1).freeze();
+                self.searched = 0;
                 return serde_json::from_slice(&self.last)
                     .map(Some)
                     .map_err(|error| self.download.unexpected(error));

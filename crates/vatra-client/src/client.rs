@@ -75,40 +75,34 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Usage`] if there is no address, or if one is malformed.
     pub fn with_config(addresses: &[&str], config: Config) -> Result<Client, Error> {
-        let nodes: Arc<[String]> = addresses
-            .iter()
-            .map(|text| text.trim().trim_end_matches('/').to_owned())
-            .collect();
-        let scheme = |node: &String| {
-            Url::parse(node)
-                .ok()
-                .filter(Url::has_host)
-                .map(|url| url.scheme().to_owned())
-        };
-        let invalid = nodes
-            .iter()
-            .find(|node| !matches!(scheme(node).as_deref(), Some("http" | "https")));
-        if let Some(address) = invalid
-            .map(String::as_str)
-            .or(nodes.is_empty().then_some(""))
-        {
-            return Err(Error::Usage(format!(
-                "invalid address {address:?}: expected http://HOST:PORT or https://HOST:PORT"
-            )));
+        if addresses.is_empty() {
+            return Err(invalid_address(""));
         }
-        let uses_tls = nodes
-            .iter()
-            .any(|node| scheme(node).is_some_and(|scheme| scheme == "https"));
+
+        let mut nodes = Vec::new();
+        let mut uses_tls = false;
+        for address in addresses {
+            let address = address.trim().trim_end_matches('/');
+            match Url::parse(address) {
+                Ok(url) if url.has_host() && matches!(url.scheme(), "http" | "https") => {
+                    uses_tls |= url.scheme() == "https";
+                    nodes.push(address.to_owned());
+                }
+                _ => return Err(invalid_address(address)),
+            }
+        }
+
         let tls = config.tls.unwrap_or_else(|| default_tls(uses_tls));
         let http = client_builder(tls, ProxyPolicy::Direct)
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(config.read_timeout)
             .user_agent(concat!("vatra/", env!("CARGO_PKG_VERSION")))
-            .build();
-        let http = http.map_err(|error| Error::Usage(error.to_string()))?;
+            .build()
+            .map_err(|error| Error::Usage(error.to_string()))?;
+
         Ok(Client {
             http,
-            nodes,
+            nodes: nodes.into(),
             current: Arc::default(),
             authorization: None,
         })
@@ -119,15 +113,16 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Usage`] unless the token consists of visible ASCII characters.
     pub fn with_token(&self, token: &str) -> Result<Client, Error> {
-        let is_valid = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
-        let value = HeaderValue::try_from(format!("Bearer {token}"))
-            .ok()
-            .filter(|_| is_valid);
-        let mut value = value.ok_or_else(|| {
+        let invalid = || {
             Error::Usage(
                 "invalid API token: expected printable ASCII characters without spaces".to_owned(),
             )
-        })?;
+        };
+        if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(invalid());
+        }
+
+        let mut value = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| invalid())?;
         value.set_sensitive(true);
         Ok(Client {
             authorization: Some(value),
@@ -211,15 +206,14 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn preview(&self, alert: AlertDraft) -> Result<Preview, Error> {
-        match self
-            .send(CreateAlert {
-                key: None,
-                preview: true,
-                republish: false,
-                body: alert,
-            })
-            .await?
-        {
+        let request = CreateAlert {
+            key: None,
+            preview: true,
+            republish: false,
+            body: alert,
+        };
+
+        match self.send(request).await? {
             CreateOutcome::Preview(preview) => Ok(preview),
             CreateOutcome::Published(_) => Err(Error::Unexpected {
                 url: self.url().to_owned(),
@@ -237,14 +231,12 @@ impl Client {
         request: CreateAlerts,
         lines: Bytes,
     ) -> Result<LineStream<BulkLine>, Error> {
-        self.upload(
-            &request,
-            HeaderValue::from_static(NDJSON),
-            lines.len() as u64,
-            lines.into(),
-        )
-        .await
-        .map(LineStream::new)
+        let media_type = HeaderValue::from_static(NDJSON);
+        let bytes = lines.len() as u64;
+        let response = self
+            .upload(&request, media_type, bytes, lines.into())
+            .await?;
+        Ok(LineStream::new(response))
     }
 
     /// Imports a bundle of `bytes` bytes, and returns the progress followed by the result.
@@ -256,14 +248,11 @@ impl Client {
         bundle: Body,
         bytes: u64,
     ) -> Result<LineStream<BundleLine>, Error> {
-        self.upload(
-            &ImportBundle {},
-            HeaderValue::from_static(BUNDLE_TYPE),
-            bytes,
-            bundle,
-        )
-        .await
-        .map(LineStream::new)
+        let media_type = HeaderValue::from_static(BUNDLE_TYPE);
+        let response = self
+            .upload(&ImportBundle {}, media_type, bytes, bundle)
+            .await?;
+        Ok(LineStream::new(response))
     }
 
     /// Attaches a file of `bytes` bytes to an alert. Repeating the call changes nothing.
@@ -317,24 +306,21 @@ impl Client {
         headers: HeaderMap,
         body: Body,
     ) -> Result<Download, Error> {
-        let mut all = HeaderMap::new();
-        all.extend(
-            self.authorization
-                .clone()
-                .map(|token| (AUTHORIZATION, token)),
-        );
-        all.extend(headers);
-        let response = self
+        let mut all_headers = HeaderMap::new();
+        if let Some(token) = &self.authorization {
+            all_headers.insert(AUTHORIZATION, token.clone());
+        }
+        all_headers.extend(headers);
+
+        let request = self
             .http
             .request(method, format!("{url}{target}"))
-            .headers(all)
-            .body(body)
-            .send()
-            .await;
-        Ok(Download::new(
-            url,
-            response.map_err(|error| Error::from_transport(url, &error))?,
-        ))
+            .headers(all_headers)
+            .body(body);
+        match request.send().await {
+            Ok(response) => Ok(Download::new(url, response)),
+            Err(error) => Err(Error::from_transport(url, &error)),
+        }
     }
 
     /// Makes the next node the current one, unless another request has already moved away from the node at `failed`.
@@ -385,18 +371,17 @@ impl Client {
     }
 
     async fn attempt(&self, request: &RawRequest, body: Body) -> Result<Download, Error> {
-        let (url, method, headers) = (
-            self.url(),
-            request.route.method.clone(),
-            request.headers.clone(),
-        );
-        let result = async {
-            self.request_to(url, method, &request.target(), headers, body)
-                .await?
-                .checked()
-                .await
-        }
-        .await;
+        let url = self.url();
+        let method = request.route.method.clone();
+        let headers = request.headers.clone();
+
+        let result = match self
+            .request_to(url, method, &request.target(), headers, body)
+            .await
+        {
+            Ok(response) => response.checked().await,
+            Err(error) => Err(error),
+        };
         if result.as_ref().is_err_and(Error::is_transient) {
             self.fail_over(url);
         }
@@ -429,6 +414,12 @@ impl Client {
             result => result,
         }
     }
+}
+
+fn invalid_address(address: &str) -> Error {
+    Error::Usage(format!(
+        "invalid address {address:?}: expected http://HOST:PORT or https://HOST:PORT"
+    ))
 }
 
 fn encode(request: &impl Endpoint) -> Result<RawRequest, Error> {

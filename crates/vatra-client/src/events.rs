@@ -57,13 +57,11 @@ impl Events {
     pub async fn try_next(&mut self) -> Result<Event, Error> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
-            None => self.stream.insert(
-                self.client
-                    .lines(FollowStreamLines {
-                        query: self.query.clone(),
-                    })
-                    .await?,
-            ),
+            None => {
+                let query = self.query.clone();
+                let stream = self.client.lines(FollowStreamLines { query }).await?;
+                self.stream.insert(stream)
+            }
         };
         let error = match stream.next().await {
             Ok(Some(event)) => {
@@ -100,20 +98,16 @@ impl Events {
     /// # Errors
     /// Fails if the stream has no name, or if the token or the subscription no longer exists.
     pub async fn acknowledge(&self, event: &Event) -> Result<bool, Error> {
-        let name = self.query.name.clone();
-        let name = name.ok_or_else(|| {
-            Error::Usage("only a named subscription can be acknowledged".to_owned())
-        })?;
-        match self
-            .source
-            .send(AcknowledgeStream {
-                name,
-                body: AcknowledgeBody {
-                    cursor: event.cursor.clone(),
-                },
-            })
-            .await
-        {
+        let Some(name) = self.query.name.clone() else {
+            return Err(Error::Usage(
+                "only a named subscription can be acknowledged".to_owned(),
+            ));
+        };
+
+        let body = AcknowledgeBody {
+            cursor: event.cursor.clone(),
+        };
+        match self.source.send(AcknowledgeStream { name, body }).await {
             Ok(_) => Ok(true),
             // Status 409 means that another node issued the cursor.
             Err(error) if error.is_transient() || error.status() == Some(409) => Ok(false),
