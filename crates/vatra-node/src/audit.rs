@@ -72,13 +72,11 @@ pub struct AuditLine {
 
 impl AuditLine {
     fn compute_hash(&self) -> String {
-        hex::encode(Sha256::digest(
-            AuditLine {
-                hash: String::new(),
-                ..self.clone()
-            }
-            .to_json(),
-        ))
+        let unhashed = AuditLine {
+            hash: String::new(),
+            ..self.clone()
+        };
+        hex::encode(Sha256::digest(unhashed.to_json()))
     }
 
     fn to_json(&self) -> Vec<u8> {
@@ -93,18 +91,18 @@ impl AuditLine {
     /// Verifies this line's hash and its link to `previous`. Returns a description of the error, or `None` if the line
     /// is valid.
     fn chain_error(&self, previous: Option<&AuditLine>) -> Option<String> {
-        match previous {
-            _ if self.hash != self.compute_hash() => Some(format!("line {} was modified", self.n)),
-            Some(previous)
-                if previous.n.checked_add(1) != Some(self.n) || previous.hash != self.prev =>
-            {
-                Some(format!(
-                    "line {} does not follow line {}",
-                    self.n, previous.n
-                ))
-            }
-            _ => None,
+        if self.hash != self.compute_hash() {
+            return Some(format!("line {} was modified", self.n));
         }
+
+        let previous = previous?;
+        if previous.n.checked_add(1) != Some(self.n) || previous.hash != self.prev {
+            return Some(format!(
+                "line {} does not follow line {}",
+                self.n, previous.n
+            ));
+        }
+        None
     }
 }
 
@@ -113,13 +111,17 @@ impl AuditLine {
 /// # Errors
 /// Fails if `dir/audit` does not exist or cannot be read.
 pub fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut files = fs::read_dir(dir.join(AUDIT_DIR))?
-        .map(|item| Ok(item?.path()))
-        .collect::<io::Result<Vec<_>>>()?;
-    files.retain(|path| {
-        path.extension()
+    let mut files = Vec::new();
+    for item in fs::read_dir(dir.join(AUDIT_DIR))? {
+        let path = item?.path();
+        if path
+            .extension()
             .is_some_and(|extension| extension == "jsonl")
-    });
+        {
+            files.push(path);
+        }
+    }
+
     files.sort();
     Ok(files)
 }
@@ -160,6 +162,34 @@ struct Entry {
     event: AuditEvent,
 }
 
+impl Entry {
+    /// Appends the lines of this entry to `bytes`, chained to `last`, and advances `last`.
+    fn encode(&self, last: &mut AuditLine, bytes: &mut Vec<u8>) {
+        let mut chunks: Vec<&[String]> = self.event.subjects.chunks(SUBJECTS_MAX).collect();
+        if chunks.is_empty() {
+            chunks.push(&[]);
+        }
+
+        for subjects in chunks {
+            *last = AuditLine {
+                n: last.n.saturating_add(1),
+                at: self.at,
+                by: self.event.actor.clone(),
+                act: self.event.action.clone(),
+                outcome: self.event.outcome.to_owned(),
+                subjects: subjects.to_vec(),
+                from: self.source,
+                prev: std::mem::take(&mut last.hash),
+                hash: String::new(),
+            };
+            last.hash = last.compute_hash();
+
+            bytes.extend(last.to_json());
+            bytes.push(b'\n');
+        }
+    }
+}
+
 /// Appends to the audit log of one directory and rotates its files.
 struct Appender {
     dir: PathBuf,
@@ -182,98 +212,112 @@ impl Appender {
 
     /// Appends `entries`, and deletes the files that have expired at the time `now`.
     fn append(&mut self, entries: &[Entry], now: WallMs, sync: bool) -> io::Result<()> {
+        // The lock must cover both reading the last line and appending, or concurrent writers would fork the chain.
+        let locked_dir = self.lock_dir()?;
+        let files = files(&self.dir)?;
+        let mut last = self.line_to_follow(&files)?;
+
+        let path = match files.last() {
+            Some(newest) if self.has_room(newest) => newest.clone(),
+            _ => {
+                let name = format!("{:012}.jsonl", last.n.saturating_add(1));
+                self.dir.join(AUDIT_DIR).join(name)
+            }
+        };
+        let is_new = files.last() != Some(&path);
+        let excess_files = (files.len() + usize::from(is_new)).saturating_sub(FILES_MAX);
+        let rotations = rotations(&files, excess_files, now);
+
+        let mut bytes = Vec::new();
+        for entry in entries.iter().chain(&rotations) {
+            entry.encode(&mut last, &mut bytes);
+        }
+
+        // The record of a rotation must be durable before its file is deleted.
+        let must_sync = sync || !rotations.is_empty();
+        let mut file = open(&path)?;
+        let length = file.metadata()?.len();
+        let mut write = || {
+            file.write_all(&bytes)?;
+            if must_sync || !self.has_room(&path) {
+                file.sync_data()?;
+                locked_dir.sync_all()?;
+            }
+            io::Result::Ok(())
+        };
+        if let Err(error) = write() {
+            // Undo a partial write, so that a retry does not repeat lines. If that fails too, they are merely repeated.
+            let _ = file.set_len(length);
+            return Err(error);
+        }
+
+        // The entries are written, so a file that cannot be deleted is not an error. It is reported as an excess file.
+        self.written = last;
+        self.excess_files = excess_files;
+        for expired in &files[..rotations.len()] {
+            if fs::remove_file(expired).is_err() {
+                break;
+            }
+            self.excess_files -= 1;
+        }
+        Ok(())
+    }
+
+    /// Creates the log's directory if necessary, and locks it until the returned handle is dropped.
+    fn lock_dir(&self) -> io::Result<File> {
         let path = self.dir.join(AUDIT_DIR);
         match fs::DirBuilder::new().mode(0o700).create(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             created => created?,
         }
-        let audit_dir = File::open(&path)?;
-        // The lock is released when the handle is dropped. It must cover both reading the last line and appending, or
-        // concurrent writers would fork the chain.
-        audit_dir.lock()?;
-        let files = files(&self.dir)?;
-        let stored = files
-            .iter()
-            .rev()
-            .find_map(|file| last_line(file).transpose())
-            .transpose()?;
-        // If lines were removed from the end, continue after them, so that the gap fails verification.
-        let mut last = stored
-            .filter(|stored| stored.n > self.written.n)
-            .unwrap_or_else(|| self.written.clone());
-        let is_below_limit = |file: &&PathBuf| {
-            file.metadata()
-                .is_ok_and(|file| file.len() < self.file_bytes)
-        };
-        let path = files
-            .last()
-            .filter(is_below_limit)
-            .cloned()
-            .unwrap_or_else(|| path.join(format!("{:012}.jsonl", last.n.saturating_add(1))));
-        let is_new = files.last() != Some(&path);
-        let excess_files = (files.len() + usize::from(is_new)).saturating_sub(FILES_MAX);
-        // A file has expired if the next one starts with an old enough line, which `Verifier` can check afterwards.
-        let is_old = |line: &AuditLine| line.at.plus(RETENTION_MS) <= now;
-        let successors = files
-            .iter()
-            .skip(1)
-            .take(excess_files)
-            .map_while(|file| first_line(file).filter(is_old));
-        let successors = Vec::from_iter(successors);
-        let rotations = Vec::from_iter(successors.iter().map(|first| Entry {
-            at: now,
-            source: None,
-            event: AuditEvent::done("node".into(), ROTATE, first.rotation_subjects()),
-        }));
-        let mut bytes = Vec::new();
-        for Entry { at, source, event } in entries.iter().chain(&rotations) {
-            for subjects in event
-                .subjects
-                .chunks(SUBJECTS_MAX)
-                .chain(event.subjects.is_empty().then_some(&[][..]))
-            {
-                last = AuditLine {
-                    n: last.n.saturating_add(1),
-                    at: *at,
-                    by: event.actor.clone(),
-                    act: event.action.clone(),
-                    outcome: event.outcome.to_owned(),
-                    subjects: subjects.to_vec(),
-                    from: *source,
-                    prev: last.hash,
-                    hash: String::new(),
-                };
-                last.hash = last.compute_hash();
-                bytes.extend(last.to_json());
-                bytes.push(b'\n');
+
+        let dir = File::open(&path)?;
+        dir.lock()?;
+        Ok(dir)
+    }
+
+    /// Returns the line to which the next one is chained.
+    fn line_to_follow(&self, files: &[PathBuf]) -> io::Result<AuditLine> {
+        for file in files.iter().rev() {
+            match last_line(file)? {
+                Some(stored) if stored.n > self.written.n => return Ok(stored),
+                // If lines were removed from the end, continue after them, so that the gap fails verification.
+                Some(_) => break,
+                None => {}
             }
         }
-        let mut file = open(&path)?;
-        let length = file.metadata()?.len();
-        let written = file.write_all(&bytes).and_then(|()| {
-            // The record of a rotation must be durable before its file is deleted.
-            let must_sync = sync || !is_below_limit(&&path) || !rotations.is_empty();
-            if must_sync {
-                file.sync_data().and_then(|()| audit_dir.sync_all())
-            } else {
-                Ok(())
-            }
-        });
-        // Undo a partial write, so that a retry does not repeat lines. If that fails too, they are merely repeated.
-        written.inspect_err(|_| drop(file.set_len(length)))?;
-        // The entries are written, so a file that cannot be deleted is not an error. It is reported as an excess file.
-        let deleted = files[..rotations.len()]
-            .iter()
-            .take_while(|file| fs::remove_file(file).is_ok())
-            .count();
-        (self.written, self.excess_files) = (last, excess_files - deleted);
-        Ok(())
+        Ok(self.written.clone())
     }
+
+    fn has_room(&self, file: &Path) -> bool {
+        file.metadata()
+            .is_ok_and(|file| file.len() < self.file_bytes)
+    }
+}
+
+/// Returns an entry for each of the oldest `files` that has expired at the time `now`, at most `excess_files`.
+///
+/// A file has expired if the next one starts with an old enough line, which [`Verifier`] can check afterwards.
+fn rotations(files: &[PathBuf], excess_files: usize, now: WallMs) -> Vec<Entry> {
+    let mut rotations = Vec::new();
+    for successor in files.iter().skip(1).take(excess_files) {
+        match first_line(successor) {
+            Some(first) if first.at.plus(RETENTION_MS) <= now => rotations.push(Entry {
+                at: now,
+                source: None,
+                event: AuditEvent::done("node".into(), ROTATE, first.rotation_subjects()),
+            }),
+            _ => break,
+        }
+    }
+    rotations
 }
 
 /// Returns the first line of a file, or `None` if it is unreadable.
 fn first_line(path: &Path) -> Option<AuditLine> {
-    serde_json::from_slice(&BufReader::new(open(path).ok()?).split(b'\n').next()?.ok()?).ok()
+    let reader = BufReader::new(open(path).ok()?);
+    let line = reader.split(b'\n').next()?.ok()?;
+    serde_json::from_slice(&line).ok()
 }
 
 /// Opens a log file without following symbolic links, because root may run commands in a directory that the node's user

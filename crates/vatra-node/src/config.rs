@@ -36,7 +36,7 @@ use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, NodeKey, WallMs};
+use vatra_model::{Class, MemberCode, NodeKey, WallMs};
 use vatra_transport::DialAddress;
 
 use crate::site::host::is_sibling;
@@ -241,10 +241,13 @@ pub struct AttentionConfig {
 
 impl AttentionConfig {
     /// Returns the acknowledgement deadline for alerts of `class` in milliseconds, if they have one.
-    pub fn deadline_ms(&self, class: vatra_model::Class) -> Option<u64> {
-        [self.flash_deadline_s, self.priority_deadline_s]
-            .get(class as usize)
-            .map(|seconds| u64::from(*seconds) * 1000)
+    pub fn deadline_ms(&self, class: Class) -> Option<u64> {
+        let seconds = match class {
+            Class::Flash => self.flash_deadline_s,
+            Class::Priority => self.priority_deadline_s,
+            Class::Routine | Class::Bulk => return None,
+        };
+        Some(u64::from(seconds) * 1000)
     }
 }
 
@@ -285,9 +288,8 @@ impl NodeConfig {
     pub fn load(dir: &Path) -> anyhow::Result<NodeConfig> {
         let config = NodeConfig::load_unadmitted(dir)?;
         if let Err(error) = NotAdmitted::check(&config.charter, &config.certificate) {
-            return Err(ConfigFile::read(dir)?
-                .certificate_error(&format!("{error}; {}", error.remedy()))
-                .into());
+            let problem = format!("{error}; {}", error.remedy());
+            return Err(ConfigFile::read(dir)?.certificate_error(&problem).into());
         }
         Ok(config)
     }
@@ -325,10 +327,10 @@ impl NodeConfig {
         let key = Key::load(&dir.join(&identity.key_file), KeyKind::Node)?;
         let certified = identity.certificate.certificate();
         if certified.key.0 != key.public() {
-            return Err(file
-                .certificate_error("the certificate does not match the key in key_file")
-                .into());
+            let problem = "the certificate does not match the key in key_file";
+            return Err(file.certificate_error(problem).into());
         }
+
         let charter_file = dir.join(&identity.charter_file);
         let charter = read_charter(&charter_file).map_err(|error| match error {
             ConfigError::Read { file, source } if source.kind() == io::ErrorKind::NotFound => {
@@ -339,27 +341,26 @@ impl NodeConfig {
             }
             error => error,
         })?;
+
         let peers = file.peers(certified.key)?;
-        // Only warn about these peers and still try them, because a newer charter may admit them.
         let mesh = file.mesh(dir)?;
-        let listed = peers
-            .iter()
-            .filter(|peer| !peer.is_obsolete(certified, mesh.peers, &charter));
-        let not_admitted = listed.filter_map(|peer| {
-            let (error, peer) = (
-                charter.admit(&peer.certificate).err()?,
-                peer.certificate.certificate(),
-            );
-            Some(format!(
-                "peer {} of {} is not admitted by charter epoch {}: {error}",
-                peer.node,
-                peer.member,
-                charter.current().epoch
-            ))
-        });
-        let warnings = not_admitted.collect();
+        // Only warn about these peers and still try them, because a newer charter may admit them.
+        let mut warnings = Vec::new();
+        for peer in &peers {
+            if !peer.is_obsolete(certified, mesh.peers, &charter)
+                && let Err(error) = charter.admit(&peer.certificate)
+            {
+                let NodeCertificate { node, member, .. } = peer.certificate.certificate();
+                let epoch = charter.current().epoch;
+                warnings.push(format!(
+                    "peer {node} of {member} is not admitted by charter epoch {epoch}: {error}"
+                ));
+            }
+        }
+
         let mut api = file.api(dir, key.purpose())?;
         TokensFile::read(dir)?.add_to(&mut api.tokens)?;
+
         Ok(NodeConfig {
             dir: dir.to_owned(),
             sealing: SealingConfig {

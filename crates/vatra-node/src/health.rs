@@ -57,10 +57,10 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     let mut findings = Findings::default();
     local::check(facts, &mut findings);
     findings.0.extend(facts.configuration.iter().cloned());
-    deletions::check(&facts.store.deletions, facts.identity.2, &mut findings);
+    deletions::check(&facts.store.deletions, facts.member, &mut findings);
     network::check(facts, &mut findings);
     peers::check(facts, &mut findings);
-    quota::check(&facts.quota, facts.identity.2, &mut findings);
+    quota::check(&facts.quota, facts.member, &mut findings);
     limits::check(&facts.limits, &mut findings);
     records::check(facts, &mut findings);
     roster::check(facts, &mut findings);
@@ -108,8 +108,14 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
         );
         findings.add(warning.about(origin).since(Some(*since)));
     }
-    let (node, name, member) = facts.identity.clone();
-    let mut diagnosis = Diagnosis::new(node, name, member, facts.at, run_state(facts), findings.0);
+    let mut diagnosis = Diagnosis::new(
+        facts.node,
+        facts.name.clone(),
+        facts.member,
+        facts.at,
+        run_state(facts),
+        findings.0,
+    );
     let surplus = diagnosis.findings.len().saturating_sub(FINDINGS_MAX);
     if surplus > 0 {
         diagnosis.findings.truncate(FINDINGS_MAX);

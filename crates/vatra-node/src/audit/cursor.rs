@@ -31,13 +31,11 @@ impl Cursor {
     /// Loads the cursor that `reader` saved at `path`. If there is none or it is unreadable, returns the default, which
     /// repeats lines instead of skipping them.
     pub(crate) fn load(path: &Path, reader: &str) -> Cursor {
-        let saved = fs::read(path)
-            .ok()
-            .and_then(|bytes| serde_json::from_slice::<Saved>(&bytes).ok());
-        saved
-            .filter(|saved| saved.reader == reader)
-            .map(|saved| saved.cursor)
-            .unwrap_or_default()
+        let bytes = fs::read(path).unwrap_or_default();
+        match serde_json::from_slice::<Saved>(&bytes) {
+            Ok(saved) if saved.reader == reader => saved.cursor,
+            _ => Cursor::default(),
+        }
     }
 
     /// Replaces the file at `path` atomically.
@@ -62,29 +60,20 @@ impl Cursor {
         dir: &Path,
         limit: usize,
     ) -> io::Result<Vec<(AuditLine, Cursor)>> {
-        let (files, mut lines, mut bytes) = (super::files(dir)?, Vec::new(), Vec::new());
-        let name = |path: &Path| {
-            path.file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned()
-        };
-        for path in &files[files
-            .iter()
-            .position(|path| name(path) == self.file)
-            .unwrap_or(0)..]
-        {
-            let (file, mut reader, mut offset) = (name(path), BufReader::new(File::open(path)?), 0);
-            if file == self.file {
-                reader.seek(SeekFrom::Start(self.offset))?;
-                let length = read_line(&mut reader, &mut bytes)?;
-                match serde_json::from_slice::<AuditLine>(&bytes) {
-                    Ok(line) if length > 0 && line.hash == self.hash => {
-                        offset = self.offset + length
-                    }
-                    _ => reader.rewind()?,
-                }
-            }
+        let files = super::files(dir)?;
+        let first = files.iter().position(|path| file_name(path) == self.file);
+
+        let mut lines = Vec::new();
+        let mut bytes = Vec::new();
+        for path in &files[first.unwrap_or(0)..] {
+            let file = file_name(path);
+            let mut reader = BufReader::new(File::open(path)?);
+            let mut offset = if file == self.file {
+                self.seek_past_line(&mut reader)?
+            } else {
+                0
+            };
+
             while let length @ 1.. = read_line(&mut reader, &mut bytes)? {
                 if let Ok(line) = serde_json::from_slice::<AuditLine>(&bytes) {
                     let cursor = Cursor {
@@ -102,6 +91,28 @@ impl Cursor {
         }
         Ok(lines)
     }
+
+    /// Moves `reader` past the cursor's line, or to the start of the file if that line is gone. Returns the new offset.
+    fn seek_past_line(&self, reader: &mut BufReader<File>) -> io::Result<u64> {
+        reader.seek(SeekFrom::Start(self.offset))?;
+        let mut bytes = Vec::new();
+        let length = read_line(reader, &mut bytes)?;
+
+        match serde_json::from_slice::<AuditLine>(&bytes) {
+            Ok(line) if length > 0 && line.hash == self.hash => Ok(self.offset + length),
+            _ => {
+                reader.rewind()?;
+                Ok(0)
+            }
+        }
+    }
+}
+
+fn file_name(path: &Path) -> String {
+    path.file_name()
+        .unwrap_or_default()
+        .to_string_lossy()
+        .into_owned()
 }
 
 /// Reads one line into `bytes` and returns its length, or 0 if no complete line is left.

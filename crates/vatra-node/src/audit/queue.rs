@@ -93,11 +93,11 @@ impl Account {
         if self.omitted.is_empty() || !(is_due || is_final) {
             return None;
         }
-        self.summarised = Some((
-            now.instant,
-            self.summarised
-                .map_or(Duration::from_secs(1), |(_, delay)| delay * 2),
-        ));
+        let next_delay = match self.summarised {
+            Some((_, delay)) => delay * 2,
+            None => Duration::from_secs(1),
+        };
+        self.summarised = Some((now.instant, next_delay));
         let subjects = std::mem::take(&mut self.omitted).into_iter().map(
             |((action, outcome, reason), count)| {
                 let reason = match reason {
@@ -192,18 +192,9 @@ impl Queue {
     /// Queues `entry`, or counts it if it is repeated too often or its actor has reached a bound.
     pub(super) fn push(&mut self, entry: Entry, class: AuditClass) {
         let Entry { source, event, .. } = &entry;
-        let is_anonymous = event.actor == ANONYMOUS;
-        let network = source.filter(|_| is_anonymous).map(network_of);
-        let mut key = AccountKey {
-            actor: event.actor.clone(),
-            class,
-            network,
-        };
-        if network.is_some() && !self.accounts.contains_key(&key) {
-            key.network = network.filter(|_| self.networks < NETWORKS_MAX);
-            self.networks += usize::from(key.network.is_some());
-        }
+        let key = self.account_key(&entry, class);
         let account = self.accounts.entry(key).or_default();
+
         // These cannot be repeated without effect, and each occurrence can disclose a record to a different reader.
         let is_unique = event.outcome == "done"
             && matches!(&*event.action, "changeLabel" | "deliver" | "publishAlert");
@@ -213,36 +204,57 @@ impl Queue {
             if account.repeats.len() >= FINGERPRINTS_MAX {
                 account.repeats.clear();
             }
-            let repeats = account
-                .repeats
-                .entry(self.fingerprints.hash_one((source, event)))
-                .or_default();
+            let fingerprint = self.fingerprints.hash_one((source, event));
+            let repeats = account.repeats.entry(fingerprint).or_default();
             *repeats = repeats.saturating_add(1);
             *repeats
         };
+
         let budget_bytes = match class {
             AuditClass::Essential => usize::MAX,
-            _ if is_anonymous => ANONYMOUS_BUDGET_BYTES,
+            _ if event.actor == ANONYMOUS => ANONYMOUS_BUDGET_BYTES,
             _ => BUDGET_BYTES,
         };
         let omission = if repeats > REPEATS_MAX {
-            Omission::Repeated
+            Some(Omission::Repeated)
         } else if account.spent_bytes >= budget_bytes {
-            Omission::OverBudget
+            Some(Omission::OverBudget)
         } else if account.queued_bytes >= QUEUED_BYTES_MAX {
-            Omission::QueueFull
+            Some(Omission::QueueFull)
         } else {
-            let bytes = LINE_BYTES
-                + event
-                    .subjects
-                    .iter()
-                    .map(|subject| subject.len() + 3)
-                    .sum::<usize>();
-            account.spent_bytes += bytes;
-            account.queued_bytes += bytes;
-            return self.batch.push(entry);
+            None
         };
-        account.omit(&event.action, event.outcome, omission, *source, 1);
+        if let Some(omission) = omission {
+            account.omit(&event.action, event.outcome, omission, *source, 1);
+            return;
+        }
+
+        let subject_bytes: usize = event.subjects.iter().map(|subject| subject.len() + 3).sum();
+        account.spent_bytes += LINE_BYTES + subject_bytes;
+        account.queued_bytes += LINE_BYTES + subject_bytes;
+        self.batch.push(entry);
+    }
+
+    /// Returns the account to which `entry` is charged. Anonymous clients have one for each network, until there are
+    /// [`NETWORKS_MAX`] of those.
+    fn account_key(&mut self, entry: &Entry, class: AuditClass) -> AccountKey {
+        let mut key = AccountKey {
+            actor: entry.event.actor.clone(),
+            class,
+            network: None,
+        };
+        if key.actor == ANONYMOUS {
+            key.network = entry.source.map(network_of);
+        }
+
+        if key.network.is_some() && !self.accounts.contains_key(&key) {
+            if self.networks < NETWORKS_MAX {
+                self.networks += 1;
+            } else {
+                key.network = None;
+            }
+        }
+        key
     }
 
     /// Queues the reads that are not duplicates. See [`ReadTracker::admit`].

@@ -21,73 +21,85 @@ const BATCH_LINES: usize = 4096;
 /// The backup's log then takes its place, the other lines are appended with their original times, and the replaced log
 /// is kept as `audit.before-restore-TIME`, because appending changes their hashes.
 pub(crate) fn restore(dir: &Path, backup: &Path, now: WallMs) -> io::Result<bool> {
-    let (mut archived, mut last) = (HashSet::new(), None);
+    let mut archived = HashSet::new();
+    let mut last_archived = None;
     for_each_line(backup, |line| {
         archived.insert(line.hash.clone());
-        last = Some(line);
+        last_archived = Some(line);
         Ok(())
     })?;
-    let Some(last) = last else { return Ok(false) };
-    let (mut first, mut continues, mut has_others) = (None, false, false);
+    let Some(last_archived) = last_archived else {
+        return Ok(false);
+    };
+
+    let mut first_own = None;
+    let mut continues = false;
+    let mut has_others = false;
     for_each_line(dir, |line| {
-        first.get_or_insert(line.n);
-        continues |= line.hash == last.hash;
+        first_own.get_or_insert(line.n);
+        continues |= line.hash == last_archived.hash;
         has_others |= !archived.contains(&line.hash);
         Ok(())
     })?;
     // A log that starts later has rotated the backup's lines away.
-    if continues || first > Some(last.n) {
+    if continues || first_own > Some(last_archived.n) {
         return Ok(false);
     }
-    let (mut appender, mut batch) = (Appender::new(backup.to_owned()), Vec::new());
-    for_each_line(
-        dir,
-        |AuditLine {
-             at,
-             by: actor,
-             act: action,
-             outcome,
-             subjects,
-             from,
-             hash,
-             ..
-         }| {
-            let outcome = ["done", "partly", "failed", "forbidden"]
-                .into_iter()
-                .find(|known| *known == outcome);
-            let event = AuditEvent {
-                actor,
-                action,
-                outcome: outcome.unwrap_or("unknown"),
-                subjects,
-            };
-            batch.extend((!archived.contains(&hash)).then_some(Entry {
-                at,
-                source: from,
-                event,
-            }));
-            if batch.len() < BATCH_LINES {
-                Ok(())
-            } else {
-                appender.append(&std::mem::take(&mut batch), now, false)
-            }
-        },
-    )?;
-    appender.append(&batch, now, true)?;
-    let (log, aside) = (
-        dir.join(AUDIT_DIR),
-        dir.join(format!("{AUDIT_DIR}.before-restore-{}", now.0)),
-    );
+
+    append_other_lines(dir, backup, &archived, now)?;
+
+    let log = dir.join(AUDIT_DIR);
+    let aside = dir.join(format!("{AUDIT_DIR}.before-restore-{}", now.0));
     let has_log = log.try_exists()?;
     if has_log {
         fs::rename(&log, &aside)?;
     }
     fs::rename(backup.join(AUDIT_DIR), &log)?;
     File::open(dir)?.sync_all()?;
+
     if has_log && !has_others {
         fs::remove_dir_all(&aside)?;
     }
     Ok(true)
+}
+
+/// Appends the lines of the log of `dir` whose hashes are not in `archived` to the log of `backup`, durably.
+fn append_other_lines(
+    dir: &Path,
+    backup: &Path,
+    archived: &HashSet<String>,
+    now: WallMs,
+) -> io::Result<()> {
+    let mut appender = Appender::new(backup.to_owned());
+    let mut batch = Vec::new();
+    for_each_line(dir, |line| {
+        if !archived.contains(&line.hash) {
+            batch.push(entry_of(line));
+        }
+        if batch.len() >= BATCH_LINES {
+            appender.append(&std::mem::take(&mut batch), now, false)?;
+        }
+        Ok(())
+    })?;
+
+    appender.append(&batch, now, true)
+}
+
+fn entry_of(line: AuditLine) -> Entry {
+    let outcome = ["done", "partly", "failed", "forbidden"]
+        .into_iter()
+        .find(|known| *known == line.outcome);
+    let event = AuditEvent {
+        actor: line.by,
+        action: line.act,
+        outcome: outcome.unwrap_or("unknown"),
+        subjects: line.subjects,
+    };
+    Entry {
+        at: line.at,
+        source: line.from,
+        event,
+    }
 }
 
 /// Calls `each` with the parseable lines of the log of `dir`, which need not exist.
@@ -96,9 +108,12 @@ fn for_each_line(dir: &Path, mut each: impl FnMut(AuditLine) -> io::Result<()>) 
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         files => files?,
     };
-    files.iter().try_for_each(|file| {
-        read(file, |bytes| {
-            serde_json::from_slice(bytes).map_or(Ok(()), &mut each)
-        })
-    })
+
+    for file in files {
+        read(&file, |bytes| match serde_json::from_slice(bytes) {
+            Ok(line) => each(line),
+            Err(_) => Ok(()),
+        })?;
+    }
+    Ok(())
 }

@@ -44,8 +44,12 @@ impl Verifier {
     pub fn push(&mut self, bytes: &[u8]) {
         match serde_json::from_slice::<AuditLine>(bytes) {
             Ok(line) => {
-                self.faults.extend(line.chain_error(self.last.as_ref()));
-                self.head.take_if(|head| *head == line.hash);
+                if let Some(fault) = line.chain_error(self.last.as_ref()) {
+                    self.faults.push(fault);
+                }
+                if self.head.as_ref() == Some(&line.hash) {
+                    self.head = None;
+                }
                 let first = self.first.get_or_insert_with(|| line.clone());
                 self.is_rotated |= line.by == "node"
                     && line.act == ROTATE

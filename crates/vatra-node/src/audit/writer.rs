@@ -148,31 +148,34 @@ fn run(mut appender: Appender, state: &Weak<Mutex<State>>) {
         let mut flush_waiters = Vec::new();
         if batch.is_empty() {
             let mut state = state.lock();
-            (batch, flush_waiters) = (
-                state.queue.take(now()),
-                std::mem::take(&mut state.flush_waiters),
-            );
+            batch = state.queue.take(now());
+            flush_waiters = std::mem::take(&mut state.flush_waiters);
         }
+
         if !batch.is_empty() || !flush_waiters.is_empty() {
-            let error = appender
-                .append(&batch, wall(), !flush_waiters.is_empty())
-                .err();
-            if error.is_none() {
+            let result = appender.append(&batch, wall(), !flush_waiters.is_empty());
+            if result.is_ok() {
                 batch = Vec::new();
             }
+
             let mut state = state.lock();
-            if let (Some(error), None) = (&error, &state.error) {
+            if let Err(error) = &result
+                && state.error.is_none()
+            {
                 tracing::error!(%error, "failed to write audit log; retrying");
             }
-            (state.error, state.excess_files) =
-                (error.map(|error| error.to_string()), appender.excess_files);
+            state.error = result.err().map(|error| error.to_string());
+            state.excess_files = appender.excess_files;
         }
-        drop((flush_waiters, state));
-        thread::park_timeout(if batch.is_empty() {
+
+        drop(flush_waiters);
+        drop(state);
+        let delay = if batch.is_empty() {
             BATCH_INTERVAL
         } else {
             RETRY_DELAY
-        });
+        };
+        thread::park_timeout(delay);
     }
 }
 

@@ -103,62 +103,18 @@ impl Bundles {
             (None, Some(member)) => Baseline::Member(self.member_inventory(&trust, member)?),
             (None, None) => Baseline::Empty,
         };
-        let reader = &self.shared.views.reader;
-        let mut forks = strays::forks(reader).map_err(|error| store_read_error(&error.into()))?;
-        let mut logs = Vec::new();
-        let mut ranges = Vec::new();
-        for id in &inventory.logs {
-            // An empty log has no descriptor in the store.
-            let Some(descriptor) = self.shared.views.origins.descriptor(id) else {
-                continue;
-            };
-            let head = inventory.frontier.head(id);
-            let end = self.shared.views.origins.end_of(id);
-            let end_seq = end.map_or(u64::MAX, |end| end.height());
-            let fork = forks.remove(id).filter(|fork| fork.seq < end_seq);
-            let fork_seq = fork.as_ref().map_or(u64::MAX, |fork| fork.seq);
-            let (from, to) = export_range(reader, *id, head, fork_seq, &baseline)
-                .map_err(|error| store_read_error(&error))?;
-            let to = to.min(end_seq);
-            let is_in_sync = matches!(&baseline, Baseline::Frontier(theirs) if theirs.head(id) == head && head != Head::EMPTY);
-            let fork = fork.filter(|_| !is_in_sync).map(|fork| fork.proof);
-            ranges.push(LogRange {
-                log: *id,
-                from,
-                height: head.height,
-                head: head.head,
-            });
-            logs.push(PlannedLog {
-                id: *id,
-                descriptor,
-                from: from.min(to),
-                to,
-                fork,
-                end,
-            });
-        }
+
+        let (mut logs, mut ranges) = self
+            .plan_logs(&inventory, &baseline)
+            .map_err(|error| store_read_error(&error))?;
         if logs.len() > vatra_bundle::BUNDLE_LOGS_MAX {
-            // Take turns between members, so that the logs of one cannot displace those of the others.
-            logs.retain(|log| log.from < log.to || log.fork.is_some());
-            let mut turns: BTreeMap<_, usize> = BTreeMap::new();
-            logs.sort_by_cached_key(|log| {
-                let turn = turns
-                    .entry(
-                        self.shared
-                            .views
-                            .origins
-                            .get(&log.id)
-                            .map(|origin| origin.member),
-                    )
-                    .or_default();
-                std::mem::replace(turn, *turn + 1)
-            });
-            logs.truncate(vatra_bundle::BUNDLE_LOGS_MAX);
+            self.limit_logs(&mut logs);
         }
         // If the manifest cannot list every log, it lists those that the bundle has entries of.
         ranges.sort_by_key(|range| range.from >= range.height);
         ranges.truncate(vatra_bundle::MANIFEST_LOGS_MAX);
         ranges.sort_unstable_by_key(|range| range.log);
+
         let charter = trust.charter().encode();
         let manifest = Manifest {
             founding: trust.charter().founding_hash(),
@@ -177,6 +133,75 @@ impl Bundles {
             logs,
             entries_max,
         })
+    }
+
+    /// Returns what to export of each log, and the ranges for the manifest.
+    fn plan_logs(
+        &self,
+        inventory: &LogInventory,
+        baseline: &Baseline,
+    ) -> anyhow::Result<(Vec<PlannedLog>, Vec<LogRange>)> {
+        let views = &self.shared.views;
+        let mut forks = strays::forks(&views.reader)?;
+
+        let mut logs = Vec::new();
+        let mut ranges = Vec::new();
+        for id in &inventory.logs {
+            // An empty log has no descriptor in the store.
+            let Some(descriptor) = views.origins.descriptor(id) else {
+                continue;
+            };
+
+            let head = inventory.frontier.head(id);
+            let end = views.origins.end_of(id);
+            let end_seq = end.map_or(u64::MAX, |end| end.height());
+            let fork = forks.remove(id).filter(|fork| fork.seq < end_seq);
+            let fork_seq = fork.as_ref().map_or(u64::MAX, |fork| fork.seq);
+
+            let (from, stored_to) = export_range(&views.reader, *id, head, fork_seq, baseline)?;
+            let to = stored_to.min(end_seq);
+            let is_in_sync = match baseline {
+                Baseline::Frontier(theirs) => theirs.head(id) == head && head != Head::EMPTY,
+                Baseline::Empty | Baseline::Member(_) => false,
+            };
+            let fork = match fork {
+                Some(fork) if !is_in_sync => Some(fork.proof),
+                _ => None,
+            };
+
+            ranges.push(LogRange {
+                log: *id,
+                from,
+                height: head.height,
+                head: head.head,
+            });
+            logs.push(PlannedLog {
+                id: *id,
+                descriptor,
+                from: from.min(to),
+                to,
+                fork,
+                end,
+            });
+        }
+        Ok((logs, ranges))
+    }
+
+    /// Reduces `logs` to the number that a bundle can contain.
+    ///
+    /// The members take turns, so that the logs of one cannot displace those of the others.
+    fn limit_logs(&self, logs: &mut Vec<PlannedLog>) {
+        logs.retain(|log| log.from < log.to || log.fork.is_some());
+
+        let origins = &self.shared.views.origins;
+        let mut turns: BTreeMap<_, usize> = BTreeMap::new();
+        logs.sort_by_cached_key(|log| {
+            let member = origins.get(&log.id).map(|origin| origin.member);
+            let turn = turns.entry(member).or_default();
+            *turn += 1;
+            *turn
+        });
+        logs.truncate(vatra_bundle::BUNDLE_LOGS_MAX);
     }
 
     fn member_inventory(
@@ -209,16 +234,13 @@ impl Bundles {
                 receipt.name()
             )));
         }
-        trust
-            .charter()
-            .admit(signed.certificate())
-            .map_err(|error| {
-                invalid(format!(
-                    "the node that signed the {} is not admitted: {error}",
-                    receipt.name()
-                ))
-                .with_remedy(signer_remedy(&error))
-            })?;
+        if let Err(error) = trust.charter().admit(signed.certificate()) {
+            let detail = format!(
+                "the node that signed the {} is not admitted: {error}",
+                receipt.name()
+            );
+            return Err(invalid(detail).with_remedy(signer_remedy(&error)));
+        }
         if signed.certificate().certificate().key == self.certificate.certificate().key {
             let detail = format!(
                 "the {} was signed by this node, so it does not show which entries the receiver is missing",
@@ -431,9 +453,8 @@ impl Write for ChunkWriter {
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    let kinds = error
+    error
         .chain()
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
-        .map(io::Error::kind);
-    kinds.into_iter().any(|kind| kind == ErrorKind::BrokenPipe)
+        .any(|error| error.kind() == ErrorKind::BrokenPipe)
 }

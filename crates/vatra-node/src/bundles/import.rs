@@ -150,9 +150,7 @@ impl Bundles {
                 bytes: bytes.len(),
                 source: Source::of(verified.exporter.key),
             };
-            if !self.shared.mailbox.post(Urgency::Control, weight, item) {
-                return Err(shutdown_error());
-            }
+            self.post(Urgency::Control, weight, item)?;
         }
         let tally = self.apply(&spool, &verified, progress)?;
         let (new, rejected) = (tally.new, tally.rejected_count());
@@ -227,6 +225,19 @@ impl Bundles {
             entries: reader.entry_count(),
             limits,
         })
+    }
+
+    /// Passes `item` to the driver. Fails if the node is stopping.
+    fn post(
+        &self,
+        urgency: Urgency,
+        weight: Weight,
+        item: DriverInput,
+    ) -> Result<(), ServiceError> {
+        if !self.shared.mailbox.post(urgency, weight, item) {
+            return Err(shutdown_error());
+        }
+        Ok(())
     }
 
     fn read_spool(&self, spool: &Spool) -> std::io::Result<Box<dyn std::io::Read>> {
@@ -352,14 +363,7 @@ impl ImportPass<'_> {
                 fork: Box::new(fork),
             });
             let weight = Weight::small(self.source);
-            if !self
-                .bundles
-                .shared
-                .mailbox
-                .post(Urgency::Control, weight, item)
-            {
-                return Err(shutdown_error());
-            }
+            self.bundles.post(Urgency::Control, weight, item)?;
         }
         Ok(())
     }
@@ -378,8 +382,8 @@ impl ImportPass<'_> {
         } = batch;
         let mut logs: BTreeMap<LogId, CheckedLog> = BTreeMap::new();
         for log in entries.iter().map(|entry| entry.header().log) {
-            if let (false, Some(Ok(checked))) = (logs.contains_key(&log), self.logs.get(&log)) {
-                logs.insert(log, checked.clone());
+            if let Some(Ok(checked)) = self.logs.get(&log) {
+                logs.entry(log).or_insert_with(|| checked.clone());
             }
         }
         let (reply, result) = oneshot::channel();
@@ -398,9 +402,7 @@ impl ImportPass<'_> {
             bytes,
             source: self.source,
         };
-        if !self.bundles.shared.mailbox.post(urgency, weight, item) {
-            return Err(shutdown_error());
-        }
+        self.bundles.post(urgency, weight, item)?;
         self.in_flight.push_back(result);
         Ok(())
     }

@@ -14,7 +14,7 @@ use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
 use vatra_model::charter::Charter;
 use vatra_model::{MemberCode, NodeKey};
-use vatra_transport::{DialAddress, ParseAddressError, Proxy};
+use vatra_transport::{DialAddress, Proxy};
 
 use super::error::ConfigError;
 use super::layout::STORE_DIR;
@@ -121,14 +121,18 @@ impl ConfigFile {
 
     /// Returns the `[mesh]` section, resolving relative paths against `dir`.
     pub fn mesh(&self, dir: &Path) -> Result<MeshConfig, ConfigError> {
-        let peers = self.raw.mesh.peers.as_ref();
+        let mesh = &self.raw.mesh;
+        // The settings of the fallback are validated even if it is disabled.
+        let fallback = self.fallback(dir)?;
+        let has_fallback = mesh.fallback.unwrap_or(true);
+
         Ok(MeshConfig {
-            announces_lan: self.raw.mesh.announce_lan.unwrap_or(true),
-            fallback: Some(self.fallback(dir)?).filter(|_| self.raw.mesh.fallback.unwrap_or(true)),
-            listen: self.address("mesh.listen", &self.raw.mesh.listen)?,
+            announces_lan: mesh.announce_lan.unwrap_or(true),
+            fallback: has_fallback.then_some(fallback),
+            listen: self.address("mesh.listen", &mesh.listen)?,
             peers: self.source.enum_value(
                 "mesh.peers",
-                peers,
+                mesh.peers.as_ref(),
                 PeerSource::Charter,
                 PeerSource::parse,
                 PeerSource::NAMES,
@@ -146,31 +150,33 @@ impl ConfigFile {
                 Err(error) => return Err(self.source.secret_error("mesh.proxy", url, error)),
             },
         };
-        let ip = |raw: &Spanned<String>| {
-            raw.get_ref()
-                .parse()
-                .map_err(|_| self.error("mesh.reverse_proxies", raw, "expected an IP address"))
-        };
-        let tls = mesh.tls.as_ref().map(|raw| {
+
+        let mut reverse_proxies = Vec::new();
+        for raw in &mesh.reverse_proxies {
+            let Ok(address) = raw.get_ref().parse() else {
+                return Err(self.error("mesh.reverse_proxies", raw, "expected an IP address"));
+            };
+            reverse_proxies.push(address);
+        }
+
+        let mut tls = None;
+        if let Some(raw) = &mesh.tls {
             let files = TlsFiles {
                 certificate: dir.join(&raw.certificate_file),
                 key: dir.join(&raw.key_file),
                 client_ca: None,
             };
-            Ok(TlsConfig {
+            tls = Some(TlsConfig {
                 listen: self.address("mesh.tls.listen", &raw.listen)?,
                 certificate: Arc::new(Tls::open(files)),
-            })
-        });
+            });
+        }
+
         Ok(FallbackSettings {
             proxy,
             ca_file: mesh.ca_file.as_ref().map(|file| dir.join(file)),
-            reverse_proxies: mesh
-                .reverse_proxies
-                .iter()
-                .map(ip)
-                .collect::<Result<_, _>>()?,
-            tls: tls.transpose()?,
+            reverse_proxies,
+            tls,
         })
     }
 
@@ -185,23 +191,34 @@ impl ConfigFile {
                  [api.tls]";
             return Err(self.error("api.listen", &api.listen, allowed));
         }
-        let origins = api.origins.iter().map(|origin| self.origin(origin));
-        let tls = api.tls.as_ref().map(|tls| self.tls(dir, tls)).transpose()?;
+
+        let tls = match &api.tls {
+            Some(raw) => Some(self.tls(dir, raw)?),
+            None => None,
+        };
+        let tokens = self.tokens()?;
+        let origins = api
+            .origins
+            .iter()
+            .map(|origin| self.origin(origin))
+            .collect::<Result<_, _>>()?;
+        let oidc = match &api.oidc {
+            Some(raw) => Some(Arc::new(super::oidc::read(&self.source, raw, dir)?)),
+            None => None,
+        };
+        let session_hours = self.number(
+            "api.session_hours",
+            api.session_hours.as_ref(),
+            schema::SESSION_HOURS,
+        )?;
+
         Ok(ApiConfig {
             listen,
             tls,
-            tokens: self.tokens()?,
-            origins: origins.collect::<Result<_, _>>()?,
-            oidc: api
-                .oidc
-                .as_ref()
-                .map(|raw| super::oidc::read(&self.source, raw, dir).map(Arc::new))
-                .transpose()?,
-            session_hours: self.number(
-                "api.session_hours",
-                api.session_hours.as_ref(),
-                schema::SESSION_HOURS,
-            )?,
+            tokens,
+            origins,
+            oidc,
+            session_hours,
             revoked: Default::default(),
         })
     }
@@ -277,31 +294,29 @@ impl ConfigFile {
         for raw in &self.raw.peer {
             let certificate = self.certificate("peer.certificate", &raw.certificate)?;
             let key = certificate.certificate().key;
-            let problem = if key == own {
-                Some("a node cannot be its own peer".to_owned())
-            } else if peers
+            let invalid = |problem: &str| self.error("peer.certificate", &raw.certificate, problem);
+            if key == own {
+                return Err(invalid("a node cannot be its own peer"));
+            }
+            if peers
                 .iter()
                 .any(|peer| peer.certificate.certificate().key == key)
             {
-                Some("another [[peer]] has the same node key".to_owned())
-            } else if peers.len() == PEERS_MAX {
-                Some(format!("at most {PEERS_MAX} peers are allowed"))
-            } else {
-                None
-            };
-            if let Some(problem) = problem {
-                return Err(self.error("peer.certificate", &raw.certificate, problem));
+                return Err(invalid("another [[peer]] has the same node key"));
             }
-            let parse = |text: &Spanned<String>| {
-                text.get_ref()
-                    .parse()
-                    .map_err(|error: ParseAddressError| self.error("peer.address", text, error))
+            if peers.len() == PEERS_MAX {
+                return Err(invalid(&format!("at most {PEERS_MAX} peers are allowed")));
+            }
+
+            let address = match &raw.address {
+                Some(text) => Some(self.parsed("peer.address", text)?),
+                None => None,
             };
-            let address = raw.address.as_ref().map(parse).transpose()?;
+            let dial = raw.dial.as_ref().is_none_or(|dial| *dial.get_ref());
             peers.push(PeerConfig {
                 certificate,
                 address,
-                dial: raw.dial.as_ref().is_none_or(|dial| *dial.get_ref()),
+                dial,
             });
         }
         Ok(peers)
@@ -417,23 +432,24 @@ impl ConfigFile {
         own: MemberCode,
         charter: &Charter,
     ) -> Result<Vec<MemberCode>, ConfigError> {
-        let is_other = |code: &MemberCode| {
-            *code != own
-                && charter
-                    .epochs()
-                    .iter()
-                    .any(|signed| signed.epoch().member(*code).is_some())
+        let was_member = |code| {
+            charter
+                .epochs()
+                .iter()
+                .any(|signed| signed.epoch().member(code).is_some())
         };
-        let member = |raw: &Spanned<String>| {
-            raw.get_ref().parse().ok().filter(is_other).ok_or_else(|| {
-                self.error(
-                    "sealing.hold",
-                    raw,
-                    "expected the code of another member of the federation",
-                )
-            })
-        };
-        self.raw.sealing.hold.iter().map(member).collect()
+
+        let mut members = Vec::new();
+        for raw in &self.raw.sealing.hold {
+            match raw.get_ref().parse() {
+                Ok(code) if code != own && was_member(code) => members.push(code),
+                _ => {
+                    let allowed = "expected the code of another member of the federation";
+                    return Err(self.error("sealing.hold", raw, allowed));
+                }
+            }
+        }
+        Ok(members)
     }
 
     /// Returns `sealing.relay_only`.
@@ -455,37 +471,37 @@ impl ConfigFile {
 
     /// Returns the paths of all certificate and key files for TLS, as they are written in the file.
     pub(crate) fn tls_files(&self) -> impl Iterator<Item = &Path> {
-        let (api, mesh) = (&self.raw.api, &self.raw.mesh);
-        let of_api = api.tls.iter().flat_map(|tls| {
-            [&tls.certificate_file, &tls.key_file]
-                .into_iter()
-                .chain(&tls.client_ca_file)
-        });
-        let of_mesh = mesh
-            .tls
-            .iter()
-            .flat_map(|tls| [&tls.certificate_file, &tls.key_file])
-            .chain(&mesh.ca_file);
-        of_api
-            .map(Spanned::get_ref)
-            .chain(of_mesh)
-            .chain(api.oidc.iter().flat_map(|oidc| &oidc.ca_file))
-            .map(Path::new)
+        let Raw { api, mesh, .. } = &self.raw;
+
+        let mut files: Vec<&String> = Vec::new();
+        if let Some(tls) = &api.tls {
+            files.push(tls.certificate_file.get_ref());
+            files.push(tls.key_file.get_ref());
+            files.extend(tls.client_ca_file.as_ref().map(Spanned::get_ref));
+        }
+        if let Some(tls) = &mesh.tls {
+            files.push(&tls.certificate_file);
+            files.push(&tls.key_file);
+        }
+        files.extend(&mesh.ca_file);
+        if let Some(oidc) = &api.oidc {
+            files.extend(&oidc.ca_file);
+        }
+
+        files.into_iter().map(Path::new)
     }
 
     /// Returns `sinks.allow`, if it is set.
     pub(super) fn allowed_destinations(&self) -> Result<Option<Vec<Destination>>, ConfigError> {
-        let parse = |raw: &Spanned<String>| {
-            raw.get_ref()
-                .parse()
-                .map_err(|error| self.error("sinks.allow", raw, error))
+        let Some(allow) = &self.raw.sinks.allow else {
+            return Ok(None);
         };
-        self.raw
-            .sinks
-            .allow
-            .as_ref()
-            .map(|allow| allow.iter().map(parse).collect())
-            .transpose()
+
+        let mut destinations = Vec::new();
+        for raw in allow {
+            destinations.push(self.parsed("sinks.allow", raw)?);
+        }
+        Ok(Some(destinations))
     }
 
     /// Returns `allow` from the `[blocklists]` section.
@@ -554,16 +570,26 @@ impl ConfigFile {
         raw: Option<&Spanned<String>>,
         default: &str,
     ) -> Result<PathBuf, ConfigError> {
-        match raw {
-            None => Ok(PathBuf::from(default)),
-            Some(raw) if raw.get_ref().is_empty() || raw.get_ref().contains('\0') => Err(self
-                .error(
-                    key,
-                    raw,
-                    "expected a path, either absolute or relative to the node directory",
-                )),
-            Some(raw) => Ok(PathBuf::from(raw.get_ref())),
+        let Some(raw) = raw else {
+            return Ok(PathBuf::from(default));
+        };
+
+        let name = raw.get_ref();
+        if name.is_empty() || name.contains('\0') {
+            let allowed = "expected a path, either absolute or relative to the node directory";
+            return Err(self.error(key, raw, allowed));
         }
+        Ok(PathBuf::from(name))
+    }
+
+    /// Parses a value whose own error states what is allowed.
+    fn parsed<T>(&self, key: &str, raw: &Spanned<String>) -> Result<T, ConfigError>
+    where
+        T: FromStr<Err: std::fmt::Display>,
+    {
+        raw.get_ref()
+            .parse()
+            .map_err(|error| self.error(key, raw, error))
     }
 
     /// Validates an integer in `min..=max`. The value is deserialised untyped, so that a type error can also state the

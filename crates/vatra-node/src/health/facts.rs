@@ -19,8 +19,12 @@ use crate::config::{Change, NodeConfig, NotAdmitted};
 pub(crate) struct Facts {
     /// Time at which the facts were collected.
     pub at: WallMs,
-    /// The node's key, name and member.
-    pub identity: (NodeKey, String, MemberCode),
+    /// The node's key.
+    pub node: NodeKey,
+    /// The node's name.
+    pub name: String,
+    /// The member that owns the node.
+    pub member: MemberCode,
     /// Locations of the node's files.
     pub paths: NodePaths,
     /// Start time of the process, or `None` if only the directory was examined.

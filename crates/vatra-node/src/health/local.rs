@@ -97,9 +97,9 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
         );
         findings.add(finding(Warning, "store-damaged", message, remedy));
     }
-    if let Some(free) = store
-        .free_bytes
-        .filter(|free| *free < FREE_BYTES_LOW && store.read_only_reason.is_none())
+    if let Some(free) = store.free_bytes
+        && free < FREE_BYTES_LOW
+        && store.read_only_reason.is_none()
     {
         let severity = if free < FREE_BYTES_CRITICAL {
             Critical
@@ -158,13 +158,13 @@ fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
             "connect the node to any other member; erasures are applied on first contact",
         ));
     }
-    for member in unreachable_members.iter().filter(|member| {
-        facts
-            .store
-            .waived
-            .as_ref()
-            .is_some_and(|waived| !waived.contains(member))
-    }) {
+    let Some(waived) = &facts.store.waived else {
+        return;
+    };
+    for member in unreachable_members {
+        if waived.contains(&member) {
+            continue;
+        }
         let remedy = format!(
             "no action needed; if the member is permanently gone, run `vatra charter retention DRAFT TIME \
                  --waive {member}`"
@@ -222,7 +222,7 @@ fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings
         return;
     };
     // Without a fork, the new incarnation only means that peers had more entries than a restored store.
-    let is_forked = facts.forks.iter().any(|fork| fork.node == facts.identity.0);
+    let is_forked = facts.forks.iter().any(|fork| fork.node == facts.node);
     let is_revealed = incarnation
         .reason
         .as_ref()

@@ -165,49 +165,49 @@ const REJECTED_BY_PEER: &str = "it rejected this node";
 
 fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
     let code = member.member;
-    let reason = member
-        .reason
-        .as_ref()
-        .map_or_else(String::new, |reason| format!(" (last error: {reason})"));
-    let (message, remedy) = if member.nodes.is_empty() {
-        (
-            format!("no node of {code} has been seen since this node started{reason}"),
-            format!(
-                "ask {code} whether its nodes are running and at which addresses; first contact uses the addresses \
-                 in the charter"
-            ),
-        )
+    let reason = last_error(member.reason.as_deref());
+    let message = if member.nodes.is_empty() {
+        format!("no node of {code} has been seen since this node started{reason}")
     } else {
         let state = if member.since.is_some() {
             "is unreachable"
         } else {
             "has not been seen since this node started"
         };
-        (
-            format!(
-                "{code} {state}{reason}; alerts are not being exchanged with it in either direction"
-            ),
-            if member
-                .reason
-                .as_ref()
-                .is_some_and(|text| text.contains(REJECTED_BY_PEER))
-            {
-                "its charter differs from this node's or does not admit this node; get charter.vatra from a \
-                     member and import it with `vatra join accept`, which reports the details"
-                    .to_owned()
-            } else {
-                format!(
-                    "ask {code} whether its nodes are running; check addresses, DNS and firewalls in \
-                         both directions; pass on urgent alerts by telephone"
-                )
-            },
+        format!(
+            "{code} {state}{reason}; alerts are not being exchanged with it in either direction"
         )
     };
+
+    let remedy = if member.nodes.is_empty() {
+        format!(
+            "ask {code} whether its nodes are running and at which addresses; first contact uses the addresses \
+             in the charter"
+        )
+    } else if reason.contains(REJECTED_BY_PEER) {
+        "its charter differs from this node's or does not admit this node; get charter.vatra from a \
+         member and import it with `vatra join accept`, which reports the details"
+            .to_owned()
+    } else {
+        format!(
+            "ask {code} whether its nodes are running; check addresses, DNS and firewalls in \
+             both directions; pass on urgent alerts by telephone"
+        )
+    };
+
     findings.add(
         finding(Warning, "member-unreachable", message, remedy)
             .about(code)
             .since(member.since),
     );
+}
+
+/// Formats the reason for a link failure as the suffix of a message.
+fn last_error(reason: Option<&str>) -> String {
+    match reason {
+        Some(reason) => format!(" (last error: {reason})"),
+        None => String::new(),
+    }
 }
 
 fn check_node(
@@ -236,10 +236,7 @@ fn check_node(
         Reachability::Relayed | Reachability::Unreachable
     );
     if is_peer && is_down && !in_grace_period && !facts.cuts_off(member) {
-        let reason = node
-            .reason
-            .as_ref()
-            .map_or_else(String::new, |reason| format!(" (last error: {reason})"));
+        let reason = last_error(node.reason.as_deref());
         let certificate = |key| {
             facts
                 .received_certificates
@@ -273,7 +270,7 @@ fn check_node(
 
 fn check_forks(facts: &Facts, findings: &mut Findings) {
     for fork in &facts.forks {
-        let is_own = fork.node == facts.identity.0;
+        let is_own = fork.node == facts.node;
         let owner = if is_own {
             "this node's".to_owned()
         } else {
@@ -380,7 +377,7 @@ fn check_quarantine(facts: &Facts, findings: &mut Findings) {
         let reasons: Vec<&str> = reasons.into_iter().collect();
         let last = changes.iter().map(|change| change.at).max();
         // Only the member that wrote the changes can fix the cause.
-        let severity = if member == facts.identity.2 {
+        let severity = if member == facts.member {
             Warning
         } else {
             Note
@@ -461,7 +458,7 @@ fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
 fn check_certificates(facts: &Facts, findings: &mut Findings) {
     for certificate in &facts.certificates {
         let name = format!("{}/{}", certificate.member, certificate.node);
-        let is_own = certificate.key == facts.identity.0;
+        let is_own = certificate.key == facts.node;
         if certificate.not_before > facts.at {
             let ahead = (certificate.not_before.0 - facts.at.0) / 1000;
             let message = format!(

@@ -1,6 +1,6 @@
 //! Diagnostic rules for subscriptions, sinks and the rest of the site's state.
 
-use vatra_api_types::{IssueSeverity, NamedSubscription};
+use vatra_api_types::{Failure, Finding, IssueSeverity, NamedSubscription, SinkStatus};
 
 use super::{Facts, FindingExt, Findings, finding};
 
@@ -38,60 +38,15 @@ pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
 }
 
 pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings) {
-    let mut audit_sinks = subscriptions
-        .iter()
-        .filter_map(|item| item.sink.as_ref())
-        .filter(|sink| sink.audit)
-        .peekable();
-    if audit_sinks.peek().is_some()
-        && audit_sinks.all(|sink| sink.undeliverable && sink.failing.is_none())
-    {
-        let message = "other nodes of this site forward their audit logs, but this node cannot use their sinks";
-        let remedy = "add a sink on this node with `vatra sink add --audit`";
-        findings.add(finding(
-            IssueSeverity::Note,
-            "audit-not-forwarded",
-            message,
-            remedy,
-        ));
-    }
-    for NamedSubscription {
-        name,
-        sink,
-        paused,
-        incomplete,
-        ..
-    } in subscriptions
-    {
-        let warning = |code, message: String, remedy: &str| {
-            finding(
-                IssueSeverity::Warning,
-                code,
-                message,
-                format!("{remedy} `vatra subscription resume {name}`"),
-            )
-            .about(name)
-        };
-        if let (Some(reason), Some(sink)) =
-            (paused, sink.as_ref().filter(|sink| sink.needs_approval))
-        {
-            let message = format!(
-                "sink {name}, which delivers TLP:{} to {}, is paused: {reason}",
-                sink.tlp.as_str().to_uppercase(),
-                sink.receiver
-            );
-            let remedy = format!(
-                "if you do not recognise it, run `vatra sink remove {name}`; otherwise approve it as an administrator with"
-            );
-            findings.add(warning("sink-needs-approval", message, &remedy));
-        } else if let Some(reason) = paused {
-            findings.add(warning(
-                "paused",
-                format!("subscription {name} is paused: {reason}"),
-                "remove it, or resume it with",
-            ));
+    check_audit_forwarding(subscriptions, findings);
+
+    for subscription in subscriptions {
+        let name = &subscription.name;
+        if let Some(reason) = &subscription.paused {
+            findings.add(paused_finding(subscription, reason));
         }
-        if *incomplete {
+
+        if subscription.incomplete {
             let message = format!(
                 "subscription {name} is consumed on this node, which cannot decrypt sealed alerts"
             );
@@ -106,19 +61,65 @@ pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings
                 .about(name),
             );
         }
-        let Some(sink) = sink.as_ref().filter(|_| paused.is_none()) else {
-            continue;
-        };
-        if let Some(failure) = sink.failing.as_ref().filter(|_| sink.undeliverable) {
-            let message = match sink.audit {
-                true => format!(
-                    "this node cannot forward its audit log to sink {name}: {}",
-                    failure.reason
-                ),
-                false => format!(
-                    "no reachable node can deliver sink {name}; on this node, {}",
-                    failure.reason
-                ),
+
+        if subscription.paused.is_none()
+            && let Some(sink) = &subscription.sink
+        {
+            check_delivery(name, sink, findings);
+        }
+    }
+}
+
+fn check_audit_forwarding(subscriptions: &[NamedSubscription], findings: &mut Findings) {
+    let audit_sinks: Vec<_> = subscriptions
+        .iter()
+        .filter_map(|item| item.sink.as_ref())
+        .filter(|sink| sink.audit)
+        .collect();
+    let are_unusable = audit_sinks
+        .iter()
+        .all(|sink| sink.undeliverable && sink.failing.is_none());
+
+    if !audit_sinks.is_empty() && are_unusable {
+        let message = "other nodes of this site forward their audit logs, but this node cannot use their sinks";
+        let remedy = "add a sink on this node with `vatra sink add --audit`";
+        findings.add(finding(
+            IssueSeverity::Note,
+            "audit-not-forwarded",
+            message,
+            remedy,
+        ));
+    }
+}
+
+fn paused_finding(subscription: &NamedSubscription, reason: &str) -> Finding {
+    let name = &subscription.name;
+    match &subscription.sink {
+        Some(sink) if sink.needs_approval => {
+            let message = format!(
+                "sink {name}, which delivers TLP:{} to {}, is paused: {reason}",
+                sink.tlp.as_str().to_uppercase(),
+                sink.receiver
+            );
+            let remedy = format!(
+                "if you do not recognise it, run `vatra sink remove {name}`; otherwise approve it as an administrator with"
+            );
+            resumable_warning(name, "sink-needs-approval", message, &remedy)
+        }
+        _ => {
+            let message = format!("subscription {name} is paused: {reason}");
+            resumable_warning(name, "paused", message, "remove it, or resume it with")
+        }
+    }
+}
+
+fn check_delivery(name: &str, sink: &SinkStatus, findings: &mut Findings) {
+    match &sink.failing {
+        Some(Failure { reason, .. }) if sink.undeliverable => {
+            let message = if sink.audit {
+                format!("this node cannot forward its audit log to sink {name}: {reason}")
+            } else {
+                format!("no reachable node can deliver sink {name}; on this node, {reason}")
             };
             let remedy = "start a node that can deliver it, correct the cause, or add the sink again with `vatra sink add \
                  --replace`; no events are lost";
@@ -131,27 +132,26 @@ pub(super) fn check(subscriptions: &[NamedSubscription], findings: &mut Findings
                 )
                 .about(name),
             );
-        } else if let Some(failure) = &sink.failing {
-            let message = format!(
-                "sink {name} cannot deliver to {}: {}",
-                sink.receiver, failure.reason
-            );
-            findings.add(
-                warning(
-                    "sink-failing",
-                    message,
-                    "fix the receiver; no events are lost. To retry immediately, run",
-                )
-                .since(Some(failure.since)),
-            );
         }
-        if let count @ 1.. = sink.dead_letters.len() {
-            let message = format!("the receiver of sink {name} has rejected {count} records");
-            findings.add(warning(
-                "dead-letters",
-                message,
-                "see the reasons with `vatra sink list`, fix the cause, and run",
-            ));
+        Some(Failure { reason, since, .. }) => {
+            let message = format!("sink {name} cannot deliver to {}: {reason}", sink.receiver);
+            let remedy = "fix the receiver; no events are lost. To retry immediately, run";
+            findings
+                .add(resumable_warning(name, "sink-failing", message, remedy).since(Some(*since)));
         }
+        None => {}
     }
+
+    let count = sink.dead_letters.len();
+    if count > 0 {
+        let message = format!("the receiver of sink {name} has rejected {count} records");
+        let remedy = "see the reasons with `vatra sink list`, fix the cause, and run";
+        findings.add(resumable_warning(name, "dead-letters", message, remedy));
+    }
+}
+
+/// Creates a warning about the subscription `name`, whose remedy ends with the command that resumes it.
+fn resumable_warning(name: &str, code: &'static str, message: String, remedy: &str) -> Finding {
+    let remedy = format!("{remedy} `vatra subscription resume {name}`");
+    finding(IssueSeverity::Warning, code, message, remedy).about(name)
 }

@@ -133,7 +133,9 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
     let configured = config.charter.current().epoch;
     Facts {
         at: wall(),
-        identity: (own.key, config.name.clone(), config.member),
+        node: own.key,
+        name: config.name.clone(),
+        member: config.member,
         running_since: None,
         configuration: super::review(&config, wall()),
         incarnations: stored.incarnations,

@@ -71,7 +71,9 @@ fn healthy() -> Facts {
     ];
     Facts {
         at: NOW,
-        identity: (ME, "ua-1".to_owned(), code("UA")),
+        node: ME,
+        name: "ua-1".to_owned(),
+        member: code("UA"),
         paths: NodePaths {
             dir: PathBuf::from("DIR"),
             store: PathBuf::from("DIR/store"),

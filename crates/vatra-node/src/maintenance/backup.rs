@@ -67,24 +67,27 @@ pub struct Restoration {
 /// snapshot.
 pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
     static IN_PROGRESS: Mutex<()> = Mutex::new(());
-    let _guard = IN_PROGRESS
-        .try_lock()
-        .map_err(|_| anyhow!("another snapshot is being written"))?;
-    let (staged, target) = (
-        sibling_path(&config.store.path, "snapshotting"),
-        sibling_path(&config.store.path, SNAPSHOT),
-    );
+    let Ok(_guard) = IN_PROGRESS.try_lock() else {
+        bail!("another snapshot is being written");
+    };
+
+    let staged = sibling_path(&config.store.path, "snapshotting");
+    let target = sibling_path(&config.store.path, SNAPSHOT);
     let _snapshot_lock =
         StoreLock::acquire(&target).context("the previous snapshot is still being copied")?;
-    remove_dir(&staged).and_then(|()| remove_dir(&target))?;
+    remove_dir(&staged)?;
+    remove_dir(&target)?;
     // Require twice the store's size, because the backup may be written to the same disk.
     repair::check_staging_space(&config.store.path, 2 * reader.disk_bytes())?;
-    let filled = boot::open_at(config, &staged)
-        .map_err(anyhow::Error::new)
-        .and_then(|new| Ok(new.fill_from(&reader.snapshot()?)?));
-    filled
-        .and_then(|()| Ok(fs::rename(&staged, &target)?))
-        .and(remove_dir(&staged))
+
+    let write = || {
+        boot::open_at(config, &staged)?.fill_from(&reader.snapshot()?)?;
+        fs::rename(&staged, &target)?;
+        anyhow::Ok(())
+    };
+    let written = write();
+    let removed = remove_dir(&staged);
+    written.and(removed)
 }
 
 /// Removes the temporary copies left by an interrupted backup, verification or restore.

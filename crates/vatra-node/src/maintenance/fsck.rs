@@ -87,10 +87,13 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
 
 /// Returns whether a stopped node's store can be opened and has corruption in data other than entries.
 pub(crate) fn has_non_entry_corruption(config: &NodeConfig) -> bool {
-    let report = boot::open(config)
-        .ok()
-        .and_then(|store| verify(&store.reader(), &mut ()).ok());
-    report.is_some_and(|report| !report.findings.iter().all(Finding::concerns_entry))
+    let Ok(store) = boot::open(config) else {
+        return false;
+    };
+    let Ok(report) = verify(&store.reader(), &mut ()) else {
+        return false;
+    };
+    !report.findings.iter().all(Finding::concerns_entry)
 }
 
 struct LogState {
@@ -164,13 +167,11 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
 
     fn check_heads(&mut self) {
         for (log, state) in &self.logs {
-            if state.next_expected(&self.unrestored, *log)
-                < state.head.height.min(
-                    self.origins
-                        .end_of(log)
-                        .map_or(u64::MAX, |end| end.height()),
-                )
-            {
+            let end = self
+                .origins
+                .end_of(log)
+                .map_or(u64::MAX, |end| end.height());
+            if state.next_expected(&self.unrestored, *log) < state.head.height.min(end) {
                 let missing = state.head.height - state.seen.height;
                 self.global_findings.push(format!(
                     "log {log} should have {} contiguous entries, but its chain ends after {} ({missing} \
@@ -248,21 +249,16 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             ));
         }
         self.entries += 1;
-        if is_stray
-            || self
-                .forks
-                .get(&row.log)
-                .is_some_and(|fork| header.seq.0 >= fork.seq)
-        {
+        let fork = self.forks.get(&row.log);
+        if is_stray || fork.is_some_and(|fork| header.seq.0 >= fork.seq) {
             return Ok(());
         }
         let state = self
             .logs
             .get_mut(&row.log)
             .ok_or("log row is missing or unreadable")?;
-        if (state.seen.height..=state.next_expected(&self.unrestored, row.log))
-            .contains(&header.seq.0)
-        {
+        let contiguous = state.seen.height..=state.next_expected(&self.unrestored, row.log);
+        if contiguous.contains(&header.seq.0) {
             if header.seq.0 == state.seen.height && header.prev != state.seen.head {
                 return Err("entry does not chain to its predecessor".into());
             }
@@ -291,8 +287,9 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             .changes
             .get(usize::from(row.change_index))
             .ok_or("change index is out of range for the entry")?;
-        let Some(bytes) = slot.bytes().filter(|_| !row.is_notice()) else {
-            return Ok(());
+        let bytes = match slot.bytes() {
+            Some(bytes) if !row.is_notice() => bytes,
+            _ => return Ok(()),
         };
         let opened = match row.key.and_then(|id| self.origins.keys.get(id)) {
             Some(key) => Some(
@@ -303,9 +300,8 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             None if is_masked(row) => return Ok(()),
             None => None,
         };
-        match Change::decode(opened.as_deref().unwrap_or(bytes))
-            .map_err(|error| error.to_string())?
-        {
+        let change = Change::decode(opened.as_deref().unwrap_or(bytes));
+        match change.map_err(|error| error.to_string())? {
             Change::Edit(edit) if edit.record != row.record => {
                 Err("change refers to another record".into())
             }
@@ -360,11 +356,11 @@ fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option
             digest.add(&view.digest_item());
         }
     }
-    let is_mismatch = digest.0 != state.digest;
-    Ok(is_mismatch.then(|| {
-        format!(
-            "digest mismatch: computed {digest} from the views, but the store has {}",
-            Digest(state.digest)
-        )
-    }))
+    if digest.0 == state.digest {
+        return Ok(None);
+    }
+    let stored = Digest(state.digest);
+    Ok(Some(format!(
+        "digest mismatch: computed {digest} from the views, but the store has {stored}"
+    )))
 }

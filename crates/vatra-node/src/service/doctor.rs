@@ -117,7 +117,9 @@ impl NodeService {
         };
         Facts {
             at: wall(),
-            identity: (replica.node, inner.name.clone(), replica.member),
+            node: replica.node,
+            name: inner.name.clone(),
+            member: replica.member,
             paths: health::NodePaths {
                 dir: config.dir.clone(),
                 store: config.store.path.clone(),

@@ -43,10 +43,10 @@ pub(crate) fn is_sibling(me: &NodeCertificate, other: &NodeCertificate) -> bool 
 
 /// Returns whether the two keys belong to different, known nodes of one site.
 pub(crate) fn are_siblings(trust: &Trust, one: &NodeKey, other: &NodeKey) -> bool {
-    trust
-        .node(one)
-        .zip(trust.node(other))
-        .is_some_and(|(one, other)| is_sibling(one, other))
+    match (trust.node(one), trust.node(other)) {
+        (Some(one), Some(other)) => is_sibling(one, other),
+        _ => false,
+    }
 }
 
 impl SiteHost {

@@ -53,8 +53,10 @@ const YEAR_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Allocator that issues serial numbers from leased blocks.
 pub(crate) struct SerialNumbers {
     site: Arc<Site>,
-    /// The text before and after the year: the member code and the optional site name.
-    prefix: (String, String),
+    /// The member code, which precedes the year.
+    member: String,
+    /// The text between the year and the number: the site's name and a hyphen, or nothing.
+    site_prefix: String,
     pool: Mutex<Pool>,
     /// Signalled when more numbers are needed or an alert is waiting for one.
     wanted: Notify,
@@ -64,10 +66,17 @@ pub(crate) struct SerialNumbers {
     confirmed: Notify,
 }
 
+/// The counter from which blocks are leased. The blocks are invalid once either field changes.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Counter {
+    /// The identity of the site's Raft group.
+    group: Option<(WallMs, u64)>,
+    year: u16,
+}
+
 #[derive(Default)]
 struct Pool {
-    /// The Raft group and the year for which the blocks were leased. The blocks are invalid once either changes.
-    origin: (Option<(WallMs, u64)>, u16),
+    counter: Counter,
     blocks: VecDeque<Range<u64>>,
     /// Size of the next block.
     block_size: u32,
@@ -100,6 +109,30 @@ impl Pool {
         !self.is_confirmed && self.early_alerts.len() < EARLY_ALERTS_MAX
     }
 
+    /// Adds `count` leased numbers, and adapts the size of the next block to how long the previous one lasted.
+    fn add_block(&mut self, counter: Counter, first: u64, count: u32) {
+        if self.counter != counter {
+            self.counter = counter;
+            self.blocks.clear();
+        }
+
+        let was_short = self
+            .leased_at
+            .is_some_and(|at| at.elapsed() < BLOCK_TARGET_LIFETIME);
+        self.block_size = if was_short {
+            count.saturating_mul(2).min(BLOCK_MAX)
+        } else {
+            (count / 2).max(BLOCK_MIN)
+        };
+        self.leased_at = Some(Instant::now());
+
+        let block = first..first + u64::from(count);
+        self.blocks.push_back(block.clone());
+        if self.is_tracking() {
+            self.early_blocks.push((counter.year, block));
+        }
+    }
+
     fn take(&mut self) -> Option<u64> {
         let number = self.blocks.front_mut()?.next();
         self.blocks.retain(|block| !block.is_empty());
@@ -121,7 +154,7 @@ impl SerialNumbers {
         let member = me.member.to_string();
         // Each site has its own counter, so include the site name unless it equals the member code.
         let name = me.site.to_uppercase();
-        let after = if name == member {
+        let site_prefix = if name == member {
             String::new()
         } else {
             format!("{name}-")
@@ -132,7 +165,8 @@ impl SerialNumbers {
         };
         SerialNumbers {
             site,
-            prefix: (member, after),
+            member,
+            site_prefix,
             pool: Mutex::new(pool),
             wanted: Notify::new(),
             refilled: Notify::new(),
@@ -144,21 +178,25 @@ impl SerialNumbers {
         self.pool.lock()
     }
 
-    /// Returns the identity of the site's Raft group and the current year.
-    fn origin(&self, now: WallMs) -> (Option<(WallMs, u64)>, u16) {
-        (self.site.group(), year(now))
+    /// Returns the counter that applies at the time `now`.
+    fn counter(&self, now: WallMs) -> Counter {
+        Counter {
+            group: self.site.group(),
+            year: year(now),
+        }
     }
 
     /// Takes and formats the next serial number, if one is available.
     fn next_serial(&self, alert: RecordId, now: WallMs) -> Option<String> {
-        let origin = self.origin(now);
+        let counter = self.counter(now);
         let mut pool = self.pool();
         if pool.is_suspended {
             return None;
         }
-        if pool.origin != origin {
+        if pool.counter != counter {
             pool.blocks.clear();
         }
+
         let number = pool.take();
         if number.is_some() && pool.is_tracking() {
             pool.early_alerts.insert(alert);
@@ -166,22 +204,19 @@ impl SerialNumbers {
         if pool.is_low() {
             self.wanted.notify_one();
         }
+
         Some(format!(
             "{}-{}-{}{:06}",
-            self.prefix.0, origin.1, self.prefix.1, number?
+            self.member, counter.year, self.site_prefix, number?
         ))
     }
 
     /// Returns the year and number of `serial`, if this site issued it.
     pub(super) fn parse(&self, serial: &str) -> Option<(u16, u64)> {
-        let (year, rest) = serial
-            .strip_prefix(&self.prefix.0)?
-            .strip_prefix('-')?
-            .split_once('-')?;
-        Some((
-            year.parse().ok()?,
-            rest.strip_prefix(&self.prefix.1)?.parse().ok()?,
-        ))
+        let after_member = serial.strip_prefix(&self.member)?.strip_prefix('-')?;
+        let (year, after_year) = after_member.split_once('-')?;
+        let number = after_year.strip_prefix(&self.site_prefix)?;
+        Some((year.parse().ok()?, number.parse().ok()?))
     }
 
     /// Stops issuing numbers until the site's counters have been checked, unless they already have been.
@@ -208,7 +243,8 @@ impl SerialNumbers {
             pool.blocks.clear();
         }
         (pool.is_confirmed, pool.is_suspended) = (true, false);
-        (pool.early_blocks, pool.early_alerts) = Default::default();
+        pool.early_blocks = Vec::new();
+        pool.early_alerts = BTreeSet::new();
         drop(pool);
         self.confirmed.notify_one();
         self.wanted.notify_one();
@@ -253,51 +289,31 @@ impl SerialNumbers {
 
     /// Leases another block if the pool is low. Returns `false` if the site cannot grant one now.
     async fn lease(&self, now: WallMs) -> bool {
-        let origin = self.origin(now);
+        let mut counter = self.counter(now);
+        let year = counter.year;
         let count = {
             let pool = self.pool();
-            if pool.origin == origin && !pool.is_low() {
+            if pool.counter == counter && !pool.is_low() {
                 return true;
             }
             pool.block_size
         };
+
         let next = self.site.read(|state| {
-            state
-                .knows_serials
-                .then(|| state.next_serials.get(&origin.1).copied())
+            let next = state.next_serials.get(&year).copied().unwrap_or_default();
+            state.knows_serials.then_some(next)
         });
-        let Some(from) = next.map(Option::unwrap_or_default) else {
+        let Some(from) = next else {
             return false;
         };
-        let lease = Command::LeaseSerials {
-            year: origin.1,
-            count,
-            from,
-        };
+        let lease = Command::LeaseSerials { year, count, from };
         let Ok(Outcome::Serials { first }) = self.site.write(lease).await else {
             return false;
         };
+
         // The group may have been created while the lease was pending.
-        let origin = (origin.0.or(self.origin(now).0), origin.1);
-        let mut pool = self.pool();
-        if pool.origin != origin {
-            pool.blocks.clear();
-        }
-        let was_short = pool
-            .leased_at
-            .is_some_and(|at| at.elapsed() < BLOCK_TARGET_LIFETIME);
-        pool.block_size = if was_short {
-            count.saturating_mul(2).min(BLOCK_MAX)
-        } else {
-            (count / 2).max(BLOCK_MIN)
-        };
-        (pool.origin, pool.leased_at) = (origin, Some(Instant::now()));
-        pool.blocks.push_back(first..first + u64::from(count));
-        if pool.is_tracking() {
-            pool.early_blocks
-                .push((origin.1, first..first + u64::from(count)));
-        }
-        drop(pool);
+        counter.group = counter.group.or(self.site.group());
+        self.pool().add_block(counter, first, count);
         self.refilled.notify_waiters();
         true
     }

@@ -71,6 +71,30 @@ pub(crate) enum Connector {
     Source(Box<SourceConfig>),
 }
 
+impl Connector {
+    fn kind(&self) -> ConnectorKind {
+        match self {
+            Connector::Sink(sink) => ConnectorKind::Sink(sink.kind),
+            Connector::Source(source) => ConnectorKind::Source(source.kind),
+        }
+    }
+
+    /// Returns the other system's address without its secret parts.
+    fn receiver(&self) -> String {
+        match self {
+            Connector::Sink(sink) => sink.receiver(),
+            Connector::Source(source) => source.origin(),
+        }
+    }
+
+    fn tlp(&self) -> Tlp {
+        match self {
+            Connector::Sink(sink) => sink.tlp,
+            Connector::Source(source) => source.tlp,
+        }
+    }
+}
+
 impl From<&SinkConfig> for Connector {
     fn from(config: &SinkConfig) -> Connector {
         Connector::Sink(Box::new(config.clone()))
@@ -155,6 +179,13 @@ pub(crate) struct Inspection {
     has_revoked_token: bool,
 }
 
+impl Inspection {
+    /// Returns the decrypted sink, if this node trusts it.
+    fn trusted(&self) -> Option<&OpenedSink> {
+        self.opened.as_ref().filter(|opened| opened.is_trusted)
+    }
+}
+
 /// The keys, configuration and charter against which this node writes and verifies sinks.
 pub(crate) struct SinkAuthority {
     pub(crate) config: Arc<NodeConfig>,
@@ -206,41 +237,22 @@ impl SinkAuthority {
         config: &Connector,
         token: &TokenConfig,
     ) {
-        let (kind, receiver, tlp, audit) = match config {
-            Connector::Sink(sink) => (
-                ConnectorKind::Sink(sink.kind),
-                sink.receiver(),
-                sink.tlp,
-                sink.audit,
-            ),
-            Connector::Source(source) => (
-                ConnectorKind::Source(source.kind),
-                source.origin(),
-                source.tlp,
-                false,
-            ),
-        };
         let summary = SinkSummary {
-            kind,
-            receiver,
-            tlp,
-            audit,
+            kind: config.kind(),
+            receiver: config.receiver(),
+            tlp: config.tlp(),
+            audit: matches!(config, Connector::Sink(sink) if sink.audit),
             is_local: self.current_key().is_none(),
             certificate: String::new(),
             token: token.name.clone(),
             token_tag: token_tag(&self.own[0], token),
         };
-        self.sign(
-            name,
-            sink,
-            Settings {
-                filter,
-                token: None,
-                sink: Some(summary),
-            },
-            config,
-            self.current_key(),
-        );
+        let settings = Settings {
+            filter,
+            token: None,
+            sink: Some(summary),
+        };
+        self.sign(name, sink, settings, config, self.current_key());
     }
 
     /// Signs a sink with this node's current key, and encrypts it with the sealing key `key`.
@@ -269,17 +281,15 @@ impl SinkAuthority {
 
     /// Returns the token on this node that created a sink, unless it was removed or lost the necessary permissions.
     fn creating_token(&self, summary: &SinkSummary) -> Option<&TokenConfig> {
-        let token = self
-            .config
-            .api
-            .tokens
-            .iter()
-            .find(|token| token.name == summary.token)?;
+        let tokens = &self.config.api.tokens;
+        let token = tokens.iter().find(|token| token.name == summary.token)?;
+
         let is_same = self
             .own
             .iter()
             .any(|own| token_tag(own, token) == summary.token_tag);
-        (is_same && token.role == TokenRole::Admin && token.tlp >= summary.tlp).then_some(token)
+        let is_permitted = token.role == TokenRole::Admin && token.tlp >= summary.tlp;
+        (is_same && is_permitted).then_some(token)
     }
 
     fn encrypt(&self, name: &str, sink: &mut Subscription, signed: &[u8], key: Option<[u8; 32]>) {
@@ -304,37 +314,30 @@ impl SinkAuthority {
         sink: &Subscription,
         inspection: &Inspection,
     ) -> Option<Subscription> {
-        let must_pause =
-            inspection.has_revoked_token && sink.paused.as_deref() != Some(TOKEN_REVOKED);
         let mut revised = Subscription {
             version: sink.version.revised(),
             ..sink.clone()
         };
+        let must_pause =
+            inspection.has_revoked_token && sink.paused.as_deref() != Some(TOKEN_REVOKED);
         if must_pause {
             revised.paused = Some(TOKEN_REVOKED.to_owned());
         }
-        let Some(opened) = inspection
-            .opened
-            .as_ref()
-            .filter(|opened| opened.is_trusted)
-        else {
+
+        let Some(opened) = inspection.trusted() else {
             // Without the sealing key, the pause invalidates the sink's tag, which stops it on every node too.
             return must_pause.then_some(revised);
         };
+
         let key = opened.key.map(|key| self.current_key().unwrap_or(key));
-        if !must_pause
-            && (sink.is_unconfirmed || (!inspection.has_retired_creator && key == opened.key))
-        {
+        let has_current_keys = !inspection.has_retired_creator && key == opened.key;
+        if !must_pause && (sink.is_unconfirmed || has_current_keys) {
             return None;
         }
+
         if inspection.has_retired_creator {
-            self.sign(
-                name,
-                &mut revised,
-                inspection.settings.clone(),
-                &opened.config,
-                key,
-            );
+            let settings = inspection.settings.clone();
+            self.sign(name, &mut revised, settings, &opened.config, key);
         } else {
             self.authenticate(name, &mut revised, opened);
         }
@@ -431,10 +434,10 @@ impl SinkAuthority {
             Some(TOKEN_REVOKED.to_owned())
         } else if sink.paused.as_deref() == Some(ROLLED_BACK) {
             sink.paused.clone()
+        } else if sink.is_unconfirmed {
+            Some("it was recovered from a backup, and may have been removed since".to_owned())
         } else {
-            sink.is_unconfirmed.then(|| {
-                "it was recovered from a backup, and may have been removed since".to_owned()
-            })
+            None
         };
         if inspection.hold.is_none() && inspection.obstacle.is_none() && sink.paused.is_none() {
             // A node that lacks the current key can deliver only the older sealed records, so it is the last resort.
@@ -444,21 +447,19 @@ impl SinkAuthority {
     }
 
     fn obstacle(&self, opened: &OpenedSink) -> Option<String> {
-        if self
-            .trust
-            .charter()
-            .admit(&self.config.certificate)
-            .is_err()
-        {
+        let charter = self.trust.charter();
+        if charter.admit(&self.config.certificate).is_err() {
             return Some("this node's key is revoked".to_owned());
         }
         if !opened.is_trusted {
             return Some("it was written with a sealing key that has been replaced".to_owned());
         }
+
         let allowed = self.config.allowed_destinations.as_ref()?;
-        vatra_sinks::check_destinations(opened.config()?, allowed)
-            .err()
-            .map(|error| format!("{} {}", error.field, error.problem))
+        match vatra_sinks::check_destinations(opened.config()?, allowed) {
+            Ok(()) => None,
+            Err(error) => Some(format!("{} {}", error.field, error.problem)),
+        }
     }
 }
 
@@ -474,9 +475,19 @@ pub(crate) struct SinkInspector {
 
 struct CachedInspection {
     authority: Arc<SinkAuthority>,
-    /// The inspected sink, without its position and report.
-    sink: (Version, bool, Option<String>, Vec<u8>, Vec<u8>, String),
+    sink: InspectedFields,
     inspection: Arc<Inspection>,
+}
+
+/// The parts of a sink on which its inspection depends, which exclude its position and report.
+#[derive(PartialEq)]
+struct InspectedFields {
+    version: Version,
+    is_unconfirmed: bool,
+    paused: Option<String>,
+    secret: Vec<u8>,
+    tag: Vec<u8>,
+    settings: String,
 }
 
 impl SinkInspector {
@@ -502,19 +513,22 @@ impl SinkInspector {
         trust: Arc<Trust>,
     ) -> Arc<SinkAuthority> {
         let mut cached = self.authority.lock();
-        cached.take_if(|known| {
-            !Arc::ptr_eq(&known.config, &config) || !Arc::ptr_eq(&known.trust, &trust)
+        if let Some(known) = &*cached
+            && Arc::ptr_eq(&known.config, &config)
+            && Arc::ptr_eq(&known.trust, &trust)
+        {
+            return known.clone();
+        }
+
+        let sealing = config.sealing.keys.settings_keys().collect();
+        let authority = Arc::new(SinkAuthority {
+            config,
+            trust,
+            own: self.own.clone(),
+            sealing,
         });
-        let new = || {
-            let sealing = config.sealing.keys.settings_keys().collect();
-            Arc::new(SinkAuthority {
-                config,
-                trust,
-                own: self.own.clone(),
-                sealing,
-            })
-        };
-        cached.get_or_insert_with(new).clone()
+        *cached = Some(authority.clone());
+        authority
     }
 
     /// Returns this node's assessment of `sink`.
@@ -524,33 +538,28 @@ impl SinkInspector {
         name: &str,
         sink: &Subscription,
     ) -> Arc<Inspection> {
+        let fields = InspectedFields {
+            version: sink.version,
+            is_unconfirmed: sink.is_unconfirmed,
+            paused: sink.paused.clone(),
+            secret: sink.secret.clone(),
+            tag: sink.tag.clone(),
+            settings: sink.settings.clone(),
+        };
+
         let mut inspections = self.inspections.lock();
-        let Subscription {
-            version,
-            is_unconfirmed,
-            paused,
-            secret,
-            tag,
-            settings,
-            ..
-        } = sink;
-        let key = (
-            *version,
-            *is_unconfirmed,
-            paused.clone(),
-            secret.clone(),
-            tag.clone(),
-            settings.clone(),
-        );
-        let known = inspections.get(name).filter(|known| known.sink == key);
-        if let Some(known) = known.filter(|known| Arc::ptr_eq(&known.authority, authority)) {
+        if let Some(known) = inspections.get(name)
+            && known.sink == fields
+            && Arc::ptr_eq(&known.authority, authority)
+        {
             return known.inspection.clone();
         }
-        let was_trusted = self.accepted.lock().contains(tag);
+
+        let was_trusted = self.accepted.lock().contains(&sink.tag);
         let inspection = Arc::new(authority.inspect(name, sink, was_trusted));
         let cached = CachedInspection {
             authority: authority.clone(),
-            sink: key,
+            sink: fields,
             inspection: inspection.clone(),
         };
         inspections.insert(name.to_owned(), cached);
@@ -561,35 +570,41 @@ impl SinkInspector {
     pub(crate) async fn remember(&self, current: &[(String, Subscription, Arc<Inspection>)]) {
         let exists = |name: &String| current.iter().any(|(known, ..)| known == name);
         self.inspections.lock().retain(|name, _| exists(name));
-        let bytes = {
-            let mut accepted = self.accepted.lock();
-            let is_trusted = |inspection: &Inspection| {
-                inspection
-                    .opened
-                    .as_ref()
-                    .is_some_and(|opened| opened.is_trusted)
-            };
-            let trusted = current.iter().filter(|(_, sink, inspection)| {
-                is_trusted(inspection) || accepted.contains(&sink.tag)
-            });
-            let tags: BTreeSet<Vec<u8>> = trusted
-                .map(|(_, sink, _)| sink.tag.clone())
-                .filter(|tag| tag.len() == 32)
-                .collect();
-            if tags == *accepted {
-                return;
-            }
-            *accepted = tags;
-            Vec::from_iter(accepted.iter().flatten().copied())
+
+        let Some(bytes) = self.update_accepted(current) else {
+            return;
         };
-        let path = self.accepted_path.clone();
+
         // The timeout keeps a stalled disk from delaying the scheduler. The write then continues in the background.
+        let path = self.accepted_path.clone();
         let write = tokio::task::spawn_blocking(move || replace_file(&path, &bytes));
         if let Ok(Ok(Err(error))) =
             tokio::time::timeout(std::time::Duration::from_secs(1), write).await
         {
             tracing::warn!(%error, file = ACCEPTED_SINKS_FILE, "failed to record the accepted sinks");
         }
+    }
+
+    /// Updates the tags of the trusted sinks. Returns the new content of their file if they have changed.
+    fn update_accepted(
+        &self,
+        current: &[(String, Subscription, Arc<Inspection>)],
+    ) -> Option<Vec<u8>> {
+        let mut accepted = self.accepted.lock();
+
+        let mut tags = BTreeSet::new();
+        for (_, sink, inspection) in current {
+            let is_trusted = inspection.trusted().is_some() || accepted.contains(&sink.tag);
+            if is_trusted && sink.tag.len() == 32 {
+                tags.insert(sink.tag.clone());
+            }
+        }
+        if tags == *accepted {
+            return None;
+        }
+
+        *accepted = tags;
+        Some(accepted.iter().flatten().copied().collect())
     }
 }
 

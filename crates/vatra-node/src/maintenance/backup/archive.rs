@@ -162,10 +162,12 @@ pub(super) fn extract(
     place: impl Fn(&Path) -> PathBuf,
 ) -> anyhow::Result<Option<Manifest>> {
     let decryptor = Decryptor::new_buffered(BufReader::new(source)).map_err(corrupt)?;
-    let mut archive = match decryptor.decrypt(identities.iter().map(Box::as_ref)) {
+    let decrypted = match decryptor.decrypt(identities.iter().map(Box::as_ref)) {
         Err(DecryptError::NoMatchingKeys) => return Ok(None),
-        decrypted => tar::Archive::new(zstd::Decoder::new(decrypted.map_err(corrupt)?)?),
+        decrypted => decrypted.map_err(corrupt)?,
     };
+    let mut archive = tar::Archive::new(zstd::Decoder::new(decrypted)?);
+
     let mut files = Vec::new();
     for entry in archive.entries().map_err(corrupt)? {
         let entry = entry.map_err(corrupt)?;
@@ -175,48 +177,75 @@ pub(super) fn extract(
             is_plain && files.len() < FILES_MAX + 2,
             corrupt("it contains something other than a node's files")
         );
-        let (path, bytes, mut content) = (place(&name), entry.size(), Hashing::new(entry));
-        let dir = path.parent().unwrap_or(&path);
-        create_private_dir(dir).with_context(|| display_path(dir))?;
-        // A running node must not lose the space for its own writes.
-        super::check_space(dir, bytes)?;
-        let created = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path);
-        let mut file =
-            BufWriter::with_capacity(1 << 18, created.with_context(|| display_path(&path))?);
-        io::copy(&mut content, &mut file).map_err(|error| match error.raw_os_error() {
-            Some(_) => anyhow!(error).context(format!("failed to extract {}", name.display())),
-            None => corrupt(error),
-        })?;
-        file.into_inner().map_err(io::Error::from)?.sync_all()?;
-        sync(dir)?;
-        files.push(content.finish(name));
+
+        let path = place(&name);
+        files.push(extract_file(entry, name, &path)?);
     }
     // age authenticates the end of the file only when it is read.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(corrupt)?;
-    let mut take = |name: &str| {
+
+    verify_manifest(files, place).map(Some)
+}
+
+/// Writes the file `name` of an archive durably to `path`, and returns its checksum.
+fn extract_file(
+    entry: tar::Entry<'_, impl Read>,
+    name: PathBuf,
+    path: &Path,
+) -> anyhow::Result<FileChecksum> {
+    let dir = path.parent().unwrap_or(path);
+    create_private_dir(dir).with_context(|| display_path(dir))?;
+    // A running node must not lose the space for its own writes.
+    super::check_space(dir, entry.size())?;
+
+    let file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .with_context(|| display_path(path))?;
+    let mut writer = BufWriter::with_capacity(1 << 18, file);
+    let mut content = Hashing::new(entry);
+    io::copy(&mut content, &mut writer).map_err(|error| match error.raw_os_error() {
+        Some(_) => anyhow!(error).context(format!("failed to extract {}", name.display())),
+        None => corrupt(error),
+    })?;
+
+    writer.into_inner().map_err(io::Error::from)?.sync_all()?;
+    sync(dir)?;
+    Ok(content.finish(name))
+}
+
+/// Consumes the manifest and its signature, which are the last two of the extracted `files`, and checks the others
+/// against it.
+fn verify_manifest(
+    mut files: Vec<FileChecksum>,
+    place: impl Fn(&Path) -> PathBuf,
+) -> anyhow::Result<Manifest> {
+    let mut take_last = |name: &str| {
+        let name = Path::new(name);
         ensure!(
-            files.pop().is_some_and(|last| last.path == Path::new(name)),
+            files.pop().is_some_and(|last| last.path == name),
             corrupt("it has no manifest")
         );
-        let bytes =
-            crate::config::read_file(&place(name.as_ref()), MANIFEST_BYTES_MAX).map_err(corrupt)?;
-        Ok(fs::remove_file(place(name.as_ref())).map(|()| bytes)?)
+        let bytes = crate::config::read_file(&place(name), MANIFEST_BYTES_MAX).map_err(corrupt)?;
+        fs::remove_file(place(name))?;
+        Ok(bytes)
     };
-    let (signature, text) = (take(SIGNATURE_FILE)?, take(MANIFEST_FILE)?);
+    let signature = take_last(SIGNATURE_FILE)?;
+    let text = take_last(MANIFEST_FILE)?;
+
     let manifest = parse_manifest(&text)?;
     let signature = signature[..].try_into().map_err(corrupt)?;
-    Public::new(&manifest.node.0)
-        .and_then(|key| key.verify(SIGNATURE_LABEL, &text, &signature))
+    let key = Public::new(&manifest.node.0).map_err(corrupt)?;
+    key.verify(SIGNATURE_LABEL, &text, &signature)
         .map_err(corrupt)?;
+
     ensure!(
         manifest.files == files,
         corrupt("its files do not match its manifest")
     );
-    Ok(Some(manifest))
+    Ok(manifest)
 }
 
 pub(super) fn parse_manifest(text: &[u8]) -> anyhow::Result<Manifest> {

@@ -130,9 +130,11 @@ pub fn restore_archive(
     source: BackupSource<'_>,
     now: WallMs,
 ) -> anyhow::Result<Restoration> {
-    let current = exists(&dir.join(CONFIG_FILE))?
-        .then(|| ConfigFile::read(dir))
-        .transpose()?;
+    let current = if exists(&dir.join(CONFIG_FILE))? {
+        Some(ConfigFile::read(dir)?)
+    } else {
+        None
+    };
     let lock = |file: &ConfigFile| {
         StoreLock::acquire(&file.store(dir)?.path).context("stop the node first")
     };
@@ -145,7 +147,10 @@ pub fn restore_archive(
     } = extract(dir, source)?;
     let _lock = lock_files(dir)?;
     let is_new = current.is_none();
-    let file = current.map_or_else(|| ConfigFile::read(&archived.dir), Ok)?;
+    let file = match current {
+        Some(file) => file,
+        None => ConfigFile::read(&archived.dir)?,
+    };
     let (identity, store) = (file.identity()?, file.store(dir)?);
     ensure!(
         store.engine == archived.store.engine,
@@ -164,18 +169,12 @@ pub fn restore_archive(
             dir.display()
         );
     }
-    let _new_store_lock = is_new.then(|| lock(&file)).transpose()?;
+    let _new_store_lock = if is_new { lock(&file)? } else { None };
 
     ledger_file::restore_revocations(dir, &archived.dir)
         .context("failed to restore the token revocations")?;
     let mut installed = install_missing(dir, &file, &archived.dir, &manifest, is_new)?;
-    let (own_keys, mut missing) = (sealing::node_keys(dir)?, sealing::node_keys(&archived.dir)?);
-    missing.retain(|key| {
-        !file.is_relay_only() && own_keys.iter().all(|own| own.public() != key.public())
-    });
-    missing.truncate(SEALING_KEYS_MAX.saturating_sub(own_keys.len()));
-    sealing::add(dir, &missing)?;
-    installed.extend(missing.iter().map(sealing::file_name));
+    installed.extend(merge_sealing_keys(dir, &file, &archived.dir)?);
     if crate::audit::restore(dir, &archived.dir, now).context("failed to restore the audit log")? {
         installed.push("audit log".to_owned());
     }
@@ -192,14 +191,7 @@ pub fn restore_archive(
         &staged,
         &sibling_path(&store.path, &format!("before-restore-{}", now.0)),
     )?;
-    let mut tokens = file.tokens()?;
-    TokensFile::read(dir)?.add_to(&mut tokens)?;
-    let omitted = archived
-        .api
-        .tokens
-        .iter()
-        .filter(|old| tokens.iter().all(|token| token.sha256 != old.sha256));
-    let omitted_tokens = omitted.map(|token| token.name.clone()).collect();
+    let omitted_tokens = omitted_tokens(dir, &file, &archived)?;
     Ok(Restoration {
         store: store.path,
         kept,
@@ -262,6 +254,41 @@ fn install_missing(
         }
     }
     Ok(installed)
+}
+
+/// Adds the backup's sealing keys that the node lacks, unless it is relay-only. Returns their file names.
+fn merge_sealing_keys(
+    dir: &Path,
+    config: &ConfigFile,
+    archived: &Path,
+) -> anyhow::Result<Vec<String>> {
+    let own_keys = sealing::node_keys(dir)?;
+    let mut missing = sealing::node_keys(archived)?;
+    missing.retain(|key| {
+        !config.is_relay_only() && own_keys.iter().all(|own| own.public() != key.public())
+    });
+    missing.truncate(SEALING_KEYS_MAX.saturating_sub(own_keys.len()));
+
+    sealing::add(dir, &missing)?;
+    Ok(missing.iter().map(sealing::file_name).collect())
+}
+
+/// Returns the names of the tokens that the backup has and the node in `dir` does not.
+fn omitted_tokens(
+    dir: &Path,
+    config: &ConfigFile,
+    archived: &NodeConfig,
+) -> anyhow::Result<Vec<String>> {
+    let mut tokens = config.tokens()?;
+    TokensFile::read(dir)?.add_to(&mut tokens)?;
+
+    let mut omitted = Vec::new();
+    for old in &archived.api.tokens {
+        if tokens.iter().all(|token| token.sha256 != old.sha256) {
+            omitted.push(old.name.clone());
+        }
+    }
+    Ok(omitted)
 }
 
 fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
@@ -353,20 +380,18 @@ type OwnIdentities = (Vec<Box<dyn Identity>>, Vec<NodeKey>);
 
 /// Returns the identities and keys of the node in `dir`, as far as its files exist.
 fn own_identities(dir: &Path) -> anyhow::Result<OwnIdentities> {
-    let configured = exists(&dir.join(CONFIG_FILE))?
-        .then(|| ConfigFile::read(dir)?.identity())
-        .transpose()?;
-    let path = dir.join(
-        configured
-            .as_ref()
-            .map_or(Path::new(KEY_FILE), |identity| &identity.key_file),
-    );
-    let mut keys =
-        Vec::from_iter(configured.map(|identity| identity.certificate.certificate().key));
-    if !exists(&path)? {
+    let mut keys = Vec::new();
+    let mut key_file = dir.join(KEY_FILE);
+    if exists(&dir.join(CONFIG_FILE))? {
+        let identity = ConfigFile::read(dir)?.identity()?;
+        keys.push(identity.certificate.certificate().key);
+        key_file = dir.join(identity.key_file);
+    }
+    if !exists(&key_file)? {
         return Ok((Vec::new(), keys));
     }
-    let key = Key::load(&path, KeyKind::Node)?;
+
+    let key = Key::load(&key_file, KeyKind::Node)?;
     keys.extend(local_secrets(dir, &key).into_iter().map(|(key, _)| key));
     Ok((node_identities(dir, &key), keys))
 }
