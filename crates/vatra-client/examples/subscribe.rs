@@ -22,6 +22,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         filters: Filters::default().with("min_severity", "severe"),
         ..StreamParameters::default()
     });
+
     loop {
         let event = events.next().await?;
         match &event.data {

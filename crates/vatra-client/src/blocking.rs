@@ -76,6 +76,7 @@ impl Read for Reader {
             };
             self.unread = chunk;
         }
+
         let part = self.unread.split_to(buffer.len().min(self.unread.len()));
         buffer[..part.len()].copy_from_slice(&part);
         Ok(part.len())

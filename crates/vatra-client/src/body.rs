@@ -144,12 +144,14 @@ impl<T> LineStream<T> {
                     .map(Some)
                     .map_err(|error| self.download.unexpected(error));
             }
+
             self.searched = self.buffer.len();
             if self.searched > JSON_BYTES_MAX {
                 return Err(self
                     .download
                     .unexpected(format!("a line is longer than {JSON_BYTES_MAX} bytes")));
             }
+
             match self.download.chunk().await? {
                 Some(chunk) => self.buffer.extend_from_slice(&chunk),
                 None if self.buffer.is_empty() => return Ok(None),

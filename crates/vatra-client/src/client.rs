@@ -187,7 +187,9 @@ impl Client {
             republish: false,
             body: alert,
         })?;
-        let (started, mut faults) = (Instant::now(), 0);
+
+        let started = Instant::now();
+        let mut faults = 0;
         loop {
             match async { self.execute(request.clone()).await?.json().await }.await {
                 Err(error)
@@ -354,14 +356,13 @@ impl Client {
     }
 
     async fn execute(&self, request: RawRequest) -> Result<Download, Error> {
-        let (mut retries, mut faults) = (
-            if request.route.method.is_safe() {
-                self.nodes.len() - 1
-            } else {
-                0
-            },
-            0,
-        );
+        let mut retries = if request.route.method.is_safe() {
+            self.nodes.len() - 1
+        } else {
+            0
+        };
+
+        let mut faults = 0;
         loop {
             match self.attempt(&request, request.body.clone().into()).await {
                 Err(error) if self.should_retry(&error, &mut faults) && retries > 0 => retries -= 1,
@@ -399,6 +400,7 @@ impl Client {
         request
             .headers
             .extend([(CONTENT_TYPE, media_type), (CONTENT_LENGTH, bytes.into())]);
+
         let same_node = self.only(self.url());
         match self.attempt(&request, body).await {
             // A node that refuses an upload closes the connection, and the failed write can hide its response. Without a
@@ -452,10 +454,8 @@ mod tests {
 
     #[test]
     fn misconfigured_nodes_are_skipped_until_all_have_failed() {
-        let (client, mut faults) = (
-            Client::new(&["http://a", "http://b"], "t0ken").expect("valid addresses"),
-            0,
-        );
+        let client = Client::new(&["http://a", "http://b"], "t0ken").expect("valid addresses");
+        let mut faults = 0;
         let mut fail = || {
             let error = Error::Tls {
                 url: client.url().to_owned(),
@@ -474,10 +474,12 @@ mod tests {
                 "{address:?} was accepted"
             );
         }
+
         assert!(
             Client::new(&[], "t0ken").is_err()
                 && Client::new(&["http://[::1]:4101"], "two words").is_err()
         );
+
         let client = Client::new(&["http://127.0.0.1:4101/"], "t0ken").expect("valid address");
         assert_eq!(client.url(), "http://127.0.0.1:4101");
         assert!(!format!("{client:?}").contains("t0ken"));

@@ -64,6 +64,7 @@ impl Error {
         {
             cause = inner;
         }
+
         match cause.downcast_ref::<rustls::Error>() {
             Some(reason) => Error::Tls {
                 url: url.to_owned(),

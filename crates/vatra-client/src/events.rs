@@ -80,6 +80,7 @@ impl Events {
                 error
             }
         };
+
         self.stream = None;
         Err(error)
     }

@@ -65,6 +65,7 @@ impl Destination {
                 let Some(host) = domain_name(host) else {
                     return false;
                 };
+
                 let is_match = if *is_wildcard {
                     host.strip_suffix(name)
                         .is_some_and(|prefix| prefix.ends_with('.'))

@@ -133,7 +133,8 @@ pub fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
 /// # Errors
 /// Fails if the file cannot be read or `each` returns an error.
 pub fn read(file: &Path, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-    let (mut reader, mut line) = (BufReader::new(File::open(file)?), Vec::new());
+    let mut reader = BufReader::new(File::open(file)?);
+    let mut line = Vec::new();
     while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
         each(&line)?;
         line.clear();
@@ -310,6 +311,7 @@ fn rotations(files: &[PathBuf], excess_files: usize, now: WallMs) -> Vec<Entry> 
             _ => break,
         }
     }
+
     rotations
 }
 
@@ -339,12 +341,11 @@ fn last_line(path: &Path) -> io::Result<Option<AuditLine>> {
     let mut file = open(path)?;
     // Read progressively longer tails, so that the common case does not read the whole file.
     for tail_bytes in [8 << 10, 512 << 10, u64::MAX] {
-        let (from, mut tail) = (
-            file.metadata()?.len().saturating_sub(tail_bytes),
-            Vec::new(),
-        );
+        let from = file.metadata()?.len().saturating_sub(tail_bytes);
+        let mut tail = Vec::new();
         file.seek(SeekFrom::Start(from))?;
         file.read_to_end(&mut tail)?;
+
         let end = tail
             .iter()
             .rposition(|byte| *byte == b'\n')
@@ -359,6 +360,7 @@ fn last_line(path: &Path) -> io::Result<Option<AuditLine>> {
             return Ok(line);
         }
     }
+
     Ok(None)
 }
 

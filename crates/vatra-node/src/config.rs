@@ -422,12 +422,14 @@ pub fn read_file(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     File::open(path)?
         .take(bytes_max as u64 + 1)
         .read_to_end(&mut bytes)?;
+
     if bytes.len() > bytes_max {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!("file exceeds the limit of {bytes_max} bytes"),
         ));
     }
+
     Ok(bytes)
 }
 

@@ -61,6 +61,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     network::check(facts, &mut findings);
     peers::check(facts, &mut findings);
     quota::check(&facts.quota, facts.member, &mut findings);
+
     limits::check(&facts.limits, &mut findings);
     records::check(facts, &mut findings);
     roster::check(facts, &mut findings);
@@ -68,6 +69,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     sinks::check(&facts.subscriptions, &mut findings);
     sinks::check_site_state(facts, &mut findings);
     sources::check(&facts.sources, &mut findings);
+
     if facts.lacks_site_quorum && !facts.is_in_grace_period() {
         let message = "this node cannot reach a majority of its site; alerts and streams still work, but claims are rejected";
         let remedy = "start the other nodes of the site; if one is permanently gone, revoke it with `vatra node revoke`";
@@ -78,6 +80,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
             remedy,
         ));
     }
+
     if let Some(problem) = &facts.search_problem {
         let message = format!(
             "searches may miss alerts, because the search index cannot be updated: {problem}"
@@ -90,6 +93,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
             remedy,
         ));
     }
+
     for QuarantinedOrigin {
         origin, since, by, ..
     } in &facts.quarantined_origins
@@ -108,6 +112,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
         );
         findings.add(warning.about(origin).since(Some(*since)));
     }
+
     let mut diagnosis = Diagnosis::new(
         facts.node,
         facts.name.clone(),
@@ -127,6 +132,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
             "resolve the findings above first",
         ));
     }
+
     diagnosis
 }
 
@@ -136,6 +142,7 @@ fn run_state(facts: &Facts) -> RunState {
     if facts.running_since.is_none() {
         return RunState::Stopped;
     }
+
     let expected = facts
         .members
         .iter()

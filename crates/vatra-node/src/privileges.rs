@@ -44,8 +44,10 @@ pub fn disable_core_dumps() -> io::Result<()> {
     // Before Linux 6.4, rustix reads its parameters from `/proc/self/auxv` on first use. That file belongs to root once
     // the process is not dumpable.
     let _cached = rustix::param::page_size();
+
     // The limit survives `exec`, but the kernel ignores it if core dumps are piped to a program. The flag covers those.
     process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+
     // The systemd units set the limit themselves, and filter the system calls that change limits.
     if process::getrlimit(Resource::Core).maximum != Some(0) {
         process::setrlimit(
@@ -56,6 +58,7 @@ pub fn disable_core_dumps() -> io::Result<()> {
             },
         )?;
     }
+
     Ok(())
 }
 
@@ -152,6 +155,7 @@ pub fn make_reachable(path: &Path) -> anyhow::Result<bool> {
     if !can_switch() {
         return Ok(false);
     }
+
     let _previous = Account::root().assume_for_scope()?;
     let (user, directory, rest) = match (control::of(path)?, NODE.get()) {
         (Some(control), _) => (control.user, control.directory, control.rest),
@@ -166,12 +170,14 @@ pub fn make_reachable(path: &Path) -> anyhow::Result<bool> {
     alias.extend(&rest);
     user.assume()
         .with_context(|| format!("failed to switch to {user}; run this command as that user"))?;
+
     let is_denied = |path: &Path| {
         fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
     };
     if !is_denied(path) || is_denied(&alias) {
         return Ok(false);
     }
+
     // A node re-executes itself to rebuild its store, and then needs the alias again.
     fcntl_setfd(&directory, FdFlags::empty())?;
     aliases().push(Alias {
@@ -219,10 +225,12 @@ fn as_user<T, E: Into<anyhow::Error>>(
     if !can_switch() {
         return access().map_err(Into::into);
     }
+
     let _previous = Account::root().assume_for_scope()?;
     let Some(user) = select()? else {
         return access().map_err(Into::into);
     };
+
     user.assume()
         .with_context(|| format!("failed to switch to {user}; run this command as that user"))?;
     access().map_err(|error| match error.into() {

@@ -53,6 +53,7 @@ pub(crate) async fn erase_claims(node: Arc<DriverHandle>) {
                     .map(|(alert, _)| *alert),
             )
         });
+
         {
             let listing = node.listing.read();
             alerts.retain(|alert| listing.get(*alert).is_none());
@@ -60,7 +61,9 @@ pub(crate) async fn erase_claims(node: Arc<DriverHandle>) {
         if alerts.is_empty() {
             continue;
         }
-        let (origins, ledger) = (&node.views.origins, node.views.origins.erasure_ledger());
+
+        let origins = &node.views.origins;
+        let ledger = node.views.origins.erasure_ledger();
         let erased = ledger.iter().flat_map(|(_, hidden)| &hidden.erased);
         let erased = BTreeSet::from_iter(
             erased.map(|(change, erased)| origins.masked_record(change, erased.record)),

@@ -123,6 +123,7 @@ mod tests {
                 "{url}"
             );
         }
+
         assert_eq!(
             check("", "webhook", "https://soar.example/", &[]).as_deref(),
             Some("url")
@@ -140,6 +141,7 @@ mod tests {
             check_destinations(&config, &allowed).is_ok()
                 && check_destinations(&config, &allowed[1..]).is_err()
         );
+
         let error = check_destinations(&config, &allowed[..1]).unwrap_err();
         assert!(
             error.field == "proxy" && !error.problem.contains("secret"),
@@ -149,10 +151,8 @@ mod tests {
 
     #[test]
     fn email_needs_permitted_relay_and_recipients() {
-        let (allowed, relay) = (
-            "relay.example:587 @cert.example duty@other.example",
-            "starttls://relay.example",
-        );
+        let allowed = "relay.example:587 @cert.example duty@other.example";
+        let relay = "starttls://relay.example";
         assert_eq!(
             check(
                 allowed,
@@ -172,6 +172,7 @@ mod tests {
             .as_deref(),
             Some("url")
         );
+
         for to in [
             "a@other.example",
             "a@sub.cert.example",

@@ -108,6 +108,7 @@ fn check_audit_settings(config: &SinkConfig) -> Result<(), DraftError> {
             "remove it",
         ));
     }
+
     if config.kind == SinkKind::Email {
         return Err(DraftError::new(
             "audit",
@@ -115,6 +116,7 @@ fn check_audit_settings(config: &SinkConfig) -> Result<(), DraftError> {
             "use a webhook, syslog or NATS",
         ));
     }
+
     if config.tlp != Tlp::Red {
         return Err(DraftError::new(
             "tlp",

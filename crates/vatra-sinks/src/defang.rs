@@ -27,6 +27,7 @@ fn defang_addresses(text: &str) -> String {
             defanged.push_str(run);
         }
     }
+
     defanged
 }
 
@@ -41,6 +42,7 @@ fn defang_names(text: &str) -> String {
         }
         defanged.push_str(part);
     }
+
     defanged
 }
 
@@ -49,6 +51,7 @@ fn defang_scheme(text: &str) -> String {
     let Some(head) = text.strip_suffix("://") else {
         return text.to_owned();
     };
+
     let before = head.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let scheme = &head[before.len()..];
     match &*scheme.to_ascii_lowercase() {

@@ -200,7 +200,8 @@ impl Sink {
         progress: &watch::Sender<Progress>,
     ) -> Result<Infallible, SinkStopReason> {
         let mut subscription = subscription.flash_first().without_lag_timeout();
-        let (mut redeliver_at, mut withdraw_at) = (Instant::now(), Instant::now());
+        let mut redeliver_at = Instant::now();
+        let mut withdraw_at = Instant::now();
         loop {
             if redeliver_at.min(withdraw_at) <= Instant::now() {
                 let is_all_due = redeliver_at <= Instant::now();
@@ -210,11 +211,13 @@ impl Sink {
                     self.redeliver(record, &failure, &subscription, progress)
                         .await?;
                 }
+
                 withdraw_at = Instant::now() + WITHDRAWAL_INTERVAL;
                 if is_all_due {
                     redeliver_at = Instant::now() + REDELIVERY_INTERVAL;
                 }
             }
+
             let mut items = vec![subscription.next().await?.ok_or(SinkStopReason::Closed)?];
             // Syslog opens one connection per batch, so add all events that are ready. The subscription buffers a
             // bounded number.
@@ -223,6 +226,7 @@ impl Sink {
             {
                 items.push(item);
             }
+
             let batch = self.messages(&items);
             self.send(batch, &subscription, progress).await?;
             progress.send_modify(|progress| progress.position = subscription.position());
@@ -240,19 +244,19 @@ impl Sink {
         if !(self.is_permitted)() {
             return Err("the sink may no longer deliver".to_owned());
         }
-        items
-            .iter()
-            .for_each(|item| (self.on_sent)(item.alert, item.tlp));
+
+        for item in items {
+            (self.on_sent)(item.alert, item.tlp);
+        }
+
         // The same items get the same message id on every node, so that a mailbox can discard a duplicate.
         let keys: String = items
             .iter()
             .map(|item| format!("{} {}\n", item.alert, item.key))
             .collect();
         let id = format!("attention.{}", hex::encode(&Sha256::digest(keys)[..16]));
-        let (thread, content) = (
-            first.alert.to_string(),
-            compose_attention(items, self.whole),
-        );
+        let thread = first.alert.to_string();
+        let content = compose_attention(items, self.whole);
         match timeout(SEND_TIMEOUT, email.send_text(&id, &thread, content)).await {
             Ok(Err(SendError::Unavailable(reason))) => Err(reason),
             Ok(_) => Ok(()),
@@ -289,6 +293,7 @@ impl Sink {
                     message.envelope.event["type"] =
                         EventType::in_exercise(message.attribute("type")).into();
                 }
+
                 message
             }
         };
@@ -325,6 +330,7 @@ impl Sink {
                 messages.push(message);
             }
         }
+
         messages
     }
 
@@ -360,7 +366,9 @@ impl Sink {
         if batch.is_empty() {
             return Ok(());
         }
-        let (mut retries, mut rejections) = (0, 0);
+
+        let mut retries = 0;
+        let mut rejections = 0;
         loop {
             // The record can be erased during the backoff, so check before every attempt.
             batch.retain(|message| !subscription.is_withdrawn(&message.encoded));
@@ -368,6 +376,7 @@ impl Sink {
             if !(self.is_permitted)() {
                 return Err(SinkStopReason::Closed);
             }
+
             if retries == 0 {
                 for message in &batch {
                     if let Some(tlp) = message.field("tlp").and_then(|tlp| tlp.parse().ok()) {
@@ -375,6 +384,7 @@ impl Sink {
                     }
                 }
             }
+
             let sent = async {
                 match &mut self.transport {
                     Transport::Webhook(webhook) => webhook.send(first).await,
@@ -393,6 +403,7 @@ impl Sink {
                 Ok(Err(SendError::Unavailable(reason))) => reason,
                 Err(_) => format!("no response within {} s", SEND_TIMEOUT.as_secs()),
             };
+
             let mut is_dead_letter = false;
             progress.send_modify(|Progress { report, .. }| {
                 if report.record_failure(&reason) {
@@ -400,12 +411,15 @@ impl Sink {
                 }
                 is_dead_letter = report.give_up_on(first, rejections);
             });
+
             if is_dead_letter {
                 return Ok(());
             }
+
             sleep(BACKOFF.delay(retries)).await;
             retries += 1;
         }
+
         progress.send_modify(|progress| {
             progress.delivered += batch.len() as u64;
             progress.report.failing = None;

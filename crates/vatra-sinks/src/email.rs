@@ -177,9 +177,11 @@ fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transpor
             .certificate_store(CertificateStore::None)
             .add_root_certificate(Certificate::from_pem(pem.as_bytes())?);
     }
+
     if let Some(pem) = &config.certificate {
         tls = tls.identify_with(Identity::from_pem(pem.as_bytes(), pem.as_bytes())?);
     }
+
     tls.build()
 }
 
@@ -290,12 +292,14 @@ fn compose(message: &Message) -> Content {
             field("owner")
         ));
     }
+
     if let Some(body) = message.field("body") {
         paragraphs.push(body.to_owned());
     }
     if let Some(instruction) = message.field("instruction") {
         paragraphs.push(format!("Recommended action: {instruction}"));
     }
+
     for (lang, translation) in translations {
         let title = translation["title"].as_str().unwrap_or_default();
         paragraphs.push(format!("Translation ({lang}): {title}"));
@@ -303,6 +307,7 @@ fn compose(message: &Message) -> Content {
             paragraphs.push(body.to_owned());
         }
     }
+
     paragraphs.push(format!(
         "Updated at {}. For full details, run: vatra alert show {}\n",
         message.attribute("time"),

@@ -36,6 +36,7 @@ impl Nats {
                 "use a prefix such as cert.alerts",
             ));
         }
+
         Ok(Nats {
             endpoint,
             secret: config.secrets.first().cloned(),

@@ -42,6 +42,7 @@ pub(crate) async fn send(
     let mut stream = endpoint.connect(default_port(&endpoint.url), true).await?;
     stream.write_all(frames.as_bytes()).await?;
     stream.shutdown().await?;
+
     match stream.read(&mut [0]).await {
         Ok(0) => Ok(()),
         // Not every receiver sends a TLS close_notify. A receiver that left data unread would reset the connection
@@ -89,5 +90,6 @@ fn label_first(event: &Value) -> String {
             members.push(member);
         }
     }
+
     format!("{{{}}}", members.join(","))
 }

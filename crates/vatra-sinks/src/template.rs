@@ -56,6 +56,7 @@ impl Template {
             (None, Some(source)) => source,
             (None, None) => return Ok(None),
         };
+
         let mut environment = Environment::new();
         environment.set_fuel(Some(FUEL_MAX));
         environment.set_undefined_behavior(UndefinedBehavior::Chainable);
@@ -69,6 +70,7 @@ impl Template {
             let json = serde_json::to_string(value).map_err(|_| ErrorKind::BadSerialization)?;
             Ok(output.write_str(&json)?)
         });
+
         let invalid = |problem: String| {
             let remedy =
                 "write JSON without quotes around {{ }}, and allow for fields that an event lacks";
@@ -77,10 +79,12 @@ impl Template {
         environment
             .add_template_owned(NAME, source.to_owned())
             .map_err(|error| invalid(format!("is invalid: {error}")))?;
+
         let template = Template {
             environment,
             node: node.to_owned(),
         };
+
         let event = json!({"type": "vatra.alert.created", "data": {"title": "Sample"}});
         template.render(&Envelope { event }).map_err(invalid)?;
         Ok(Some(template))
@@ -94,6 +98,7 @@ impl Template {
             "event": message.event, "data": message.event["data"], "headline": message.headline(), "node": self.node,
             "time": time.0 / 1000,
         });
+
         let mut body = Body(Vec::new());
         let template = self.environment.get_template(NAME);
         template
@@ -135,9 +140,11 @@ mod tests {
             r#"{"a": {{ data.title|safe }}, "b": {{ data.absent.field }} }"#,
         );
         assert_eq!(body, Ok(json!({"a": TITLE, "b": null})));
+
         let text = "TLP:GREEN SEVERE UA 108M: \", \"channel\": \"＜!here＞ hxxp://bad[.]example\n> ＠all\n\
                     For full details, run `vatra alert show ab`";
         assert_eq!(render("preset", "mattermost"), Ok(json!({"text": text})));
+
         let body = render("preset", "splunk-hec").unwrap();
         assert_eq!(
             json!([body["time"], body["host"], body["event"]["data"]["title"]]),

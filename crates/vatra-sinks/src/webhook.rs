@@ -158,6 +158,7 @@ impl Webhook {
                 "use whsec_ followed by 24 to 64 bytes in base64, or whsk_ followed by an Ed25519 key in base64",
             ));
         };
+
         if !config.allow_private
             && let Ok(address) = host(&endpoint.url).parse()
             && !is_public(address)
@@ -168,6 +169,7 @@ impl Webhook {
                 "pass --allow-private if this is intended",
             ));
         }
+
         Ok(Webhook {
             proxy: Proxy::select(config, &endpoint.url, ProxyVariables::read())?,
             headers: parse_headers(&config.headers)?,

@@ -119,6 +119,7 @@ impl Cursor {
     pub(crate) fn compact(&mut self, keys: &[Key], now: WallMs) {
         self.retries
             .retain(|(key, _)| keys.binary_search(key).is_ok());
+
         let above = &keys[keys.partition_point(|key| Some(*key) <= self.floor)..];
         let first_new = above.iter().copied().find(|key| self.is_new(*key));
         let done = Vec::from_iter(
@@ -152,7 +153,9 @@ mod tests {
 
     fn imported(keys: &[Key]) -> Cursor {
         let mut cursor = Cursor::default();
-        keys.iter().for_each(|key| cursor.complete(*key));
+        for key in keys {
+            cursor.complete(*key);
+        }
         cursor.compact(keys, NOW);
         Cursor::decode(&cursor.encode(4_000))
     }
@@ -178,16 +181,15 @@ mod tests {
         let index = keys(0..1_000);
         let mut cursor = Cursor::default();
         assert_eq!(cursor.defer(index[3], true), Some(1));
-        index
-            .iter()
-            .filter(|key| ![3, 500].contains(&key.0))
-            .for_each(|key| cursor.complete(*key));
+
+        for key in index.iter().filter(|key| ![3, 500].contains(&key.0)) {
+            cursor.complete(*key);
+        }
+
         cursor.compact(&index, NOW);
         assert!(cursor.is_new(index[500]) && !cursor.is_new(index[499]));
-        assert_eq!(
-            (Vec::from_iter(cursor.retries()), cursor.earliest()),
-            (vec![index[3]], Some(WallMs(3)))
-        );
+        assert_eq!(Vec::from_iter(cursor.retries()), vec![index[3]]);
+        assert_eq!(cursor.earliest(), Some(WallMs(3)));
         assert_eq!(
             [false, true].map(|is_permanent| cursor.defer(index[3], is_permanent)),
             [Some(1), Some(2)]
@@ -201,6 +203,7 @@ mod tests {
         let deferred =
             (0..100).filter_map(|number| cursor.defer(Key(UNDATED, (1 << 40) - number), true));
         assert_eq!(deferred.count(), RETRIES_MAX);
+
         cursor
             .validators
             .insert(1, Validator::Etag("x".repeat(5_000)));

@@ -38,13 +38,16 @@ impl Document {
         format: Format,
         defaults: &Arc<ImportDefaults>,
     ) -> Result<Document, PollError> {
-        let (name, defaults) = (name.to_owned(), defaults.clone());
+        let name = name.to_owned();
+        let defaults = defaults.clone();
         parse_blocking(move || {
             if format != Format::Cap {
                 serde_json::from_slice::<IgnoredAny>(&bytes)?;
             }
+
             let mut importer = import(&bytes, format, &defaults);
             let items = Vec::from_iter(&mut importer);
+
             // A TAXII response or a CAP feed can be in order even if its only item is invalid.
             let is_container = matches!(format, Format::Stix | Format::Cap);
             if let [only] = &items[..]
@@ -57,6 +60,7 @@ impl Document {
                     "not a valid {format} document: {problem}"
                 )));
             }
+
             let returned = importer.skipped().get(OWN_ALERT).copied().unwrap_or(0);
             Ok(Document {
                 name,

@@ -110,7 +110,8 @@ impl Fetcher {
 
     /// Returns the configured URL as a directory, followed by `path`. `path` is not repeated if the URL ends with it.
     pub(crate) fn url_of(&self, path: &str) -> Url {
-        let (mut url, own) = (self.url.clone(), self.url.path().trim_end_matches('/'));
+        let mut url = self.url.clone();
+        let own = self.url.path().trim_end_matches('/');
         let directory = own
             .strip_suffix(&format!("/{}", path.trim_end_matches('/')))
             .unwrap_or(own);
@@ -155,6 +156,7 @@ impl Fetcher {
                 "refused a link that does not use HTTPS or that contains credentials",
             ));
         }
+
         let is_own = url.origin() == self.url.origin();
         let client = if is_own {
             self.own.clone()
@@ -171,11 +173,13 @@ impl Fetcher {
         if is_own && let Some(authorization) = &self.authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
+
         request = match options.validator {
             Some(Validator::Etag(etag)) => request.header(header::IF_NONE_MATCH, etag),
             Some(Validator::Modified(date)) => request.header(header::IF_MODIFIED_SINCE, date),
             None => request,
         };
+
         request
             .header(header::ACCEPT, options.accept.unwrap_or("*/*"))
             .send()

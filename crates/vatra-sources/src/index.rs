@@ -163,6 +163,7 @@ fn misp_search_entries(
         } else {
             published
         };
+
         let uuid = event.uuid.unwrap_or_default();
         let version = format!("{edited} {published}");
         entries.push(Entry::new(base, uuid, unix_time(time), &version));
@@ -236,12 +237,14 @@ pub(crate) fn csaf_indexes(
     struct Metadata {
         distributions: Vec<Value>,
     }
+
     if metadata.body.len() > METADATA_BYTES_MAX {
         return Err(PollError::permanent(format!(
             "exceeds {} MiB",
             METADATA_BYTES_MAX >> 20
         )));
     }
+
     let Metadata { distributions } = serde_json::from_slice(&metadata.body)?;
     let has_credentials = config.secret.is_some() || config.certificate.is_some();
     let is_readable = |feed: &&Value| match feed["tlp_label"].as_str() {
@@ -250,6 +253,7 @@ pub(crate) fn csaf_indexes(
         Some("RED") => has_credentials && config.tlp >= Tlp::Red,
         _ => true,
     };
+
     let feeds = distributions
         .iter()
         .filter_map(|it| it["rolie"]["feeds"].as_array())
@@ -264,12 +268,14 @@ pub(crate) fn csaf_indexes(
             directories.map(|directory| format!("{}/changes.csv", directory.trim_end_matches('/'))),
         );
     }
+
     if !(1..=INDEXES_MAX).contains(&links.len()) {
         let count = links.len();
         return Err(PollError::permanent(format!(
             "lists {count} readable feeds; expected 1 to {INDEXES_MAX}"
         )));
     }
+
     links.iter().map(|link| join(&metadata.url, link)).collect()
 }
 

@@ -117,12 +117,14 @@ impl Source {
         let Some(listing) = listing else {
             return Ok(());
         };
+
         cursor.validators.clear();
         let result = self.import_entries(&listing, cursor, consumer, now).await;
         cursor.compact(&listing.keys, now);
         if result.is_ok() {
             cursor.validators = listing.validators;
         }
+
         result
     }
 
@@ -137,6 +139,7 @@ impl Source {
         if response.is_unchanged {
             return Ok(());
         }
+
         let validator = response
             .validator()
             .map(|validator| (fingerprint(self.fetcher.url.as_str()), validator));
@@ -147,12 +150,14 @@ impl Source {
             _ => None,
         };
         let newest = document.items.iter().filter_map(added).max();
+
         if let Some(since) = self.config.since {
             document
                 .items
                 .retain(|item| added(item).is_none_or(|added| added >= since));
             document.catalogue = None;
         }
+
         document.new_since = cursor.added_after.as_deref().and_then(WallMs::parse);
         consumer.apply(document).await?;
         cursor.validators = validator.into_iter().collect();
@@ -181,11 +186,10 @@ impl Source {
             }
             _ => return Ok(vec![url]),
         };
+
         let about = |error: PollError| error.about("provider-metadata.json");
-        let (metadata, config) = (
-            self.fetcher.fetch(metadata, Options::default()).await,
-            self.config.clone(),
-        );
+        let metadata = self.fetcher.fetch(metadata, Options::default()).await;
+        let config = self.config.clone();
         parse_blocking(move || index::csaf_indexes(&config, &metadata?))
             .await
             .map_err(about)
@@ -331,6 +335,7 @@ impl Source {
                 "lists more than {ENTRIES_MAX} documents"
             )));
         }
+
         if entries.iter().map(|entry| entry.link.len()).sum::<usize>() > LINK_BYTES_MAX {
             return Err(PollError::permanent(format!(
                 "its links exceed {} MiB",
@@ -348,6 +353,7 @@ impl Source {
         let since = self.config.since.map_or(0, |since| since.0);
         parse_blocking(move || {
             entries.retain(|entry| entry.key.0 >= since);
+
             // Feeds list their newest entry first, which is the only order that undated entries have.
             entries.reverse();
             entries.sort_by_key(|entry| {
@@ -360,6 +366,7 @@ impl Source {
             entries.dedup_by_key(|entry| entry.key);
             let mut keys = Vec::from_iter(entries.iter().map(|entry| entry.key));
             keys.sort_unstable();
+
             Ok(Listing {
                 entries,
                 keys,
@@ -388,7 +395,9 @@ impl Source {
                 .retries()
                 .filter_map(|key| listing.entries.iter().find(|it| it.key == key)),
         );
-        let (mut failure, mut saved_at) = (None, Instant::now());
+
+        let mut failure = None;
+        let mut saved_at = Instant::now();
         for entries in [new, retries] {
             let mut consecutive_errors = 0;
             for entry in entries {
@@ -397,6 +406,7 @@ impl Source {
                     consumer.checkpoint(cursor).await;
                     saved_at = Instant::now();
                 }
+
                 let error = match self.read_entry(entry).await {
                     Ok(document) => {
                         consumer.apply(document).await?;
@@ -406,8 +416,10 @@ impl Source {
                     }
                     Err(error) => error,
                 };
+
                 let is_first_attempt = cursor.is_new(entry.key);
                 let attempts = cursor.defer(entry.key, error.is_permanent);
+
                 // Each document can postpone the source only once, or it would block all later ones.
                 if is_first_attempt && error.retry_after.is_some() {
                     return Err(error.about(entry.name()));
@@ -417,17 +429,20 @@ impl Source {
                     cursor.complete(entry.key);
                     continue;
                 }
+
                 consecutive_errors += usize::from(!error.is_permanent);
                 failure = Some(PollError {
                     is_partial: true,
                     retry_after: None,
                     ..error.about(entry.name())
                 });
+
                 if attempts.is_none() || consecutive_errors == CONSECUTIVE_ERRORS_MAX {
                     break;
                 }
             }
         }
+
         match failure {
             Some(error) => Err(error),
             None => Ok(()),

@@ -163,6 +163,7 @@ fn page_url(objects: &Url, filter: &str, value: Option<&str>, next: Option<&str>
     if let Some(next) = next {
         url.query_pairs_mut().append_pair("next", next);
     }
+
     url
 }
 
@@ -221,16 +222,20 @@ pub(crate) async fn poll(
         .added_after
         .clone()
         .or_else(|| since.map(|since| since.to_string()));
-    let (mut batch, mut next, mut last_added) = (Batch::default(), None, None);
+    let mut batch = Batch::default();
+    let mut next = None;
+    let mut last_added = None;
     for number in 1..=PAGES_MAX {
         let url = page_url(&url, "added_after", added_after.as_deref(), next.as_deref());
         let page = read_page(fetcher, url).await?;
         if !page.objects.is_empty() {
             last_added = page.last_added.or(last_added);
         }
+
         for (object, links) in page.objects {
             batch.add(&object, links);
         }
+
         let is_due = !page.has_more || batch.json.len() >= BATCH_BYTES || number == PAGES_MAX;
         if is_due && !batch.json.is_empty() {
             batch.complete(fetcher).await?;
@@ -244,11 +249,14 @@ pub(crate) async fn poll(
                 consumer.checkpoint(cursor).await;
             }
         }
+
         if !page.has_more {
             cursor.added_after = last_added.or(cursor.added_after.take());
             return Ok(());
         }
+
         next = page.next;
+
         if next.is_none() {
             if last_added.is_none() || last_added == added_after {
                 return Err(PollError::permanent(
@@ -258,6 +266,7 @@ pub(crate) async fn poll(
             added_after.clone_from(&last_added);
         }
     }
+
     Err(PollError::temporary(format!(
         "the collection has more than {PAGES_MAX} pages; the next poll continues"
     )))

@@ -83,9 +83,11 @@ impl Cursor {
                     };
                     lines.push((line, cursor));
                 }
+
                 if lines.len() == limit {
                     return Ok(lines);
                 }
+
                 offset += length;
             }
         }

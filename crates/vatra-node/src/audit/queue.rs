@@ -93,11 +93,13 @@ impl Account {
         if self.omitted.is_empty() || !(is_due || is_final) {
             return None;
         }
+
         let next_delay = match self.summarised {
             Some((_, delay)) => delay * 2,
             None => Duration::from_secs(1),
         };
         self.summarised = Some((now.instant, next_delay));
+
         let subjects = std::mem::take(&mut self.omitted).into_iter().map(
             |((action, outcome, reason), count)| {
                 let reason = match reason {
@@ -153,6 +155,7 @@ impl Batch {
                 return;
             }
         }
+
         self.entries.push(entry);
     }
 }
@@ -269,9 +272,9 @@ impl Queue {
             .iter_mut()
             .filter_map(|(key, account)| account.summary(|| key.actor.clone(), now, is_final));
         self.batch.entries.extend(summaries);
-        self.trackers
-            .iter_mut()
-            .for_each(|tracker| tracker.summarise(now, is_final, &mut self.batch));
+        for tracker in &mut self.trackers {
+            tracker.summarise(now, is_final, &mut self.batch);
+        }
     }
 
     /// Removes and returns the queued entries, and starts a new window if the current one has ended.
@@ -281,14 +284,18 @@ impl Queue {
         let has_ended = now.instant >= self.window_started + WINDOW;
         self.summarise(now, has_ended);
         if has_ended {
-            (self.accounts, self.networks, self.window_started) = (HashMap::new(), 0, now.instant);
-            self.trackers
-                .iter_mut()
-                .for_each(|tracker| tracker.start_window(now.instant));
+            self.accounts = HashMap::new();
+            self.networks = 0;
+            self.window_started = now.instant;
+            for tracker in &mut self.trackers {
+                tracker.start_window(now.instant);
+            }
         }
-        self.accounts
-            .values_mut()
-            .for_each(|account| account.queued_bytes = 0);
+
+        for account in self.accounts.values_mut() {
+            account.queued_bytes = 0;
+        }
+
         std::mem::take(&mut self.batch).entries
     }
 

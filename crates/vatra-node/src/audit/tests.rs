@@ -45,8 +45,11 @@ fn verify(dir: &TempDir, now: WallMs) -> Verdict {
 fn hash_chain_survives_concurrent_writers_and_torn_lines() {
     let dir = tempfile::tempdir().unwrap();
     std::thread::scope(|scope| {
-        (0..4).for_each(|_| drop(scope.spawn(|| add(&mut appender(&dir), WallMs(1), 40))))
+        for _ in 0..4 {
+            drop(scope.spawn(|| add(&mut appender(&dir), WallMs(1), 40)));
+        }
     });
+
     open(files(dir.path()).unwrap().last().unwrap())
         .unwrap()
         .write_all(b"{\"n\":16")
@@ -76,10 +79,8 @@ fn rotation_deletes_only_lines_older_than_retention_period() {
         "{faults:?}"
     );
     add(&mut appender, LATER.plus(RETENTION_MS), 1);
-    assert_eq!(
-        (files(dir.path()).unwrap().len(), appender.excess_files),
-        (FILES_MAX, 0)
-    );
+    assert_eq!(files(dir.path()).unwrap().len(), FILES_MAX);
+    assert_eq!(appender.excess_files, 0);
     assert!(verify(&dir, LATER.plus(RETENTION_MS)).faults.is_empty());
 
     fs::remove_file(&files(dir.path()).unwrap()[0]).unwrap();
@@ -91,6 +92,7 @@ fn forged_rotation_does_not_cover_recent_lines() {
     let dir = tempfile::tempdir().unwrap();
     add(&mut appender(&dir), WallMs(1), 9);
     fs::remove_file(&files(dir.path()).unwrap()[0]).unwrap();
+
     let subjects = verify(&dir, LATER).first.unwrap().rotation_subjects();
     append(
         dir.path(),
@@ -108,12 +110,9 @@ fn running_writer_exposes_removed_tail() {
         let dir = tempfile::tempdir().unwrap();
         let mut appender = appender(&dir);
         add(&mut appender, WallMs(1), 9);
-        files(dir.path())
-            .unwrap()
-            .iter()
-            .rev()
-            .take(removed_files)
-            .for_each(|file| fs::remove_file(file).unwrap());
+        for file in files(dir.path()).unwrap().iter().rev().take(removed_files) {
+            fs::remove_file(file).unwrap();
+        }
         add(&mut appender, WallMs(1), 1);
         assert_eq!(verify(&dir, WallMs(1)).faults.len(), 1);
     }
@@ -123,7 +122,8 @@ fn running_writer_exposes_removed_tail() {
 fn cursor_crosses_files_and_repeats_lines_after_truncation() {
     let dir = tempfile::tempdir().unwrap();
     add(&mut appender(&dir), WallMs(1), 8);
-    let (path, mut numbers) = (dir.path().join("cursors/siem.json"), Vec::new());
+    let path = dir.path().join("cursors/siem.json");
+    let mut numbers = Vec::new();
     loop {
         let lines = Cursor::load(&path, "a").read_after(dir.path(), 2).unwrap();
         let Some((_, cursor)) = lines.last() else {

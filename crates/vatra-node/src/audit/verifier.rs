@@ -50,6 +50,7 @@ impl Verifier {
                 if self.head.as_ref() == Some(&line.hash) {
                     self.head = None;
                 }
+
                 let first = self.first.get_or_insert_with(|| line.clone());
                 self.is_rotated |= line.by == "node"
                     && line.act == ROTATE
@@ -62,6 +63,7 @@ impl Verifier {
                     .push(format!("cannot parse the line after line {previous}"));
             }
         }
+
         self.faults.truncate(FAULTS_MAX);
     }
 
@@ -86,9 +88,11 @@ impl Verifier {
                 first.n
             )),
         }
+
         faults.extend(head.map(|head| {
             format!("no line has the hash {head}: the log was truncated or rewritten")
         }));
+
         Verdict {
             first,
             last,

@@ -60,6 +60,7 @@ impl AuditWriter {
             error: None,
             excess_files: 0,
         }));
+
         let weak = Arc::downgrade(&state);
         let thread = thread::Builder::new()
             .name("vatra-audit".into())
@@ -135,7 +136,9 @@ impl AuditWriter {
             waiters.retain(|waiter| !waiter.is_closed());
             waiters.push(done);
         }
+
         self.thread.unpark();
+
         // The writer thread logs failures.
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
     }

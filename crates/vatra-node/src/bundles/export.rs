@@ -234,6 +234,7 @@ impl Bundles {
                 receipt.name()
             )));
         }
+
         if let Err(error) = trust.charter().admit(signed.certificate()) {
             let detail = format!(
                 "the node that signed the {} is not admitted: {error}",
@@ -241,6 +242,7 @@ impl Bundles {
             );
             return Err(invalid(detail).with_remedy(signer_remedy(&error)));
         }
+
         if signed.certificate().certificate().key == self.certificate.certificate().key {
             let detail = format!(
                 "the {} was signed by this node, so it does not show which entries the receiver is missing",
@@ -251,6 +253,7 @@ impl Bundles {
                      with --for; use this file on the other node to export a bundle for this one",
             ));
         }
+
         Ok(receipt.frontier.clone())
     }
 
@@ -286,9 +289,11 @@ impl Bundles {
             .filter_map(|log| log.fork.clone())
             .collect();
         writer.add_fork_proofs(&proofs)?;
+
         // Write erasure and pruning statements first. Without them, the importer rejects entries whose changes have
         // been removed.
-        let (views, mut statement_signatures) = (&self.shared.views, BTreeSet::new());
+        let views = &self.shared.views;
+        let mut statement_signatures = BTreeSet::new();
         for by in views
             .origins
             .erasure_ledger()
@@ -305,6 +310,7 @@ impl Bundles {
                 writer.add(found.entry.clone(), &log.descriptor)?;
             }
         }
+
         for classes in PASSES {
             for log in &plan.logs {
                 let mut add = |entry: Entry| {
@@ -315,11 +321,13 @@ impl Bundles {
                     }
                 };
                 write_log(reader, &mut packer, log, classes, &mut add)?;
+
                 if log.fork.is_some() {
                     write_strays(reader, &mut packer, log, classes, &mut add)?;
                 }
             }
         }
+
         let (_, written) = writer.finish()?;
         Ok(written.entries)
     }
@@ -339,16 +347,19 @@ fn write_log(
         for corruption in &page.corrupt {
             tracing::error!(%corruption, "skipped corrupt entry during bundle export; run `vatra fsck`");
         }
+
         for row in &page.rows {
             if log.includes(&row.bytes, classes)? {
                 add(unpack_entry(packer, &row.bytes)?)?;
             }
         }
+
         match page.last.and_then(Seq::next) {
             Some(after) if page.has_more => next = after,
             _ => break,
         }
     }
+
     Ok(())
 }
 
@@ -421,6 +432,7 @@ fn contains_head(reader: &Reader, log: LogId, theirs: Head) -> anyhow::Result<bo
     let Some(bytes) = reader.entry(log, Seq(last))? else {
         return Ok(false);
     };
+
     let (_, hash) = unpack_header(&bytes)
         .context("failed to decode the last entry that the receipt refers to")?;
     Ok(hash == theirs.head)

@@ -93,6 +93,7 @@ impl Tally {
                     .into(),
             );
         }
+
         self
     }
 }
@@ -111,6 +112,7 @@ impl Bundles {
                 ServiceError::new(ServiceErrorKind::Busy, "another bundle is being imported");
             return Err(busy.with_remedy("retry when that import has finished"));
         };
+
         let result = self.import_exclusive(&mut upload, progress);
         match &result {
             Ok(intake) => {
@@ -123,6 +125,7 @@ impl Bundles {
                 self.shared.metrics.bundles_rejected.inc();
             }
         }
+
         result
     }
 
@@ -134,6 +137,7 @@ impl Bundles {
         if let Health::ReadOnly { reason, .. } = self.shared.views.reader.health() {
             return Err(read_only_error(reason));
         }
+
         let bytes_max = self.config.borrow().limits.bundle_bytes();
         let spool = Spool::receive(&self.spool, bytes_max, upload, progress)?;
         let limits = ReadLimits {
@@ -152,8 +156,10 @@ impl Bundles {
             };
             self.post(Urgency::Control, weight, item)?;
         }
+
         let tally = self.apply(&spool, &verified, progress)?;
-        let (new, rejected) = (tally.new, tally.rejected_count());
+        let new = tally.new;
+        let rejected = tally.rejected_count();
         let held = verified.entries.saturating_sub(new + rejected);
         let receipt = self.receipt(Some(ImportCounts {
             bundle: verified.id,
@@ -161,9 +167,11 @@ impl Bundles {
             duplicate: held,
             rejected,
         }))?;
+
         for (reason, (count, example)) in &tally.rejected {
             tracing::warn!(bundle = %verified.id, reason, count, example, "rejected entries from bundle");
         }
+
         Ok(BundleImportResult {
             bundle: verified.id.to_string(),
             maker: BundleCreator {
@@ -204,7 +212,9 @@ impl Bundles {
             .map_err(|error| verification_error(&ReadError::Io(error)))?;
         let mut reader = BundleReader::open(input, Some(trust.charter()), limits)
             .map_err(|error| verification_error(&error))?;
-        let (stage, total) = (BundleStage::Check, spool.bytes());
+        let stage = BundleStage::Check;
+
+        let total = spool.bytes();
         while reader
             .next_item()
             .map_err(|error| verification_error(&error))?
@@ -216,6 +226,7 @@ impl Bundles {
                 total,
             }));
         }
+
         Ok(VerifiedBundle {
             id: reader.id(),
             exporter: reader.exporter().clone(),
@@ -263,6 +274,7 @@ impl Bundles {
                 });
             }
         }
+
         let last = self.apply_pass(spool, verified, progress)?;
         Ok(Tally {
             new: new + last.new,
@@ -289,7 +301,9 @@ impl Bundles {
             in_flight: VecDeque::new(),
             tally: Tally::default(),
         };
-        let (stage, total) = (BundleStage::Apply, spool.bytes());
+
+        let stage = BundleStage::Apply;
+        let total = spool.bytes();
         while let Some(part) = reader
             .next_item()
             .map_err(|error| spool_corrupt_error(&error))?
@@ -306,6 +320,7 @@ impl Bundles {
                 total,
             }));
         }
+
         pass.finish()
     }
 }
@@ -331,6 +346,7 @@ impl ImportPass<'_> {
                 checked.map_err(|reject| (reject_reason(&reject), reject.to_string())),
             );
         }
+
         let mut batch = ImportBatch::default();
         for entry in chunk.entries {
             match self.logs.get(&entry.header().log) {
@@ -342,11 +358,13 @@ impl ImportPass<'_> {
                 // Unreachable in practice: the reader only yields entries of declared logs.
                 None => continue,
             }
+
             if batch.is_full_before(&entry) {
                 self.submit_batch(std::mem::take(&mut batch))?;
             }
             batch.add(entry);
         }
+
         self.submit_batch(batch)
     }
 
@@ -365,6 +383,7 @@ impl ImportPass<'_> {
             let weight = Weight::small(self.source);
             self.bundles.post(Urgency::Control, weight, item)?;
         }
+
         Ok(())
     }
 
@@ -374,6 +393,7 @@ impl ImportPass<'_> {
         while self.in_flight.len() >= BATCHES_IN_FLIGHT_MAX {
             self.wait_for_oldest()?;
         }
+
         let ImportBatch {
             entries,
             bytes,
@@ -386,17 +406,20 @@ impl ImportPass<'_> {
                 logs.entry(log).or_insert_with(|| checked.clone());
             }
         }
+
         let (reply, result) = oneshot::channel();
         let item = DriverInput::Import {
             logs: logs.into_values().collect(),
             entries,
             reply,
         };
+
         let urgency = if is_urgent {
             Urgency::Urgent
         } else {
             Urgency::Bulk
         };
+
         let weight = Weight {
             changes,
             bytes,
@@ -411,6 +434,7 @@ impl ImportPass<'_> {
         let Some(first) = self.in_flight.pop_front() else {
             return Ok(());
         };
+
         let result = first.blocking_recv().map_err(|_| shutdown_error())?;
         if !result.is_stored {
             let health = self.bundles.shared.views.reader.health();
@@ -421,6 +445,7 @@ impl ImportPass<'_> {
             };
             return Err(read_only_error(reason));
         }
+
         self.tally.add(result);
         Ok(())
     }
@@ -474,6 +499,7 @@ fn verification_error(error: &ReadError) -> ServiceError {
             "import it on a node that has the receiver's sealing key, or copy the file again",
         );
     }
+
     let kind = match error {
         ReadError::Io(_) => ServiceErrorKind::Fault,
         _ => ServiceErrorKind::Invalid,

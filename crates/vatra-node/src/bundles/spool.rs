@@ -41,10 +41,12 @@ impl Spool {
             if spool.bytes > bytes_max {
                 return Err(bundle_too_large(bytes_max));
             }
+
             if spool.bytes >= next_check {
                 next_check = spool.bytes + SPACE_CHECK_INTERVAL_BYTES;
                 check_space(path)?;
             }
+
             spool
                 .file
                 .write_all(&chunk)
@@ -55,6 +57,7 @@ impl Spool {
                 total: 0,
             }));
         }
+
         Ok(spool)
     }
 
@@ -65,6 +68,7 @@ impl Spool {
             }
             _ => {}
         }
+
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(0o600);
         let file = options
@@ -123,6 +127,7 @@ fn check_space(path: &Path) -> Result<(), ServiceError> {
             .with_limit(RESERVED_BYTES)
             .with_remedy("free up space on the disk that contains the node directory"));
     }
+
     Ok(())
 }
 

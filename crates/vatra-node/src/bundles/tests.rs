@@ -76,6 +76,7 @@ impl Fixture {
             since: since.map(Bytes::from),
             receiver: None,
         };
+
         let bundles = self.bundles.clone();
         let (sender, mut pieces) = mpsc::channel(4);
         let writing = tokio::task::spawn_blocking(move || {
@@ -84,17 +85,20 @@ impl Fixture {
                 .expect("export request is valid");
             bundles.export(&plan, sender);
         });
+
         let mut file = Vec::new();
         while let Some(piece) = pieces.recv().await {
             file.extend(piece.expect("export succeeds"));
         }
+
         writing.await.expect("task does not panic");
         let limits = ReadLimits {
             inflated_bytes_max: 1 << 30,
         };
         let mut reader =
             BundleReader::open(file.as_slice(), None, limits).expect("bundle header is valid");
-        let (mut entries, mut forks) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut forks = 0;
         while let Some(part) = reader.next_item().expect("bundle is complete") {
             match part {
                 BundleItem::Entries(chunk) => {
@@ -104,6 +108,7 @@ impl Fixture {
                 BundleItem::Optional { kind, .. } => panic!("unexpected section {kind}"),
             }
         }
+
         (entries, forks)
     }
 
@@ -173,6 +178,7 @@ async fn export_orders_by_urgency_and_omits_entries_in_receiver_frontier() {
         .receipt()
         .frontier
         .clone();
+
     let request = BundleRequest {
         since: Some(own.into()),
         receiver: None,
@@ -185,6 +191,7 @@ async fn export_orders_by_urgency_and_omits_entries_in_receiver_frontier() {
         rejection.detail.contains("signed by this node"),
         "{rejection:?}"
     );
+
     let hash = |seq: usize| {
         all.iter()
             .find(|entry| entry.header.seq.0 == seq as u64)
@@ -251,6 +258,7 @@ fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescrip
         certificate: config.certificate.encode().into(),
         incarnation: Incarnation(5),
     };
+
     let secret = config.key.secret();
     let log = config.certificate.certificate().log(descriptor.incarnation);
     let mut prev = EntryHash::ZERO;
@@ -259,6 +267,7 @@ fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescrip
         let mut nonce = [0; 16];
         nonce[..8].copy_from_slice(&seq.to_le_bytes());
         nonce[8] = u8::from(seq >= fork_seq);
+
         let json = r#"{"kind":"outage","title":"dark","severity":"severe","sectors":["energy"],"tlp":"green"}"#;
         let alert = AlertDraft::from_json(json.as_bytes()).expect("draft is valid");
         let create = alert
@@ -278,11 +287,13 @@ fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescrip
             expires_hours: 0,
             key: None,
         };
+
         let entry = Entry::sign(&draft, vec![Change::Create(create).encode()], &secret)
             .expect("entry is within limits");
         prev = entry.hash();
         entries.push(entry.into_entry());
     }
+
     (descriptor, entries)
 }
 
@@ -307,6 +318,7 @@ fn bundle_of_lt(config: &NodeConfig, descriptor: &LogDescriptor, entries: &[&Ent
         receiver: None,
         logs: vec![range],
     };
+
     let secret = config.key.secret();
     let mut writer = BundleWriter::begin(Vec::new(), &secret, &manifest, &charter)
         .expect("manifest is within limits");
@@ -323,16 +335,15 @@ async fn import_retries_entries_over_gap_limit_after_gap_closes() {
     let fixture = Fixture::new().await;
     let count = AHEAD_ENTRIES_MAX + 40;
     let (descriptor, entries) = log_of_lt(&fixture.lt, count);
+
     // Put urgent entries first, as an exporter does, so that the first entry of the log comes last.
     let order: Vec<&Entry> = entries.iter().skip(1).chain([&entries[0]]).collect();
     let file = bundle_of_lt(&fixture.lt, &descriptor, &order);
     let intake = fixture.import(file).await.expect("bundle is valid");
-    assert_eq!(
-        (intake.new, intake.held, intake.refused),
-        (count as u64, 0, 0),
-        "{:?}",
-        intake.reasons
-    );
+    assert_eq!(intake.new, count as u64, "{:?}", intake.reasons);
+    assert_eq!(intake.held, 0, "{:?}", intake.reasons);
+    assert_eq!(intake.refused, 0, "{:?}", intake.reasons);
+
     let receipt = SignedReceipt::open(&intake.receipt).expect("receipt is valid");
     let head = Head {
         height: count as u64,
@@ -349,6 +360,7 @@ async fn import_retries_entries_over_gap_limit_after_gap_closes() {
             .parent()
             .expect("spool path has a parent")
     ));
+
     fixture.node.stop().await;
 }
 
@@ -358,6 +370,7 @@ async fn bundle_with_invalid_tail_imports_nothing() {
     let (descriptor, entries) = log_of_lt(&fixture.lt, 300);
     let mut forged = entries.clone();
     forged[299].signature = forged[0].signature;
+
     let file = bundle_of_lt(&fixture.lt, &descriptor, &forged.iter().collect::<Vec<_>>());
     let rejection = fixture
         .import(file)
@@ -420,22 +433,17 @@ async fn export_includes_both_fork_branches_and_proof() {
             .new,
         6
     );
+
     // The second bundle contains a conflicting branch of the same log, as if two copies of LT's node had run
     // independently.
     let intake = fixture.import(file(&other)).await.expect("bundle is valid");
-    assert_eq!(
-        (intake.entries, intake.refused),
-        (5, 0),
-        "{:?}",
-        intake.reasons
-    );
+    assert_eq!(intake.entries, 5, "{:?}", intake.reasons);
+    assert_eq!(intake.refused, 0, "{:?}", intake.reasons);
+
     let again = fixture.import(file(&other)).await.expect("bundle is valid");
-    assert_eq!(
-        (again.new, again.held, again.refused),
-        (0, 5, 0),
-        "{:?}",
-        again.reasons
-    );
+    assert_eq!(again.new, 0, "{:?}", again.reasons);
+    assert_eq!(again.held, 5, "{:?}", again.reasons);
+    assert_eq!(again.refused, 0, "{:?}", again.reasons);
 
     let (entries, forks) = fixture.export_all(None).await;
     let hashes = |entries: &mut dyn Iterator<Item = &Entry>| {
@@ -449,6 +457,7 @@ async fn export_includes_both_fork_branches_and_proof() {
         "both branches must be exported"
     );
     assert_eq!(forks, 1);
+
     let own = fixture
         .run_blocking(|bundles| bundles.receipt(None))
         .await
@@ -460,8 +469,12 @@ async fn export_includes_both_fork_branches_and_proof() {
         .clone();
     let (rest, forks) = fixture.export_all(Some(fixture.frontier_file(same))).await;
     assert_eq!(
-        (rest.len(), forks),
-        (0, 0),
+        rest.len(),
+        0,
+        "a receiver that is in sync needs no entries and no proof"
+    );
+    assert_eq!(
+        forks, 0,
         "a receiver that is in sync needs no entries and no proof"
     );
     fixture.node.stop().await;
@@ -471,7 +484,9 @@ async fn export_includes_both_fork_branches_and_proof() {
 fn charter_revoking_lt(config: &NodeConfig, lab: &Path, last: &Entry) -> Vec<u8> {
     let mut charter = config.charter.clone();
     let mut epoch = charter.current().clone();
-    (epoch.epoch, epoch.previous) = (2, charter.hash());
+    epoch.epoch = 2;
+    epoch.previous = charter.hash();
+
     let last_valid = vec![(last.header.log, last.header.seq, last.header.hash())];
     epoch.revocations = vec![Revocation {
         name: String::new(),
@@ -479,11 +494,13 @@ fn charter_revoking_lt(config: &NodeConfig, lab: &Path, last: &Entry) -> Vec<u8>
         key: config.key.secret().node_key(),
         cut: last_valid.into_iter().collect(),
     }];
+
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     for member in ["ua", "lt"] {
         let root = Key::load(&root_key(lab, member), KeyKind::Root).expect("lab root key loads");
         signed.sign(&root.secret());
     }
+
     charter.extend(signed).expect("both members have signed");
     charter.encode()
 }
@@ -517,17 +534,21 @@ async fn entries_past_revocation_are_retracted_and_not_exported() {
         Weight::SMALL,
         DriverInput::Replica(Input::Charter { bytes })
     ));
+
     wait_until("only alerts from before the revocation remain", || {
         shared.state.borrow().alerts == 4
     })
     .await;
+
     let events = shared.views.events(Position(0), 4_096).expect("readable").0;
     let retractions = events
         .iter()
         .filter(|event| event.event_type.is_retraction())
         .count();
-    assert_eq!((events.len(), retractions), (4 + 196, 196));
+    assert_eq!(events.len(), 4 + 196);
+    assert_eq!(retractions, 196);
     assert_eq!(seqs(&fixture.export(None).await), [0, 1, 2, 3]);
+
     let intake = fixture.import(file).await;
     assert!(
         intake.is_err(),
@@ -545,6 +566,7 @@ async fn entries_past_revocation_are_retracted_and_not_exported() {
     } = fixture;
     drop(bundles);
     node.stop().await;
+
     let config =
         NodeConfig::load(&dir.path().join("lab/ua-1")).expect("lab node configuration loads");
     let checked = crate::maintenance::fsck(&config, |_, _| {}).expect("readable");
@@ -554,6 +576,7 @@ async fn entries_past_revocation_are_retracted_and_not_exported() {
         checked.report,
         checked.global_findings
     );
+
     let node = start(&dir.path().join("lab/ua-1")).await;
     assert_eq!(
         (

@@ -26,7 +26,8 @@ impl NotAdmitted {
     ///
     /// Fails if the key is revoked, the member is unknown, or the certificate is not signed by the member's root key.
     pub fn check(charter: &Charter, certificate: &SignedCertificate) -> Result<(), NotAdmitted> {
-        let (epoch, member) = (charter.current().epoch, certificate.certificate().member);
+        let epoch = charter.current().epoch;
+        let member = certificate.certificate().member;
         charter
             .admit(certificate)
             .map(|_| ())

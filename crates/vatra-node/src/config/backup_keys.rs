@@ -49,6 +49,7 @@ impl BackupRecipients {
                 );
             }
         }
+
         Ok(())
     }
 
@@ -66,6 +67,7 @@ impl BackupRecipients {
                 .map(|recipient| Box::new(recipient) as _)
                 .collect()
         }
+
         let (post_quantum, classic) = derive(&local_secret(key));
         match self {
             BackupRecipients::PostQuantum(list) => boxed(list, post_quantum.to_public()),
@@ -100,10 +102,9 @@ fn derive(secret: &[u8; 32]) -> (pq::Identity, x25519::Identity) {
         bech32::encode_upper::<Bech32>(Hrp::parse_unchecked(prefix), &seed)
             .expect("32 bytes fit a Bech32 string")
     };
-    let (post_quantum, classic) = (
-        text("AGE-SECRET-KEY-PQ-").parse(),
-        text("AGE-SECRET-KEY-").parse(),
-    );
+
+    let post_quantum = text("AGE-SECRET-KEY-PQ-").parse();
+    let classic = text("AGE-SECRET-KEY-").parse();
     (
         post_quantum.expect("any seed is a valid identity"),
         classic.expect("any seed is a valid identity"),

@@ -15,7 +15,8 @@ pub struct Change {
 impl NodeConfig {
     /// Returns the settings that differ in `newer`, with those that can be reloaded first.
     pub fn changes_to(&self, newer: &NodeConfig) -> Vec<Change> {
-        let (limits, newer_limits) = (&self.limits, &newer.limits);
+        let limits = &self.limits;
+        let newer_limits = &newer.limits;
         let on_restart = [
             ("node.certificate", self.certificate == newer.certificate),
             ("mesh.listen", self.mesh.listen == newer.mesh.listen),
@@ -32,6 +33,7 @@ impl NodeConfig {
             ("store", self.store == newer.store),
             ("limits.links", limits.links == newer_limits.links),
         ];
+
         let on_reload = [
             ("peer", self.peers == newer.peers),
             ("mesh.peers", self.mesh.peers == newer.mesh.peers),
@@ -66,6 +68,7 @@ impl NodeConfig {
             ("blocklists.allow", self.allowlist == newer.allowlist),
             ("log.level", self.log_level == newer.log_level),
         ];
+
         let changed = |needs_restart: bool| {
             move |(key, is_same): (&'static str, bool)| {
                 (!is_same).then_some(Change { key, needs_restart })

@@ -91,15 +91,18 @@ impl NodePlan {
         let path = |name: &str| dir.join(name);
         create_private_dir(dir)?;
         key.write(&path(KEY_FILE), KeyKind::Node)?;
+
         let token = random_token()?;
         write_new(
             &path(ADMIN_TOKEN_FILE),
             format!("{token}\n").as_bytes(),
             0o600,
         )?;
+
         if let Some(charter) = &self.charter {
             write_new(&path(CHARTER_FILE), charter, 0o644)?;
         }
+
         ledger_file::mark_new_node(dir).with_context(|| dir.display().to_string())?;
         write_new(
             &path(CONFIG_FILE),
@@ -118,6 +121,7 @@ impl NodePlan {
             path(ADMIN_TOKEN_FILE),
             path(CHARTER_FILE),
         ])?;
+
         check_name("site", &self.site)?;
         check_name("node", &self.node)?;
         for (option, address) in [("--mesh", self.mesh), ("--api", self.api)] {
@@ -126,6 +130,7 @@ impl NodePlan {
                 "{option} {address}: the port must not be 0"
             );
         }
+
         anyhow::ensure!(
             self.api.ip().is_loopback() || self.purpose == Purpose::Lab,
             "--api {}: expected a loopback address, because this port has no TLS; to serve remote clients, \
@@ -203,6 +208,7 @@ pub fn install_key(
 ) -> anyhow::Result<()> {
     let _lock = lock_files(dir)?;
     let file = ConfigFile::read(dir)?;
+
     // Use a new file name, so that one atomic write of `node.toml` switches both the key and the certificate.
     let name = format!("node-{}.key", certificate.certificate().serial);
     replace_file(
@@ -210,12 +216,15 @@ pub fn install_key(
         key.to_text(KeyKind::Node, None)?.as_bytes(),
     )
     .with_context(|| dir.display().to_string())?;
+
     if is_routine {
         super::retired_keys::add(dir, &config.key).with_context(|| dir.display().to_string())?;
     }
+
     let text = file.with_key(&BASE64_STANDARD.encode(certificate.encode()), &name);
     replace_file(&dir.join(CONFIG_FILE), text.as_bytes())
         .with_context(|| dir.display().to_string())?;
+
     let old = dir.join(file.identity()?.key_file);
     fs::remove_file(&old).with_context(|| {
         format!(
@@ -251,6 +260,7 @@ pub fn add_peers(dir: &Path, peers: &[PeerAddition]) -> anyhow::Result<()> {
     if !text.ends_with('\n') {
         text.push('\n');
     }
+
     for peer in peers {
         let certified = peer.certificate.certificate();
         text.push_str(&format!(
@@ -264,6 +274,7 @@ pub fn add_peers(dir: &Path, peers: &[PeerAddition]) -> anyhow::Result<()> {
             peer.dial,
         ));
     }
+
     write_peers(dir, text, own)
 }
 
@@ -284,6 +295,7 @@ pub fn add_peer(dir: &Path, peer: PeerAddition) -> anyhow::Result<()> {
             )
         })?;
     }
+
     let certificate = BASE64_STANDARD.encode(peer.certificate.encode());
     let key = peer.certificate.certificate().key;
     match file.with_peer_changed(key, &certificate, peer.address.as_ref(), peer.dial) {
@@ -306,8 +318,8 @@ pub fn set_peer(
     let certificate = peers
         .iter()
         .map(|peer| &peer.certificate)
-        .find(|signed| signed.certificate().key == key);
-    let certificate = certificate.map(|signed| BASE64_STANDARD.encode(signed.encode()));
+        .find(|signed| signed.certificate().key == key)
+        .map(|signed| BASE64_STANDARD.encode(signed.encode()));
     let text = certificate.and_then(|text| file.with_peer_changed(key, &text, address, dial));
     write_peers(
         dir,
@@ -366,6 +378,7 @@ pub fn read_certificate(path: &Path) -> anyhow::Result<SignedCertificate> {
     if let Some(error) = FileKind::Certificate.mismatch_error(path, &bytes) {
         return Err(error.into());
     }
+
     let message = "not a certificate file; use the output of `vatra node show` on the other node";
     let text =
         String::from_utf8(bytes).map_err(|_| anyhow::anyhow!("{}: {message}", file_name()))?;
@@ -380,6 +393,7 @@ pub fn read_certificate(path: &Path) -> anyhow::Result<SignedCertificate> {
             file_name()
         );
     };
+
     decode_certificate(line)
         .map_err(|problem| anyhow::anyhow!("{}: {message} ({problem})", file_name()))
 }

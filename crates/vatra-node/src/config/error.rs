@@ -86,20 +86,26 @@ impl ConfigError {
         let start = error.span().map_or(0, |span| span.start);
         let location = SourceLocation::of(text, start);
         let message = error.message().replace('\n', " ");
+
         // Replace the parser's type names with the TOML syntax that the operator must write.
         let message = message.replace(
             "expected a boolean",
             "expected true or false, without quotes",
         );
         let message = message.replace("expected a string", "expected a quoted string");
+
         // A proxy's URL may contain a password.
-        let value = location.value.as_ref().filter(|value| !value.contains('@'));
-        let value = value.filter(|_| {
-            location
-                .key
-                .as_ref()
-                .is_none_or(|key| !key.ends_with("proxy"))
-        });
+        let value = location
+            .value
+            .as_ref()
+            .filter(|value| !value.contains('@'))
+            .filter(|_| {
+                location
+                    .key
+                    .as_ref()
+                    .is_none_or(|key| !key.ends_with("proxy"))
+            });
+
         let description = match (&location.key, value) {
             (Some(key), Some(value)) if !message.starts_with("unknown field") => {
                 format!("{key} = {value}: {message}")
@@ -108,6 +114,7 @@ impl ConfigError {
             (None, _) if location.section.is_empty() => message,
             (None, _) => format!("[{}]: {message}", location.section),
         };
+
         ConfigError::Parse {
             file,
             line: location.line,
@@ -127,6 +134,7 @@ pub(super) fn abbreviate(value: &str) -> String {
     if value.trim().chars().count() > VALUE_CHARS_SHOWN_MAX {
         text.push('…');
     }
+
     text
 }
 
@@ -169,6 +177,7 @@ impl SourceLocation {
                     .to_owned();
             }
         }
+
         let pair = current
             .split_once('=')
             .filter(|_| !current.starts_with(['[', '#']));
@@ -179,6 +188,7 @@ impl SourceLocation {
                 format!("{section}.{key}")
             }
         };
+
         SourceLocation {
             line,
             key: pair.map(|(key, _)| path(key.trim())),

@@ -103,6 +103,7 @@ impl ConfigFile {
             }
             Err(error) => return Err(self.error("node.member", &node.member, error)),
         };
+
         let key_file = self.file_name("node.key_file", node.key_file.as_ref(), KEY_FILE)?;
         let charter_file = self.file_name(
             "node.charter_file",
@@ -264,6 +265,7 @@ impl ConfigFile {
                 "expected an origin such as https://console.example",
             ));
         }
+
         Ok(origin.clone())
     }
 
@@ -319,6 +321,7 @@ impl ConfigFile {
                 dial,
             });
         }
+
         Ok(peers)
     }
 
@@ -342,11 +345,13 @@ impl ConfigFile {
             (None, Some(address)) => changes[0].1.push_str(&format!("\naddress = \"{address}\"")),
             (_, None) => {}
         }
+
         match &peer.dial {
             Some(existing) => changes.push((existing.span(), dial.to_string())),
             None if dial => {}
             None => changes.last_mut()?.1.push_str("\ndial = false"),
         }
+
         Some(self.source.with_changes(changes))
     }
 
@@ -360,6 +365,7 @@ impl ConfigFile {
                 .1
                 .push_str(&format!("\nkey_file = \"{key_file}\"")),
         }
+
         self.source.with_changes(changes)
     }
 

@@ -162,6 +162,7 @@ impl Key {
                 )
             }
         };
+
         let (note, lab) = match self.purpose {
             Purpose::Real => ("Keep it secret", ""),
             Purpose::Lab => (
@@ -206,25 +207,30 @@ impl Key {
             path: path.to_owned(),
             source,
         };
+
         let content = |problem: &str| KeyError::Content {
             path: path.to_owned(),
             problem: problem.to_owned(),
         };
+
         let file = File::open(path).map_err(io)?;
         let metadata = file.metadata().map_err(io)?;
         if !metadata.is_file() {
             return Err(content("not a regular file"));
         }
+
         if metadata.mode() & forbidden_mode != 0 {
             return Err(KeyError::Readable {
                 path: path.to_owned(),
                 mode: metadata.mode() & 0o7777,
             });
         }
+
         let mut text = String::new();
         file.take(KEY_FILE_BYTES_MAX)
             .read_to_string(&mut text)
             .map_err(io)?;
+
         // Discard the parser's error, because it quotes the offending line, which may contain the secret.
         let parsed: KeyFile = toml::from_str(&text)
             .map_err(|_| content("not a key file: expected the fields kind, public and secret"))?;
@@ -236,6 +242,7 @@ impl Key {
             );
             return Err(content(&problem));
         }
+
         let secret = hex::decode(&parsed.secret).unwrap_or_default();
         let seed = match parsed.passphrase {
             true => passphrase
@@ -247,12 +254,14 @@ impl Key {
                 .try_into()
                 .map_err(|_| content("secret must be 64 hexadecimal characters"))?,
         };
+
         let public = kind.public_of(&seed);
         if hex::encode(public) != parsed.public {
             return Err(content(
                 "public key does not match the secret: the file is corrupt",
             ));
         }
+
         let purpose = if parsed.lab {
             Purpose::Lab
         } else {
@@ -384,6 +393,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
         Key::create(&path, KeyKind::Node, Purpose::Real).unwrap();
+
         for mode in [0o640, 0o604, 0o660, 0o644] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             let error = Key::load(&path, KeyKind::Node).unwrap_err().to_string();
@@ -407,11 +417,13 @@ mod tests {
         );
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.starts_with("# Vatra node key. LAB KEY"), "{text}");
+
         let secret = text
             .lines()
             .find(|line| line.starts_with("secret"))
             .unwrap()
             .to_owned();
+
         let corrupt = [
             text.replace("secret = \"", "secret = \"0"),
             text.replace("secret", "sceret"),

@@ -66,12 +66,14 @@ fn kind_of(bytes: &[u8]) -> Option<(FileKind, String)> {
     if bytes.starts_with(&RECEIPT_MAGIC) {
         return Some((FileKind::Other, "a bundle receipt".to_owned()));
     }
+
     if let Ok(charter) = Charter::decode(bytes) {
         return Some((
             FileKind::Charter,
             format!("a charter (epoch {})", charter.current().epoch),
         ));
     }
+
     let text = std::str::from_utf8(bytes).ok()?;
     let first = text
         .lines()
@@ -84,6 +86,7 @@ fn kind_of(bytes: &[u8]) -> Option<(FileKind, String)> {
             format!("the certificate of node {} of {}", node.node, node.member),
         ));
     }
+
     let table: toml::Table = text.parse().ok()?;
     let has = |keys: [&str; 2]| keys.iter().all(|key| table.contains_key(*key));
     if let (true, Some(epoch)) = (
@@ -95,6 +98,7 @@ fn kind_of(bytes: &[u8]) -> Option<(FileKind, String)> {
             format!("a draft of epoch {epoch} of a charter"),
         ));
     }
+
     let other = |found: &str| Some((FileKind::Other, found.to_owned()));
     if has(["kind", "secret"]) {
         return other("a secret key, which must never be shared");
@@ -102,6 +106,7 @@ fn kind_of(bytes: &[u8]) -> Option<(FileKind, String)> {
     if has(["code", "root"]) {
         return Some((FileKind::Request, "a join request".to_owned()));
     }
+
     if has(["node", "mesh"]) {
         other("a node configuration")
     } else {

@@ -22,6 +22,7 @@ pub(super) fn read(source: &Source, raw: &RawOidc, dir: &Path) -> Result<OidcCon
             "expected an https:// URL without a query (http:// only on a loopback address)",
         )),
     };
+
     let redirect_url = url("api.oidc.redirect_url", &raw.redirect_url)?;
     if !redirect_url.ends_with('/') {
         let allowed = "expected the URL of the console with a trailing slash, such as https://node.example.org:4443/";
@@ -32,6 +33,7 @@ pub(super) fn read(source: &Source, raw: &RawOidc, dir: &Path) -> Result<OidcCon
             "nobody could sign in; add an [[api.oidc.group]] table with a name and a role";
         return Err(source.error("api.oidc.issuer", &raw.issuer, allowed));
     }
+
     let rule = |group: &RawGroup| {
         let (role, clearance) =
             read_permissions(source, "api.oidc.group", &group.role, group.tlp.as_ref())?;
@@ -41,6 +43,7 @@ pub(super) fn read(source: &Source, raw: &RawOidc, dir: &Path) -> Result<OidcCon
             clearance,
         })
     };
+
     Ok(OidcConfig {
         issuer: url("api.oidc.issuer", &raw.issuer)?,
         client_id: raw.client_id.clone(),

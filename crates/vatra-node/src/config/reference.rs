@@ -58,6 +58,7 @@ fn write_tables(out: &mut String, parent: &Value, prefix: &str) {
         let Some(table) = as_table(schema) else {
             continue;
         };
+
         let header = if schema["type"] == "array" {
             format!("[[{prefix}{name}]]")
         } else {
@@ -65,6 +66,7 @@ fn write_tables(out: &mut String, parent: &Value, prefix: &str) {
         };
         let _ = writeln!(out, "\n## `{header}`\n\n{}\n", description(table));
         out.push_str("| Key | Values | Default | Description |\n|---|---|---|---|\n");
+
         for (key, setting) in table["properties"]
             .as_object()
             .unwrap()
@@ -86,6 +88,7 @@ fn write_tables(out: &mut String, parent: &Value, prefix: &str) {
                 description(setting)
             );
         }
+
         write_tables(out, table, &format!("{prefix}{name}."));
     }
 }
@@ -112,6 +115,7 @@ fn values(setting: &Value) -> String {
             .collect::<Vec<_>>()
             .join(", ");
     }
+
     // The type of an optional setting is `[TYPE, "null"]`.
     match setting["type"]
         .as_str()

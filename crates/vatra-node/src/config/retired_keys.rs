@@ -74,6 +74,7 @@ pub(crate) fn local_secrets(dir: &Path, current: &Key) -> Vec<(NodeKey, [u8; 32]
         tracing::error!(%error, file = RETIRED_KEYS_FILE, "failed to read retired keys; sinks that they created are paused");
         Vec::new()
     });
+
     let parse = |line: &String| {
         let (key, secret) = line.split_once(' ')?;
         Some((

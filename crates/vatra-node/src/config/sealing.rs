@@ -24,6 +24,7 @@ pub(super) fn load(dir: &Path) -> anyhow::Result<SealingKeys> {
     {
         keys.push(Key::load_credential(&path, KeyKind::Sealing)?);
     }
+
     let keys = SealingKeys::new(keys.iter().map(Key::seed));
     check_count(dir, keys.public().count())?;
     Ok(keys)
@@ -58,6 +59,7 @@ pub fn add(dir: &Path, keys: &[Key]) -> anyhow::Result<()> {
             )?;
         }
     }
+
     Ok(())
 }
 

@@ -119,6 +119,7 @@ impl Source {
             lines.push((offset, line.trim()));
             offset += line.len();
         }
+
         let of_value = lines.iter().rposition(|(start, _)| *start <= value.start)?;
         let mut first = lines[..=of_value]
             .iter()
@@ -126,17 +127,20 @@ impl Source {
         if lines[first].1 != header {
             return None;
         }
+
         let next = lines[of_value + 1..]
             .iter()
-            .position(|(_, line)| line.starts_with('['));
-        let next = next.map_or(lines.len(), |after| of_value + 1 + after);
+            .position(|(_, line)| line.starts_with('['))
+            .map_or(lines.len(), |after| of_value + 1 + after);
         let is_value = |(_, line): &(usize, &str)| !line.is_empty() && !line.starts_with('#');
         let last = first + lines[first..next].iter().rposition(is_value)?;
+
         for above in comment.into_iter().chain([""]) {
             if first > 0 && lines[first - 1].1 == above {
                 first -= 1;
             }
         }
+
         let end = lines
             .get(last + 1)
             .map_or(self.text.len(), |(start, _)| *start);
@@ -162,6 +166,7 @@ mod tests {
             path: PathBuf::new(),
             text: text.clone(),
         };
+
         let at = |value: &str| {
             text.find(value)
                 .map(|start| start..start + value.len())
@@ -171,6 +176,7 @@ mod tests {
             source.without_section("[[peer]]", Some(comment), &at(value))
         };
         assert_eq!(without("\"b\"", "# b of B"), Some([before, after].concat()));
+
         let kept = [before, section, "\n# About the next one.\n"].concat();
         assert_eq!(without("\"c\"", "# c of C"), Some(kept));
         assert_eq!(

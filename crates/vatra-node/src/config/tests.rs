@@ -41,6 +41,7 @@ fn invalid_mesh_settings_are_rejected_without_showing_password() {
         error.contains("mesh.proxy") && error.contains("HTTP proxy") && !error.contains("s3cret"),
         "{error}"
     );
+
     for value in [
         r#""http://DOM\user:s3cret@p:1""#,
         "http://user:s3cret@p:1",
@@ -52,6 +53,7 @@ fn invalid_mesh_settings_are_rejected_without_showing_password() {
             "{error}"
         );
     }
+
     let error = load_error(
         &dir,
         "[mesh]\n",
@@ -67,20 +69,17 @@ fn invalid_mesh_settings_are_rejected_without_showing_password() {
 fn lab_node_loads_with_defaults() {
     let (_home, dir) = lab();
     let config = NodeConfig::load(&dir).unwrap();
-    assert_eq!(
-        (
-            config.name.as_str(),
-            config.site.as_str(),
-            config.member.as_str()
-        ),
-        ("ua-1", "ua", "UA")
-    );
+    assert_eq!(config.name.as_str(), "ua-1");
+    assert_eq!(config.site.as_str(), "ua");
+    assert_eq!(config.member.as_str(), "UA");
+
     let fallback = Some(FallbackSettings {
         proxy: ProxySetting::Environment,
         ca_file: None,
         reverse_proxies: vec![],
         tls: None,
     });
+
     let listen = "127.0.0.1:4100".parse().unwrap();
     assert_eq!(
         config.mesh,
@@ -93,10 +92,9 @@ fn lab_node_loads_with_defaults() {
     );
     assert_eq!(config.api.listen.to_string(), "127.0.0.1:4101");
     assert_eq!(config.api.tokens.len(), 1);
-    assert_eq!(
-        (config.api.tokens[0].role, config.api.tokens[0].tlp),
-        (TokenRole::Admin, Tlp::Red)
-    );
+    assert_eq!(config.api.tokens[0].role, TokenRole::Admin);
+    assert_eq!(config.api.tokens[0].tlp, Tlp::Red);
+
     let store = StoreConfig {
         path: dir.join("store"),
         engine: EngineKind::Redb,
@@ -226,6 +224,7 @@ fn errors_name_file_line_key_and_expected_values() {
             "missing field `listen`",
         ),
     ];
+
     for (from, to, expected) in cases {
         let error = load_error(&dir, from, to);
         assert!(error.contains("node.toml:"), "{error}");
@@ -233,6 +232,7 @@ fn errors_name_file_line_key_and_expected_values() {
             error.contains(expected),
             "{error:?} does not contain {expected:?}"
         );
+
         let line = error
             .split("node.toml:")
             .nth(1)
@@ -267,6 +267,7 @@ fn only_lab_node_may_serve_plaintext_beyond_loopback() {
         NodeConfig::load(&dir).unwrap().api.listen.to_string(),
         "0.0.0.0:4101"
     );
+
     let error = ConfigFile::read(&dir)
         .unwrap()
         .api(&dir, Purpose::Real)
@@ -291,14 +292,17 @@ fn invalid_tls_files_are_reported_without_failing_load() {
             format!("{good}\n[api.tls]\nlisten = \"0.0.0.0:4443\"\n{lines}\n"),
         )
         .unwrap();
+
         let tls = NodeConfig::load(&dir)
             .expect("an invalid certificate must not fail loading")
             .api
             .tls
             .unwrap();
         assert!(tls.certificate.validity().is_none());
+
         tls.certificate.error().unwrap()
     };
+
     let pair = |name: &str| {
         let generated = rcgen::generate_simple_self_signed(["vatra.example".to_owned()]).unwrap();
         fs::write(dir.join(format!("{name}.pem")), generated.cert.pem()).unwrap();
@@ -310,6 +314,7 @@ fn invalid_tls_files_are_reported_without_failing_load() {
     };
     pair("one");
     pair("other");
+
     for (certificate, key, expected) in [
         ("none.pem", "one.key", "none.pem: No such file"),
         ("one.key", "one.key", "no PEM certificate found"),
@@ -343,6 +348,7 @@ fn reload_applies_live_settings_and_reports_restart_settings() {
         format!("{text}\n[limits]\nlinks = 3\nbundle_mib = 7\n[log]\nlevel = \"debug\"\n"),
     )
     .unwrap();
+
     let newer = || NodeConfig::load(&dir).unwrap();
     let keys = |running: &NodeConfig, needs_restart: bool| -> Vec<&str> {
         let changes = running.changes_to(&newer()).into_iter();
@@ -356,6 +362,7 @@ fn reload_applies_live_settings_and_reports_restart_settings() {
         ["peer", "limits.bundle_mib", "log.level"]
     );
     assert_eq!(keys(&running, true), ["api.listen", "limits.links"]);
+
     let updated = running.updated_by(newer());
     assert_eq!(keys(&updated, false), [""; 0]);
     assert_eq!(
@@ -363,7 +370,8 @@ fn reload_applies_live_settings_and_reports_restart_settings() {
         ["api.listen", "limits.links"],
         "these settings still require a restart"
     );
-    assert_eq!((updated.limits.links, updated.limits.bundle_mib), (64, 7));
+    assert_eq!(updated.limits.links, 64);
+    assert_eq!(updated.limits.bundle_mib, 7);
 }
 
 #[test]
@@ -422,15 +430,18 @@ fn unreadable_file_error_states_cause_once() {
         fs::remove_file(&path).unwrap();
         let error = format!("{:#}", NodeConfig::load(&dir).unwrap_err());
         assert!(error.contains(file), "{error}");
+
         let cause = if file == KEY_FILE {
             "No such file"
         } else {
             "not found"
         };
         assert_eq!(error.matches(cause).count(), 1, "{error}");
+
         fs::write(&path, good).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
     }
+
     fs::write(dir.join(CHARTER_FILE), "hello").unwrap();
     let error = format!("{:#}", NodeConfig::load(&dir).unwrap_err());
     assert_eq!(error.matches("malformed charter").count(), 1, "{error}");
@@ -441,6 +452,7 @@ fn foreign_charter_does_not_admit_node() {
     let (_home, dir) = lab();
     let (_foreign_home, foreign) = lab();
     fs::copy(foreign.join(CHARTER_FILE), dir.join(CHARTER_FILE)).unwrap();
+
     let error = NodeConfig::load(&dir).unwrap_err().to_string();
     assert!(
         error.contains("charter epoch 1 does not admit this node"),

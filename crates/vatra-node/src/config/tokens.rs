@@ -78,6 +78,7 @@ impl TokensFile {
         if !text.ends_with('\n') {
             text.push('\n');
         }
+
         text.push_str(&format!(
             "\n{HEADER}\nname = {}\nsha256 = \"{}\"\nrole = \"{}\"\ntlp = \"{}\"\n",
             toml::Value::from(token.name.as_str()),
@@ -85,6 +86,7 @@ impl TokensFile {
             token.role.as_str(),
             token.tlp,
         ));
+
         if let Some(members) = &token.may_address {
             let codes: Vec<&str> = members.iter().map(MemberCode::as_str).collect();
             text.push_str(&format!("may_address = {}\n", toml::Value::from(codes)));
@@ -92,9 +94,11 @@ impl TokensFile {
         if token.exercises {
             text.push_str("exercises = true\n");
         }
+
         for (key, time) in [("created", token.created), ("expires", token.expires)] {
             text.extend(time.map(|time| format!("{key} = \"{time}\"\n")));
         }
+
         TokensFile::parse(Source { path, text })
     }
 
@@ -131,14 +135,17 @@ pub(super) fn add_tokens(
                 "another token already has this name",
             ));
         }
+
         if tokens.len() == TOKENS_MAX {
             let allowed = format!(
                 "a node can have at most {TOKENS_MAX} tokens, including those in {TOKENS_FILE}"
             );
             return Err(source.error("api.token.name", &raw.name, allowed));
         }
+
         tokens.push(token);
     }
+
     Ok(())
 }
 
@@ -150,6 +157,7 @@ fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigErro
         let allowed = "expected the SHA-256 hash of the token as 64 hexadecimal characters, not the token itself";
         return Err(source.error("api.token.sha256", &raw.sha256, allowed));
     }
+
     let (role, tlp) = read_permissions(source, "api.token", &raw.role, raw.tlp.as_ref())?;
     let time = |key: &str, raw: Option<&Spanned<String>>| {
         let invalid =
@@ -157,10 +165,8 @@ fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigErro
         raw.map(|raw| WallMs::parse(raw.get_ref()).ok_or_else(|| invalid(raw)))
             .transpose()
     };
-    let (created, expires) = (
-        time("api.token.created", raw.created.as_ref())?,
-        time("api.token.expires", raw.expires.as_ref())?,
-    );
+    let created = time("api.token.created", raw.created.as_ref())?;
+    let expires = time("api.token.expires", raw.expires.as_ref())?;
     Ok(TokenConfig {
         name,
         sha256,
@@ -201,6 +207,7 @@ pub fn check_token_name(name: &str) -> Result<String, String> {
             "{HELPER_TOKEN_NAME:?} and names that start with {SSO_PREFIX:?} are reserved"
         ));
     }
+
     Ok(name.to_owned())
 }
 
@@ -226,6 +233,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = TokensFile::read(dir.path()).unwrap();
         assert!(file.without("desk").is_none());
+
         let one = file.with(&token("desk \"7\" \\ ї")).unwrap();
         let text = one.text().to_owned();
         let two = one.with(&token("siem")).unwrap();
@@ -236,6 +244,7 @@ mod tests {
             [token("admin"), token("desk \"7\" \\ ї"), token("siem")]
         );
         assert_eq!(two.without("siem").unwrap().unwrap().text(), text);
+
         let error = two
             .add_to(&mut vec![token("siem")])
             .unwrap_err()

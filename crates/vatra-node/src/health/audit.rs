@@ -20,6 +20,7 @@ pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
             remedy,
         ));
     }
+
     if !audit.limited_actors.is_empty() {
         let message = format!(
             "the audit log is only counting some events of {}",
@@ -29,6 +30,7 @@ pub(super) fn check(audit: &AuditHealth, dir: &Path, findings: &mut Findings) {
                       unexpected";
         findings.add(finding(Note, "audit-limited", message, remedy));
     }
+
     if audit.excess_files > 0 {
         let message =
             "the audit log exceeds 1 GiB, because its oldest lines are too recent to delete";

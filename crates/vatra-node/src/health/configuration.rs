@@ -28,6 +28,7 @@ pub fn exposed_root_keys(config: &NodeConfig) -> Vec<Finding> {
             path.display()
         );
         let remedy = "move the key directory to offline media; `vatra member sign` uses it there";
+
         // A node that runs as root, as in a trial, can read every file. Moving the key within the host would not help.
         let severity = if is_encrypted || rustix::process::geteuid().is_root() {
             Note
@@ -47,6 +48,7 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
         let remedy = "create a key with `age-keygen` on another machine, and add its public key to backup.recipients";
         findings.push(finding(Note, "backup-recipient", message, remedy));
     }
+
     if let Some(LatestBackup { node, made_at }) = LatestBackup::read(&config.dir) {
         let remedy = "run `vatra node backup`; if backups are scheduled, see `systemctl status vatra-backup@NAME`";
         if node != config.certificate.certificate().key {
@@ -59,10 +61,12 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
             findings.push(finding(Note, "backup-old", message, remedy));
         }
     }
+
     for token in &config.api.tokens {
         let Some(at) = token.expires.filter(|at| *at <= now.plus(EXPIRY_NOTICE_MS)) else {
             continue;
         };
+
         let message = format!(
             "token {:?} {} at {at}",
             token.name,
@@ -71,5 +75,6 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
         let remedy = "give its client a new token from `vatra token add`, and remove this one";
         findings.push(finding(Note, "token-expiry", message, remedy).about(&token.name));
     }
+
     findings
 }

@@ -24,28 +24,29 @@ pub(crate) struct DeletionFacts {
 
 /// Returns the deletions that wait for a revocation, a peer or a confirmation.
 pub(crate) fn open_deletions(origins: &Origins, trust: &Trust) -> OpenDeletions {
-    let (progress, mut suspended, mut missing) = (
-        origins.deletion_progress(),
-        BTreeMap::new(),
-        BTreeMap::new(),
-    );
+    let progress = origins.deletion_progress();
+    let mut suspended = BTreeMap::new();
+    let mut missing = BTreeMap::new();
     for (member, by, held) in origins.erasure_ledger().all_statements() {
         if let Some(records) = progress.suspended.get(&by.id) {
             *suspended.entry((member, held.signer)).or_default() += records;
         }
     }
+
     for (log, from, to) in progress.missing.entry_ranges() {
         if let Some(origin) = origins.get(&log) {
             let entries: &mut u64 = missing.entry(origin.member).or_default();
             *entries = entries.saturating_add(to - from);
         }
     }
+
     let suspension = |((member, key), records)| SuspendedDeletion {
         member,
         signer: name_of(trust, &key),
         key,
         records,
     };
+
     OpenDeletions {
         suspended: suspended.into_iter().map(suspension).collect(),
         missing: missing
@@ -73,6 +74,7 @@ pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findi
         );
         findings.add(finding(Critical, "deletion-suspended", message, remedy).about(signer));
     }
+
     for MissingEntries { member, entries } in &facts.open.missing {
         let message = format!(
             "{entries} entries of {member} were deleted under a statement that is now void, and no peer has supplied \
@@ -87,11 +89,13 @@ pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findi
                 "the members sign an epoch drafted with `vatra charter extend-cut DRAFT {member}`"
             )
         };
+
         let remedy = format!(
             "connect a node that still has them, or import an older bundle; if no copy survives, {last_resort}"
         );
         findings.add(finding(Warning, "deleted-entries-missing", message, remedy).about(member));
     }
+
     if !facts.invalid.is_empty() {
         let counts = Vec::from_iter(
             facts

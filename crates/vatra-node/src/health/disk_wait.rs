@@ -45,6 +45,7 @@ impl DiskWait {
             }
             Err(_) => drop(self.commits_failed.inc()),
         }
+
         written
     }
 
@@ -73,6 +74,7 @@ impl DiskWait {
         else {
             return Ok(());
         };
+
         let detail = format!(
             "a disk write has been stalled for {} s; reads still work",
             waited.as_secs()

@@ -243,10 +243,12 @@ pub(crate) fn old_copies(store: &Path) -> Vec<(PathBuf, u64)> {
     ) else {
         return Vec::new();
     };
+
     let prefix = format!("{name}.");
     let Ok(listing) = fs::read_dir(parent) else {
         return Vec::new();
     };
+
     let beside = listing.filter_map(Result::ok).map(|item| item.path());
     let is_copy = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str());
@@ -275,5 +277,6 @@ fn directory_size(dir: &Path) -> io::Result<u64> {
             metadata.len()
         };
     }
+
     Ok(bytes)
 }

@@ -40,8 +40,10 @@ impl LimitUsage {
             .snapshot()
             .map(|snapshot| Lineage::load(views, &snapshot, None));
         let cursor_logs = lineage.map_or(0, |lineage| lineage.required_items(&heights));
-        let (epoch, ledger) = (charter.current(), views.origins.erasure_ledger());
+        let epoch = charter.current();
+        let ledger = views.origins.erasure_ledger();
         let (erased, erased_max) = ledger.erased_usage(replica.member, replica.node);
+
         let dropped = ledger.for_member(replica.member);
         let own_revocations = charter.own_revocations_for_epoch();
         let own_revocations = own_revocations
@@ -107,6 +109,7 @@ impl LimitUsage {
                 "beyond the limit, a failover repeats events; `GET /api/v1/logs` shows which member has the most logs",
             ),
         ];
+
         limits
             .map(|(what, used, limit, remedy)| LimitUsage {
                 what,
@@ -149,6 +152,7 @@ mod tests {
             }),
             &mut findings,
         );
+
         let messages = Vec::from_iter(findings.0.iter().map(|found| found.message.as_str()));
         assert_eq!(messages, ["there are 80 groups, and the limit is 100"]);
     }

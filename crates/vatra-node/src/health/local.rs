@@ -40,11 +40,13 @@ fn check_admission(facts: &Facts, findings: &mut Findings) {
     let Some(error) = &facts.not_admitted else {
         return;
     };
+
     let code = if matches!(error.reason, AdmitError::Revoked(_)) {
         "key-revoked"
     } else {
         "not-admitted"
     };
+
     let message = format!(
         "{error}; peers reject its links, it cannot publish, and it will not start again once stopped"
     );
@@ -78,6 +80,7 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
             format!("start the node with `vatra node run --dir {dir}`"),
         ));
     }
+
     if let Some(reason) = store.read_only_reason {
         let message =
             format!("the store is read-only: {reason}; reads, streams and relaying still work");
@@ -86,6 +89,7 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
                 .since(store.read_only_since),
         );
     }
+
     if store.corrupt_rows > 0 {
         let message = format!(
             "{} rows in the store are corrupt and are not being served",
@@ -97,6 +101,7 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
         );
         findings.add(finding(Warning, "store-damaged", message, remedy));
     }
+
     if let Some(free) = store.free_bytes
         && free < FREE_BYTES_LOW
         && store.read_only_reason.is_none()
@@ -110,6 +115,7 @@ fn check_store(facts: &Facts, findings: &mut Findings) {
         let remedy = "free up disk space; the node cannot publish while the disk is full";
         findings.add(finding(severity, "disk-low", message, remedy));
     }
+
     for (path, bytes) in &store.old_copies {
         let message = format!(
             "an unused store of {} remains at {}",
@@ -133,6 +139,7 @@ fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
             remedy,
         ));
     }
+
     let unreachable_members = Vec::from_iter(
         facts
             .members
@@ -158,13 +165,16 @@ fn check_erasure_and_pruning(facts: &Facts, findings: &mut Findings) {
             "connect the node to any other member; erasures are applied on first contact",
         ));
     }
+
     let Some(waived) = &facts.store.waived else {
         return;
     };
+
     for member in unreachable_members {
         if waived.contains(&member) {
             continue;
         }
+
         let remedy = format!(
             "no action needed; if the member is permanently gone, run `vatra charter retention DRAFT TIME \
                  --waive {member}`"
@@ -188,9 +198,11 @@ fn check_incarnations(facts: &Facts, findings: &mut Findings) {
             "no action needed; entries of the previous incarnation will be fetched from peers";
         findings.add(finding(Note, "next-incarnation", message, remedy));
     }
+
     let Some(incarnation) = facts.incarnations.last() else {
         return;
     };
+
     if let Some(reason) = &incarnation.reason {
         let message = format!(
             "incarnation {} was opened: {reason}; earlier entries are kept, and missing ones are fetched from \
@@ -201,6 +213,7 @@ fn check_incarnations(facts: &Facts, findings: &mut Findings) {
              rotated; otherwise check for a second node that uses this key";
         findings.add(finding(Note, "incarnation", message, remedy).since(Some(incarnation.opened)));
     }
+
     check_duplicate_writer(facts, incarnation, findings);
     let is_recent = |opened: WallMs| facts.at.0.saturating_sub(opened.0) < RECENT_INCARNATION_MS;
     let recent = facts
@@ -221,6 +234,7 @@ fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings
     let Some(start) = facts.running_since else {
         return;
     };
+
     // Without a fork, the new incarnation only means that peers had more entries than a restored store.
     let is_forked = facts.forks.iter().any(|fork| fork.node == facts.node);
     let is_revealed = incarnation
@@ -229,6 +243,7 @@ fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings
         .is_some_and(|reason| reason.starts_with(REVEALED));
     let is_forked_now =
         is_revealed && is_forked && incarnation.opened.0 >= start.0 + STARTUP_GRACE_MS;
+
     // A restored store receives entries of its earlier incarnations from peers. Those were written before this start,
     // although their timestamps may be ahead by up to the tolerated clock skew.
     let late = start.0 + STARTUP_GRACE_MS + CLOCK_SKEW_FLAG_MS;
@@ -251,6 +266,7 @@ fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings
         ),
         None => return,
     };
+
     let message = format!(
         "while this node was running, {evidence}; another process has its key or a copy of its store. No data \
              is lost, but both processes write as this node"
@@ -273,6 +289,7 @@ fn check_shared_keys(facts: &Facts, findings: &mut Findings) {
             "two processes are using the key of {owner}, at {one} and {other}; they keep displacing each \
                  other's links, which delays the alerts of both"
         );
+
         let prefix = if node.is_some() {
             "ask its operator to "
         } else {
@@ -314,6 +331,7 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
         let remedy = "report this as a bug and attach the log; restart the node if anything has stopped working";
         findings.add(finding(Critical, "faults", message, remedy));
     }
+
     super::audit::check(&traffic.audit, &facts.paths.dir, findings);
     if traffic.commits_failed > 0 {
         let message = format!(
@@ -323,12 +341,14 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
         let remedy = "check the disk, and search the node's log for `failed to commit batch`";
         findings.add(finding(Warning, "commits-failed", message, remedy));
     }
+
     if traffic.queued >= QUEUE_LENGTH_HIGH {
         let message = format!("{} items are queued for writing", traffic.queued);
         let remedy = "check the load on the host and `vatra_commit_seconds` in /metrics; urgent alerts are still \
                  processed first";
         findings.add(finding(Warning, "queue-long", message, remedy));
     }
+
     if traffic.shed > 0 {
         let message = format!(
             "{} pushes were dropped since the node started because a peer's queue was full; catch-up delivers \
@@ -342,6 +362,7 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
             "no action needed; if the count keeps rising, a link is too slow for the load",
         ));
     }
+
     if traffic.throttled > 0 {
         let message = format!(
             "{} pushed entries exceeded their origin's rate limit; catch-up delivers them instead",
@@ -351,6 +372,7 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
              limits.origin_entries_per_second";
         findings.add(finding(Note, "pushes-throttled", message, remedy));
     }
+
     if traffic.newer > 0 {
         let message = format!(
             "{} changes were written by a newer software version; they are stored and forwarded",
@@ -363,6 +385,7 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
             "upgrade this node to see them in full",
         ));
     }
+
     let rejected: Vec<String> = traffic
         .rejected
         .iter()
@@ -385,6 +408,7 @@ fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
     let Some(certificate) = &facts.api_certificate else {
         return;
     };
+
     let file = certificate.file.display();
     if let Some(error) = &certificate.error {
         let (severity, impact) = match certificate.validity {
@@ -399,14 +423,17 @@ fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
             "fix the certificate file; the node reloads it automatically",
         ));
     }
+
     let Some((begins, expires)) = certificate.validity else {
         return;
     };
     let remaining_ms = expires.0.saturating_sub(facts.at.0);
+
     // For short-lived certificates, warn only in the last quarter of the validity period.
     if remaining_ms > CERTIFICATE_RENEWAL_MS.min(expires.0.saturating_sub(begins.0) / 4) {
         return;
     }
+
     let (severity, message) = if remaining_ms == 0 {
         (
             Critical,
@@ -423,6 +450,7 @@ fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
             ),
         )
     };
+
     let remedy = "renew the certificate and replace the file; the node reloads it automatically";
     findings.add(finding(
         severity,
@@ -440,6 +468,7 @@ fn check_configuration(facts: &Facts, findings: &mut Findings) {
         );
         findings.add(finding(Warning, "configuration", warning.clone(), remedy));
     }
+
     check_unapplied_changes(facts, findings);
     if facts.has_no_peers {
         let message = "no peers are configured, so the node does not connect to any other node";
@@ -447,6 +476,7 @@ fn check_configuration(facts: &Facts, findings: &mut Findings) {
             "set mesh.peers = \"charter\" in node.toml, or add peers with `vatra peer add`";
         findings.add(finding(Note, "no-peers", message, remedy));
     }
+
     let (current, configured) = facts.charter_epochs;
     if configured < current {
         let message =
@@ -458,6 +488,7 @@ fn check_configuration(facts: &Facts, findings: &mut Findings) {
             "no action needed; the store contains the newer charter",
         ));
     }
+
     if facts.paths.is_lab {
         let message = "the node's key was generated for a lab";
         findings.add(finding(
@@ -486,6 +517,7 @@ fn check_unapplied_changes(facts: &Facts, findings: &mut Findings) {
             ));
         }
     };
+
     let keys = |needs_restart: bool| {
         let keys = changes
             .iter()

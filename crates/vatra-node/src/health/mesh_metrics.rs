@@ -61,6 +61,7 @@ impl Collector for MeshCollector {
             None,
             gauge.metric_type(),
         )?)?;
+
         let totals = self.0.totals();
         for (name, help, value) in [
             (
@@ -107,6 +108,7 @@ impl Collector for MeshCollector {
                 counter.metric_type(),
             )?)?;
         }
+
         for (name, help, value) in PER_LANE {
             let kind = ConstCounter::new(0_u64).metric_type();
             let mut family = encoder.encode_descriptor(name, help, None, kind)?;
@@ -115,6 +117,7 @@ impl Collector for MeshCollector {
                 ConstCounter::new(value(counters)).encode(family.encode_family(&labels)?)?;
             }
         }
+
         Ok(())
     }
 }

@@ -82,6 +82,7 @@ impl Metrics {
         let epoch = replica.trust().charter().current();
         self.quota.set(epoch.quota.member_bytes.cast_signed());
         self.quota_node.set(epoch.quota.node_bytes.cast_signed());
+
         let mut members = std::collections::BTreeMap::from_iter(
             epoch.members.iter().map(|member| (member.code, (0, 0))),
         );
@@ -95,6 +96,7 @@ impl Metrics {
                     .map_or(0, |_| origin.bytes),
             );
         }
+
         for (member, (total, largest)) in members {
             let label = Member {
                 member: member.to_string(),
@@ -113,12 +115,14 @@ impl Metrics {
         let projector = ProjectorMetrics::default();
         projector.register(registry);
         registry.register_collector(Box::new(process::ProcessCollector::new()));
+
         let commit_seconds = Histogram::new(exponential_buckets(0.000_1, 2.0, 16));
         registry.register(
             "vatra_commit_seconds",
             "Latency of durable commits",
             commit_seconds.clone(),
         );
+
         let metrics = Metrics {
             projector,
             commit_seconds,
@@ -262,6 +266,7 @@ impl Metrics {
         for reason in REJECT_REASONS {
             self.rejects.get_or_create(&Reason { reason }).inc_by(0);
         }
+
         for reason in InvalidStatement::ALL {
             self.invalid_statements
                 .get_or_create(&Reason {
@@ -269,6 +274,7 @@ impl Metrics {
                 })
                 .inc_by(0);
         }
+
         self.count_bundle_entries(0, 0, 0);
     }
 
@@ -380,9 +386,11 @@ mod tests {
         let mut registry = Registry::default();
         let metrics = Metrics::register(&mut registry);
         metrics.count_rejection(&Reject::OtherFederation);
+
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry)
             .expect("writing to a string succeeds");
+
         for line in [
             r#"vatra_rejects_total{reason="other_federation"} 1"#,
             r#"vatra_rejects_total{reason="full"} 0"#,
@@ -391,6 +399,7 @@ mod tests {
         ] {
             assert!(text.lines().any(|found| found == line), "{line} in {text}");
         }
+
         let counted: Vec<_> = metrics
             .rejection_counts()
             .into_iter()
@@ -404,6 +413,7 @@ mod tests {
         let manual = include_str!("../../../../docs/reference/metrics.md");
         let mut registry = Registry::default();
         let metrics = Metrics::register(&mut registry);
+
         // Series with a member label only exist once a value has been set.
         for family in [&metrics.quota_used, &metrics.quota_node_used] {
             family
@@ -412,12 +422,15 @@ mod tests {
                 })
                 .set(0);
         }
+
         metrics
             .projector
             .set_quarantine_counts([("UA".parse().expect("member code is valid"), 1)].into());
+
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry)
             .expect("writing to a string succeeds");
+
         let rows = manual.lines().filter(|line| line.starts_with("| `vatra_"));
         let names = rows.flat_map(|row| {
             row.split('|')
@@ -435,6 +448,7 @@ mod tests {
             })
             .collect();
         assert!(ours.len() > 20, "{ours:?}");
+
         for name in ours {
             let name = name
                 .split('{')

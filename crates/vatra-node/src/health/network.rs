@@ -37,9 +37,8 @@ impl NetworkFacts {
             .is_some_and(|(_, until)| until < now);
         let tls_error = tls
             .and_then(|tls| tls.error())
-            .or(has_expired.then(|| "it has expired".to_owned()));
-        let tls_error =
-            tls_error.map(|error| format!("the certificate of [mesh.tls] cannot be used: {error}"));
+            .or(has_expired.then(|| "it has expired".to_owned()))
+            .map(|error| format!("the certificate of [mesh.tls] cannot be used: {error}"));
         NetworkFacts {
             links,
             listener_errors: tcp_error
@@ -62,6 +61,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
             link.member,
             link.name.as_deref().unwrap_or_default()
         );
+
         let cause = link
             .route_failure
             .as_ref()
@@ -74,6 +74,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
                 .since(link.since),
         );
     }
+
     for error in &facts.network.listener_errors {
         let message =
             format!("{error}; peers that cannot use QUIC may be unable to reach this node");
@@ -96,12 +97,14 @@ fn check_isolation(facts: &Facts, findings: &mut Findings) {
     {
         return;
     }
+
     let since = others()
         .filter_map(|member| member.since.or(facts.running_since))
         .max();
     if since.is_some_and(|since| facts.at.0.saturating_sub(since.0) >= ISOLATED_AFTER_MS) {
         let message =
             "this node cannot reach any other member; its alerts stay local, and it receives none";
+
         // A peer's drill changes only the remedy, so that no other node can silence this finding.
         let remedy = if others().all(|member| {
             member

@@ -26,6 +26,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     check_clock_skew(facts, findings);
     check_certificates(facts, findings);
     check_charters(facts, findings);
+
     for cut in &facts.cuts {
         let members: Vec<String> = cut.members.iter().map(ToString::to_string).collect();
         let members = if members.is_empty() {
@@ -37,6 +38,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
             "a drill started by {} has cut this node off from {members}: {}",
             cut.by, cut.reason
         );
+
         let remedy = format!(
             "wait for the drill to end, or run `vatra link heal --dir {}`",
             facts.paths.dir.display()
@@ -50,12 +52,14 @@ fn check_charters(facts: &Facts, findings: &mut Findings) {
     if facts.other_charters.is_empty() {
         return;
     }
+
     let (epoch, _) = facts.charter_epochs;
     let message = format!(
         "the federation has two conflicting charters: the epochs up to {epoch} at {} differ from this node's, \
              so members and revocations in one charter do not apply under the other",
         facts.other_charters.join(", ")
     );
+
     let remedy = format!(
         "agree by telephone which charter to keep. On a node that has it, run `vatra charter new --dir {} --out \
              DRAFT` and add the members and revocations that only the other charter has (compare `vatra charter show \
@@ -76,6 +80,7 @@ fn check_revoked_entries(facts: &Facts, findings: &mut Findings) {
         } else {
             ""
         };
+
         let unreadable = match revoked.unreadable {
             0 => String::new(),
             count => format!(" ({count} more cannot be read)"),
@@ -88,6 +93,7 @@ fn check_revoked_entries(facts: &Facts, findings: &mut Findings) {
             revoked.member,
             describe_affected_records(revoked)
         );
+
         let rest = if revoked.is_truncated {
             "; `vatra tail --from-start` shows the records that are not listed here as `retracted` events"
         } else {
@@ -98,6 +104,7 @@ fn check_revoked_entries(facts: &Facts, findings: &mut Findings) {
                  node{rest}",
             revoked.member
         );
+
         let records = revoked.records.clone();
         findings.add(Finding {
             records,
@@ -144,6 +151,7 @@ fn check_members(facts: &Facts, findings: &mut Findings) {
                 }
             }
         }
+
         let behind = member.behind;
         if behind.entries > 0 && behind.seconds >= LAG_WARNING_SECONDS {
             let eta = behind.eta_seconds.map_or_else(
@@ -230,6 +238,7 @@ fn check_node(
             .about(&name),
         );
     }
+
     let is_peer = facts.peers.contains(&node.node);
     let is_down = matches!(
         node.reachability,
@@ -243,7 +252,9 @@ fn check_node(
                 .iter()
                 .find(|certificate| certificate.key == key)
         };
-        let (own, other) = (facts.certificates.first(), certificate(node.node));
+
+        let own = facts.certificates.first();
+        let other = certificate(node.node);
         let (severity, effect) = if node.reachability == Reachability::Unreachable {
             (Warning, "it is not reachable through other nodes either")
         } else if own
@@ -257,6 +268,7 @@ fn check_node(
         } else {
             (Note, "other nodes are relaying its entries")
         };
+
         let message = format!("the link to {name} is down{reason}; {effect}");
         let remedy = "check that the node is running and that its mesh port is open for UDP and TCP; this node reconnects \
              automatically";
@@ -281,11 +293,13 @@ fn check_forks(facts: &Facts, findings: &mut Findings) {
                  kept and marked as forked, so no data is lost",
             fork.log, fork.seq
         );
+
         let suffix = if fork.settled {
             "; the node has since moved to a new log"
         } else {
             ""
         };
+
         let remedy = match (is_own, fork.settled) {
             (true, true) => {
                 "find out whether a second node uses this key or an old copy of the store was restored; review \
@@ -299,16 +313,19 @@ fn check_forks(facts: &Facts, findings: &mut Findings) {
                 fork.member
             ),
         };
+
         let severity = if fork.settled && !is_own {
             Note
         } else {
             Warning
         };
+
         let successor = incarnation_after_fork(facts, fork).filter(|_| is_own && fork.settled);
         let is_old = successor.is_some_and(|incarnation| {
             facts.at.0.saturating_sub(incarnation.opened.0) > FORK_FRESH_MS
         });
         let severity = if is_old { Note } else { severity };
+
         // If the log was abandoned for another reason, the fork may have been detected later, at an unknown time.
         let is_caused_by_fork = |incarnation: &&IncarnationInfo| {
             incarnation
@@ -361,6 +378,7 @@ fn check_quarantine(facts: &Facts, findings: &mut Findings) {
             "report this as a bug and attach the log; they are retried after the next upgrade";
         findings.add(finding(Critical, "held-back", message, remedy).since(Some(last)));
     }
+
     let mut by_member: BTreeMap<MemberCode, Vec<&QuarantineStatus>> = BTreeMap::new();
     let is_fresh =
         |change: &&QuarantineStatus| facts.at.0.saturating_sub(change.at.0) < QUARANTINE_FRESH_MS;
@@ -372,16 +390,19 @@ fn check_quarantine(facts: &Facts, findings: &mut Findings) {
     {
         by_member.entry(change.member).or_default().push(change);
     }
+
     for (member, changes) in by_member {
         let reasons: BTreeSet<&str> = changes.iter().map(|change| &*change.reason).collect();
         let reasons: Vec<&str> = reasons.into_iter().collect();
         let last = changes.iter().map(|change| change.at).max();
+
         // Only the member that wrote the changes can fix the cause.
         let severity = if member == facts.member {
             Warning
         } else {
             Note
         };
+
         let message = format!(
             "{} recent changes from {member} are quarantined and have no effect on any node: {}",
             changes.len(),
@@ -413,6 +434,7 @@ fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
             ))
         })
         .collect();
+
     let flagged = |ahead: i64| ahead.unsigned_abs() > CLOCK_SKEW_FLAG_MS;
     let ahead = skews
         .iter()
@@ -442,6 +464,7 @@ fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
         ));
         return;
     }
+
     for (name, ahead) in skews.into_iter().filter(|(_, ahead)| flagged(*ahead)) {
         let direction = if ahead > 0 { "ahead of" } else { "behind" };
         let message = format!(
@@ -467,6 +490,7 @@ fn check_certificates(facts: &Facts, findings: &mut Findings) {
             let remedy = "check this node's clock; the certificate is still accepted";
             findings.add(finding(Warning, "certificate-early", message, remedy).about(&name));
         }
+
         let newer = facts
             .received_certificates
             .iter()
@@ -482,6 +506,7 @@ fn check_certificates(facts: &Facts, findings: &mut Findings) {
         let message = format!(
             "{name} is using a newer certificate with {key}, which supersedes the one in node.toml"
         );
+
         let remedy = match (is_own, has_new_key) {
             (true, true) => {
                 "two nodes have this name; recreate one of them under a different name with `vatra node init`"
@@ -495,6 +520,7 @@ fn check_certificates(facts: &Facts, findings: &mut Findings) {
                 if has_new_key { "`vatra peer remove` and " } else { "" }
             ),
         };
+
         let severity = if has_new_key { Warning } else { Note };
         findings.add(finding(severity, "certificate-superseded", message, remedy).about(name));
     }

@@ -26,7 +26,9 @@ pub(super) fn check(facts: &QuotaFacts, me: MemberCode, findings: &mut Findings)
     let mut members: BTreeMap<MemberCode, (u64, bool)> = BTreeMap::new();
     for (origin, name) in &facts.origins {
         let (total, is_blocked) = members.entry(origin.member).or_default();
-        (*total, *is_blocked) = (*total + origin.bytes, *is_blocked || origin.is_blocked);
+        *total += origin.bytes;
+        *is_blocked = *is_blocked || origin.is_blocked;
+
         if let Some(name) = name {
             report(
                 name,
@@ -38,6 +40,7 @@ pub(super) fn check(facts: &QuotaFacts, me: MemberCode, findings: &mut Findings)
             );
         }
     }
+
     for (member, (used, is_blocked)) in members {
         report(
             member.as_str(),
@@ -61,6 +64,7 @@ fn report(
     if !is_near(used, limit) {
         return;
     }
+
     let usage = format!(
         "{subject} uses {} of its storage quota of {}",
         format_bytes(used),
@@ -102,8 +106,8 @@ mod tests {
 
     #[test]
     fn findings_start_at_80_percent_of_share_or_quota() {
-        let (ua, lt): (MemberCode, MemberCode) =
-            ("UA".parse().expect("valid"), "LT".parse().expect("valid"));
+        let ua: MemberCode = "UA".parse().expect("valid");
+        let lt: MemberCode = "LT".parse().expect("valid");
         let found = |me, nodes: &[(u64, bool)]| {
             let origin = |(number, &(bytes, is_blocked))| {
                 (
@@ -116,10 +120,12 @@ mod tests {
                     Some(format!("n{number}")),
                 )
             };
+
             let quota = Quota {
                 member_bytes: 200,
                 node_bytes: 100,
             };
+
             let mut findings = Findings::default();
             check(
                 &QuotaFacts {
@@ -129,6 +135,7 @@ mod tests {
                 me,
                 &mut findings,
             );
+
             let line = |found: vatra_api_types::Finding| {
                 format!(
                     "{:?} {} {}",
@@ -139,6 +146,7 @@ mod tests {
             };
             Vec::from_iter(findings.0.into_iter().map(line))
         };
+
         assert!(found(ua, &[(79, false), (79, false)]).is_empty());
         assert_eq!(found(ua, &[(80, false)]), ["Warning quota-low n1"]);
         assert_eq!(found(lt, &[(60, false); 3]), ["Warning quota-low UA"]);

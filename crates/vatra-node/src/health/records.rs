@@ -10,6 +10,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     let Some(first) = facts.records_near_limit.first() else {
         return;
     };
+
     let message = format!(
         "this member has used at least {SECTION_WARNING_PERCENT}% of the size or history limit in {} of its active \
          records, including {first}",

@@ -37,6 +37,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
         !has_expired(contact)
             && facts.at.0.saturating_sub(contact.verified_at.0) > VERIFICATION_INTERVAL_MS
     };
+
     let all = || facts.contacts.iter();
     let renew = "renew them with `vatra contact update ID --valid-until TIME`, or remove them with `vatra contact remove`";
     report(
@@ -46,6 +47,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
         all().filter(has_expired).collect(),
         findings,
     );
+
     let replace = "add the new key with `vatra contact update ID --key`; other members may reject the expired key or be \
              unable to use it";
     report(
@@ -55,10 +57,9 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
         all().filter(has_expired_key).collect(),
         findings,
     );
-    let (gaps, add) = (
-        all().filter(|it| !has_expired(it) && it.has_gap),
-        "add shifts in the console's roster",
-    );
+
+    let gaps = all().filter(|it| !has_expired(it) && it.has_gap);
+    let add = "add shifts in the console's roster";
     report(
         "contact-shift-gap",
         "have shifts that leave a gap in the next three days",
@@ -66,6 +67,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
         gaps.collect(),
         findings,
     );
+
     let call = "call them, then run `vatra contact update ID --verified`";
     report(
         "contact-unchecked",
@@ -86,6 +88,7 @@ fn report(
     if contacts.is_empty() {
         return;
     }
+
     let named: Vec<&str> = contacts
         .iter()
         .take(LISTED_CONTACTS_MAX)
@@ -99,6 +102,7 @@ fn report(
         "these contacts on this member's roster {message}: {}{more}",
         named.join(", ")
     );
+
     let records = contacts.iter().map(|contact| contact.record).collect();
     findings.add(Finding {
         records,

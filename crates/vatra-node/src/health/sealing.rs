@@ -19,7 +19,8 @@ pub(crate) struct SealingFacts {
 
 impl SealingFacts {
     pub(crate) fn of(config: &NodeConfig, charter: &Charter) -> SealingFacts {
-        let (sealing, member) = (&config.sealing, config.member);
+        let sealing = &config.sealing;
+        let member = config.member;
         let is_relay = config.is_relay_only && sealing.keys.is_empty();
         let missing_key = charter
             .sealing_key(member)
@@ -47,6 +48,7 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
              relay, delete its sealing keys and set sealing.relay_only = true",
         ));
     }
+
     if facts.is_relay {
         let message =
             "this node has no sealing key, so it relays sealed alerts but cannot show them";
@@ -57,6 +59,7 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
             "if users read alerts on this node, run `vatra node key add`",
         ));
     }
+
     for member in &facts.hold {
         let message = format!(
             "{member} is listed in sealing.hold and cannot decrypt anything that this node seals"

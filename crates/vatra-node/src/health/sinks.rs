@@ -24,6 +24,7 @@ pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
         let remedy = "compare `vatra sink list` with your records, and add the missing sinks with `vatra sink add`; review `vatra token list`";
         findings.add(finding(severity, "site-state-lost", message, remedy).since(Some(at)));
     }
+
     if facts.defers_serials && !facts.is_in_grace_period() {
         let message = "this site does not know its last serial number, so new alerts are published without one";
         let remedy =
@@ -121,6 +122,7 @@ fn check_delivery(name: &str, sink: &SinkStatus, findings: &mut Findings) {
             } else {
                 format!("no reachable node can deliver sink {name}; on this node, {reason}")
             };
+
             let remedy = "start a node that can deliver it, correct the cause, or add the sink again with `vatra sink add \
                  --replace`; no events are lost";
             findings.add(

@@ -51,6 +51,7 @@ pub(super) fn check(sources: &[SourceStatus], findings: &mut Findings) {
             ),
             (None, None) => {}
         }
+
         if let Some(oldest) = problems.first() {
             let message = format!("source {name} has items that were rejected or need a decision");
             let remedy = "see the items and the reasons with `vatra source list`";

@@ -70,9 +70,11 @@ pub fn diagnose_offline(dir: &Path, api_error: Option<&str>) -> anyhow::Result<D
             )),
         ),
     };
+
     let exists = stored.is_some() || store_finding.is_some();
     let mut facts = collect_facts(config, stored, exists);
     facts.store.is_lost = is_lost;
+
     let Diagnosis {
         node,
         name,
@@ -85,6 +87,7 @@ pub fn diagnose_offline(dir: &Path, api_error: Option<&str>) -> anyhow::Result<D
     if !is_locked {
         findings.insert(0, stopped_finding(dir, api_error.is_none()));
     }
+
     let state = if is_locked {
         RunState::Running
     } else {
@@ -205,6 +208,7 @@ fn locked_store_finding(pid: Option<u32>, config: &NodeConfig, api_error: Option
         );
         return finding(Warning, RUNNING, message, remedy);
     };
+
     let message = format!(
         "{process} has the store open, but the request to the API at {} failed: {api_error}",
         config.api.listen

@@ -143,6 +143,7 @@ fn api_certificate_expiry_is_reported_in_advance() {
             error: None,
         })
     };
+
     check(|facts| facts.api_certificate = certificate(30, 365), &[]);
     check(
         |facts| facts.api_certificate = certificate(9, 365),
@@ -153,6 +154,7 @@ fn api_certificate_expiry_is_reported_in_advance() {
         |facts| facts.api_certificate = certificate(0, 365),
         &[(Critical, "api-certificate-expires")],
     );
+
     let lost = ApiCertificate {
         file: PathBuf::from("console.pem"),
         validity: None,
@@ -165,7 +167,8 @@ fn api_certificate_expiry_is_reported_in_advance() {
 }
 
 fn fork(key: NodeKey, settled: bool) -> ForkStatus {
-    let (name, member) = ("lt-1".to_owned(), code("LT"));
+    let name = "lt-1".to_owned();
+    let member = code("LT");
     ForkStatus {
         log: LogId([9; 16]),
         node: key,
@@ -179,7 +182,8 @@ fn fork(key: NodeKey, settled: bool) -> ForkStatus {
 
 #[test]
 fn entries_of_revoked_key_are_reported() {
-    let (name, member) = ("lt-2".to_owned(), code("LT"));
+    let name = "lt-2".to_owned();
+    let member = code("LT");
     let entries = |records: Vec<RecordId>| RevokedEntries {
         log: LogId([9; 16]),
         name: name.clone(),
@@ -189,12 +193,14 @@ fn entries_of_revoked_key_are_reported() {
         is_truncated: false,
         records,
     };
+
     check(
         |facts| facts.revoked = vec![entries(Vec::new())],
         &[(Note, "revoked-entries")],
     );
     let mut facts = healthy();
     facts.revoked = vec![entries(vec![RecordId([7; 16])])];
+
     let first = diagnose(&facts).findings.remove(0);
     assert!(
         first.message.contains(&RecordId([7; 16]).to_string())
@@ -205,7 +211,8 @@ fn entries_of_revoked_key_are_reported() {
 
 #[test]
 fn revoked_entries_finding_lists_all_records() {
-    let (name, member) = ("lt-2".to_owned(), code("LT"));
+    let name = "lt-2".to_owned();
+    let member = code("LT");
     let records: Vec<RecordId> = (0..40).map(|number| RecordId([number; 16])).collect();
     let revoked = RevokedEntries {
         log: LogId([9; 16]),
@@ -216,6 +223,7 @@ fn revoked_entries_finding_lists_all_records() {
         is_truncated: false,
         records: records.clone(),
     };
+
     let mut facts = healthy();
     facts.revoked = vec![
         revoked.clone(),
@@ -224,9 +232,12 @@ fn revoked_entries_finding_lists_all_records() {
             ..revoked
         },
     ];
+
     let findings = diagnose(&facts).findings;
-    let (whole, truncated) = (&findings[0], &findings[1]);
+    let whole = &findings[0];
+    let truncated = &findings[1];
     assert_eq!(whole.records, records);
+
     for part in [
         "40 entries from lt-2 (LT) (3 more cannot be read)",
         "40 records",
@@ -235,6 +246,7 @@ fn revoked_entries_finding_lists_all_records() {
     ] {
         assert!(whole.message.contains(part), "{part} in {}", whole.message);
     }
+
     assert!(
         !whole.remedy.contains("tail") && truncated.remedy.contains("vatra tail"),
         "{} {}",
@@ -260,6 +272,7 @@ fn incarnation(age: u64, reason: &str) -> IncarnationInfo {
 fn check(change: impl FnOnce(&mut Facts), expected: &[(IssueSeverity, &str)]) {
     let mut facts = healthy();
     change(&mut facts);
+
     let diagnosis = diagnose(&facts);
     let actual: Vec<(IssueSeverity, &str)> = diagnosis
         .findings
@@ -273,6 +286,7 @@ fn check(change: impl FnOnce(&mut Facts), expected: &[(IssueSeverity, &str)]) {
             .iter()
             .all(|(severity, _)| *severity == IssueSeverity::Note)
     );
+
     for finding in &diagnosis.findings {
         assert!(
             !finding.remedy.is_empty() && !finding.message.contains("  "),
@@ -305,8 +319,10 @@ fn node_not_admitted_by_charter_is_critical() {
         |facts| facts.not_admitted = not_admitted(AdmitError::UnknownMember(code("UA"))),
         &[(Critical, "not-admitted")],
     );
+
     let mut facts = healthy();
     facts.not_admitted = not_admitted(AdmitError::Revoked(ME));
+
     let first = diagnose(&facts).findings.remove(0);
     assert!(
         first.message.contains("epoch 3") && first.message.contains("is revoked"),
@@ -360,6 +376,7 @@ fn incarnations_and_duplicate_writers_are_reported() {
         |facts| facts.next_incarnation = Some("it was restored".into()),
         &[(Note, "next-incarnation")],
     );
+
     let recent: Vec<IncarnationInfo> = (1..=4)
         .map(|age| incarnation(age * 1000, "peers showed more"))
         .collect();
@@ -367,10 +384,12 @@ fn incarnations_and_duplicate_writers_are_reported() {
         |facts| facts.incarnations = recent,
         &[(Warning, "incarnations-many"), (Note, "incarnation")],
     );
+
     let old: Vec<IncarnationInfo> = (1..=4)
         .map(|age| incarnation(age * 86_400_000, "peers showed more"))
         .collect();
     check(|facts| facts.incarnations = old, &[(Note, "incarnation")]);
+
     // The node started an hour ago, and its log is forked.
     let with_fork = |facts: &mut Facts, age: u64| {
         facts.incarnations = vec![incarnation(age, vatra_projection::incarnations::REVEALED)];
@@ -394,6 +413,7 @@ fn incarnations_and_duplicate_writers_are_reported() {
         },
         &[(Note, "incarnation")],
     );
+
     // A log that is both corrupt and forked does not indicate a second process.
     let corrupt = |facts: &mut Facts| {
         with_fork(facts, 5_000);
@@ -421,6 +441,7 @@ fn duplicate_writer_in_foreign_incarnation_is_critical() {
     check(elsewhere(1_000), &[(Critical, "twin")]);
     let mut facts = healthy();
     elsewhere(1_000)(&mut facts);
+
     let first = diagnose(&facts).findings.remove(0);
     assert!(
         first.message.contains("incarnation 0000000000000009"),
@@ -443,11 +464,9 @@ fn traffic_counters_produce_findings() {
     check(|facts| facts.traffic.queued = 9_999, &[]);
     check(
         |facts| {
-            (
-                facts.traffic.shed,
-                facts.traffic.throttled,
-                facts.traffic.newer,
-            ) = (1, 1, 1)
+            facts.traffic.shed = 1;
+            facts.traffic.throttled = 1;
+            facts.traffic.newer = 1;
         },
         &[
             (Note, "pushes-shed"),
@@ -471,10 +490,8 @@ fn unreachable_members_are_reported_with_start_time() {
     gone(&mut facts);
     facts.members[0].reason = Some("silent for 2.2 s".to_owned());
     let first = diagnose(&facts).findings.remove(0);
-    assert_eq!(
-        (first.subject.as_deref(), first.since),
-        (Some("LT"), Some(ago(90_000)))
-    );
+    assert_eq!(first.subject.as_deref(), Some("LT"));
+    assert_eq!(first.since, Some(ago(90_000)));
     assert!(
         first
             .message
@@ -491,6 +508,7 @@ fn unreachable_members_are_reported_with_start_time() {
         },
         &[],
     );
+
     // The startup grace period does not apply to a member that was seen and then lost.
     check(
         |facts| {
@@ -499,6 +517,7 @@ fn unreachable_members_are_reported_with_start_time() {
         },
         &[(Warning, "member-unreachable")],
     );
+
     let cut = CutStatus {
         members: vec![code("LT")],
         since: NOW,
@@ -513,6 +532,7 @@ fn unreachable_members_are_reported_with_start_time() {
         },
         &[(Note, "drill")],
     );
+
     check(|facts| facts.members[0].nodes.clear(), &[]);
     check(
         |facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Relayed)),
@@ -551,6 +571,7 @@ fn node_that_reaches_no_member_is_critical_unless_drill_or_brief() {
             .iter()
             .any(|found| (found.severity, &*found.code) == (Critical, "isolated"))
     };
+
     assert!(is_isolated(&|_| ()));
     assert!(is_isolated(&|facts| facts
         .members
@@ -563,6 +584,7 @@ fn node_that_reaches_no_member_is_critical_unless_drill_or_brief() {
         !is_isolated(&|facts| drop(facts.members.drain(..2))),
         "a federation of one member"
     );
+
     let drill = CutStatus {
         members: vec![code("LT")],
         since: NOW,
@@ -583,10 +605,12 @@ fn node_without_links_is_starting_during_grace_period() {
             facts.members[member].since = None;
             facts.members[member].nodes = vec![node("x-1", key, Reachability::Unreachable)];
         }
+
         change(&mut facts);
         let diagnosis = diagnose(&facts);
         (diagnosis.state, diagnosis.healthy, diagnosis.findings.len())
     };
+
     assert_eq!(
         state(&|_| ()),
         (RunState::Starting, false, 0),
@@ -596,6 +620,7 @@ fn node_without_links_is_starting_during_grace_period() {
         state(&|facts| facts.running_since = Some(ago(15_000))),
         (RunState::Running, false, 2)
     );
+
     let link = |facts: &mut Facts| {
         facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Linked))
     };
@@ -605,6 +630,7 @@ fn node_without_links_is_starting_during_grace_period() {
         (RunState::Running, true, 0),
         "there are no other members"
     );
+
     let drill = CutStatus {
         members: vec![],
         since: NOW,
@@ -635,11 +661,13 @@ fn shared_key_finding_names_both_addresses() {
         }];
         diagnose(&facts).findings.remove(0)
     };
-    let (theirs, ours) = (shared(Some("PL/pl-1")), shared(None));
-    assert_eq!(
-        (theirs.severity, &*theirs.code, theirs.subject.as_deref()),
-        (Warning, "twin", Some("PL/pl-1"))
-    );
+
+    let theirs = shared(Some("PL/pl-1"));
+    let ours = shared(None);
+    assert_eq!(theirs.severity, Warning);
+    assert_eq!(&*theirs.code, "twin");
+    assert_eq!(theirs.subject.as_deref(), Some("PL/pl-1"));
+
     let location = "at 10.0.0.3:4100 and 10.0.0.7:4100";
     assert!(
         theirs.message.contains("the key of PL/pl-1") && theirs.message.contains(location),
@@ -664,16 +692,19 @@ fn expired_and_unverified_roster_contacts_are_notes() {
         verified_at: ago(182 * 86_400_000),
     };
     check(|facts| facts.contacts = vec![contact("desk")], &[]);
+
     let expired = RosterContact {
         valid_until: Some(NOW),
         key_expires: Some(ago(5)),
         verified_at: WallMs(0),
         ..contact("old")
     };
+
     let expired_key = RosterContact {
         key_expires: Some(ago(5)),
         ..contact("with key")
     };
+
     let unverified = RosterContact {
         has_gap: true,
         verified_at: ago(183 * 86_400_000),
@@ -688,6 +719,7 @@ fn expired_and_unverified_roster_contacts_are_notes() {
             (Note, "contact-unchecked"),
         ],
     );
+
     let mut facts = healthy();
     facts.contacts = vec![expired; 9];
     let first = diagnose(&facts).findings.remove(0);
@@ -732,6 +764,7 @@ fn fork_severity_depends_on_owner_and_age() {
         },
         &[(Warning, "fork"), (Note, "incarnation")],
     );
+
     check(
         |facts| {
             facts.forks = vec![fork(ME, true)];
@@ -755,12 +788,14 @@ fn own_fork_is_dated_by_incarnation_that_it_caused() {
             incarnation(5_000, reason),
             incarnation(1_000, "the store was restored"),
         ]);
+
         let findings = diagnose(&facts).findings;
         findings
             .into_iter()
             .find(|finding| finding.code == "fork")
             .map(|fork| (fork.severity, fork.since))
     };
+
     assert_eq!(
         since(vatra_projection::incarnations::REVEALED),
         Some((Warning, Some(ago(5_000)))),
@@ -785,11 +820,13 @@ fn quarantined_changes_are_reported_per_member() {
         is_fault,
         at: ago(age),
     };
+
     let day = 86_400_000;
     check(
         |facts| facts.quarantine = vec![change("LT", false, day), change("UA", false, day)],
         &[],
     );
+
     // Only the node's own member gets a warning, because only the author can fix the cause.
     check(
         |facts| {
@@ -842,6 +879,7 @@ fn hlc_far_ahead_of_wall_clock_is_note() {
     );
     let mut facts = healthy();
     facts.hlc_time = WallMs(NOW.0 + 400 * 86_400_000);
+
     let first = diagnose(&facts).findings.remove(0);
     assert!(
         first.message.contains("are 400 days ahead"),
@@ -868,6 +906,7 @@ fn superseded_and_not_yet_valid_certificates_are_reported() {
         |facts| facts.certificates[1].not_before = WallMs(NOW.0 + 5_000),
         &[(Warning, "certificate-early")],
     );
+
     let late = NodeCertificate {
         not_before: WallMs(0),
         ..certificate("UA", "ua-1", ME)
@@ -881,6 +920,7 @@ fn configuration_and_charter_problems_are_reported() {
         |facts| facts.warnings = vec!["peer x is not admitted".into()],
         &[(Warning, "configuration")],
     );
+
     let change = |key, needs_restart| Change { key, needs_restart };
     let changes = vec![
         change("peer", false),

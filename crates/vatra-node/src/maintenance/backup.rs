@@ -149,6 +149,7 @@ fn back_up_from(
     // Opening a missing store would create it. This lock is released at once, because opening acquires it again.
     lock(store)?;
     check_restorable(config, store)?;
+
     let _lock = lock(store)?;
     let files = files_of(config, store)?;
     let partial = sibling_path(to, "part");
@@ -158,6 +159,7 @@ fn back_up_from(
             .map_or(Ok(()), create_private_dir)
             .with_context(|| display_path(to))?;
         let _may_be_absent = fs::remove_file(&partial);
+
         File::options()
             .write(true)
             .create_new(true)
@@ -165,6 +167,7 @@ fn back_up_from(
             .open(&partial)
             .with_context(|| display_path(&partial))
     })?;
+
     // Rename last, so that an incomplete file is never mistaken for a backup.
     let written = archive::write(config, files, now, &file).and_then(|manifest| {
         file.sync_all().with_context(|| display_path(&partial))?;
@@ -259,6 +262,7 @@ pub fn restore_copy(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Re
         "{} is the node's own store",
         source.display()
     );
+
     let _source_lock = as_owner(&source, || self::lock(&source))?;
     let own = Vec::from_iter(
         retired_keys::local_secrets(&config.dir, &config.key)
@@ -268,6 +272,7 @@ pub fn restore_copy(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Re
     as_owner(from, || check_declared_owner(from, &own))?;
     let staged = sibling_path(store_path, "restoring");
     remove_dir(&staged)?;
+
     let prepared = copy_store(Named(&source), Configured(&staged)).and_then(|()| {
         prepare(
             config,
@@ -286,6 +291,7 @@ pub fn restore_copy(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Re
             } else {
                 ""
             };
+
             let message = format!(
                 "failed to restore the backup {} (the node's store is unchanged)",
                 from.display()
@@ -293,12 +299,14 @@ pub fn restore_copy(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Re
             return Err(without_copy_path(&error, &staged).context(format!("{message}{remedy}")));
         }
     };
+
     let kept = exchange(
         store_path,
         &staged,
         &sibling_path(store_path, &format!("before-restore-{}", now.0)),
     )?;
     drop(lock);
+
     Ok(Restoration {
         store: store_path.clone(),
         kept,
@@ -320,6 +328,7 @@ pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter
     as_owner(&staged, || {
         ensure_absent(&[store.to_owned()]).and_then(|()| remove_dir(&staged))
     })?;
+
     let mut charter = source.charter.clone();
     let prepared = copy_store(Configured(&source.store.path), Named(&staged)).and_then(|()| {
         as_owner(&staged, || {
@@ -368,15 +377,18 @@ fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()>
             "the backup belongs to another federation"
         );
     }
+
     let Some(incarnation) = current_incarnation(reader)? else {
         return Ok(());
     };
+
     let own = retired_keys::local_secrets(&config.dir, &config.key);
     for log in restore_logs(reader)?.logs {
         let descriptor = &log.row.descriptor;
         let Ok(signed) = SignedCertificate::decode(&descriptor.certificate) else {
             continue;
         };
+
         let writer = signed.certificate();
         if descriptor.incarnation == incarnation.number
             && own.iter().all(|(key, _)| *key != writer.key)
@@ -389,6 +401,7 @@ fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()>
             );
         }
     }
+
     Ok(())
 }
 
@@ -408,6 +421,7 @@ fn check_declared_owner(from: &Path, own: &[vatra_model::NodeKey]) -> anyhow::Re
             identity.name
         );
     }
+
     Ok(())
 }
 
@@ -428,6 +442,7 @@ fn find_store(from: &Path) -> anyhow::Result<PathBuf> {
             return Ok(store);
         }
     }
+
     bail!(
         "no store found in {}: neither FORMAT nor {STORE_DIR}/FORMAT exists",
         from.display()

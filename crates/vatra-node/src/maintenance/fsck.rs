@@ -46,10 +46,12 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
         Err(error) => return Err(error.into()),
     };
     let snapshot = reader.snapshot()?;
+
     // `verify` reports unreadable log rows below.
     let origins = Arc::new(Origins::load(&snapshot).unwrap_or_default());
     origins.keys.unlock(&reader, &config.sealing.keys);
     origins.apply_charter(&charter);
+
     let progress_row =
         vatra_projection::rows::stored_deletion_progress(&reader).unwrap_or_default();
     let mut inspector = NodeInspector {
@@ -72,12 +74,14 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     };
     let report = verify(&reader, &mut inspector)?;
     inspector.check_heads();
+
     let mut global_findings = std::mem::take(&mut inspector.global_findings);
     if report.is_clean()
         && let Some(problem) = check_digest(&reader, origins)?
     {
         global_findings.push(problem);
     }
+
     Ok(FsckOutcome {
         report,
         global_findings,
@@ -151,7 +155,9 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
         let entry = entry
             .check(&state.public)
             .map_err(|error| error.to_string())?;
-        let (seq, end) = (entry.header().seq, self.origins.end_of(&owner_log));
+        let seq = entry.header().seq;
+
+        let end = self.origins.end_of(&owner_log);
         let is_excused = self.unrestored.has_entry(owner_log, seq.0)
             || end.is_some_and(|end| !end.covers(seq, entry.hash()));
         if !is_excused && !state.dropped.permits_omissions(&entry) {
@@ -162,6 +168,7 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
                 "entry is stored under an ID that matches neither its log nor its hash".into(),
             );
         }
+
         Ok(entry)
     }
 
@@ -207,14 +214,17 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         let row: LogRow = codec::decode(bytes, "log row").map_err(|error| error.to_string())?;
         let signed = SignedCertificate::decode(&row.descriptor.certificate)
             .map_err(|error| error.to_string())?;
+
         // Accept logs of former members and revoked nodes, because their entries are retained.
         self.charter
             .admit_in_term(&signed, row.descriptor.incarnation.term())
             .map_err(|error| format!("origin of the log was never admitted: {error}"))?;
+
         let certificate = signed.certificate();
         if certificate.log(row.descriptor.incarnation) != log {
             return Err("descriptor belongs to another log".into());
         }
+
         let public = Public::new(&certificate.key.0).map_err(|error| error.to_string())?;
         let mut head = row.head;
         if let Some(fork) = self.forks.get(&log) {
@@ -224,6 +234,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             // The row may predate the detection of the fork.
             head.height = head.height.min(fork.seq);
         }
+
         let has_head_hash = head == row.head;
         self.logs.insert(
             log,
@@ -248,11 +259,13 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
                 header.seq, header.log
             ));
         }
+
         self.entries += 1;
         let fork = self.forks.get(&row.log);
         if is_stray || fork.is_some_and(|fork| header.seq.0 >= fork.seq) {
             return Ok(());
         }
+
         let state = self
             .logs
             .get_mut(&row.log)
@@ -262,10 +275,12 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             if header.seq.0 == state.seen.height && header.prev != state.seen.head {
                 return Err("entry does not chain to its predecessor".into());
             }
+
             state.seen = Head {
                 height: header.seq.0 + 1,
                 head: entry.hash(),
             };
+
             if state.has_head_hash
                 && state.seen.height == state.head.height
                 && state.seen.head != state.head.head
@@ -273,6 +288,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
                 return Err("entry hash does not match the head in the log row".into());
             }
         }
+
         Ok(())
     }
 
@@ -281,6 +297,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         if self.last.as_ref().is_none_or(|(at, _)| *at != entry_id) {
             self.last = Some((entry_id, self.verify_entry(row.log, bytes)?));
         }
+
         let (_, entry) = self.last.as_ref().expect("last is set above");
         let entry: &Entry = entry.entry();
         let slot = entry
@@ -300,6 +317,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             None if is_masked(row) => return Ok(()),
             None => None,
         };
+
         let change = Change::decode(opened.as_deref().unwrap_or(bytes));
         match change.map_err(|error| error.to_string())? {
             Change::Edit(edit) if edit.record != row.record => {
@@ -320,17 +338,21 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         else {
             return Ok(());
         };
+
         let DocumentRow {
             digest_item: item,
             record: loaded,
         } = DocumentRow::decode(bytes).map_err(|error| format!("{error:#}"))?;
+
         if DocumentRow::is_without_record(bytes) {
             return Ok(());
         }
+
         let loaded = loaded.map_err(|error| error.to_string())?;
         if loaded.id() != record {
             return Err("document belongs to another record".into());
         }
+
         self.records += 1;
         let expected = loaded.view().map(|view| view.digest_item());
         if expected == item {
@@ -346,6 +368,7 @@ fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option
     let Some(bytes) = reader.meta(STATE)? else {
         return Ok(None);
     };
+
     let state: StateRow = codec::decode(&bytes, "store state")?;
     let views = vatra_projection::views::Views::new(reader.clone(), origins);
     let snapshot = reader.snapshot()?;
@@ -356,9 +379,11 @@ fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option
             digest.add(&view.digest_item());
         }
     }
+
     if digest.0 == state.digest {
         return Ok(None);
     }
+
     let stored = Digest(state.digest);
     Ok(Some(format!(
         "digest mismatch: computed {digest} from the views, but the store has {stored}"

@@ -36,17 +36,17 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
     if StoreLock::acquire(&config.store.path)?.is_none() {
         return Ok(None);
     }
+
     let store = boot::open(config)?;
     let ledger = stored_erasure_ledger(&store.reader())?;
     let mut heads = Vec::new();
     for stored in restore_logs(&store.reader())?.logs {
-        let (descriptor, head) = (&stored.row.descriptor, stored.row.head);
+        let descriptor = &stored.row.descriptor;
+        let head = stored.row.head;
         let certificate =
             SignedCertificate::decode(&descriptor.certificate).context("corrupt log descriptor")?;
-        let (member, log) = (
-            certificate.certificate().member,
-            certificate.certificate().log(descriptor.incarnation),
-        );
+        let member = certificate.certificate().member;
+        let log = certificate.certificate().log(descriptor.incarnation);
         let next_kept = |seq| ledger.for_member(member).pruned.next_kept(log, seq);
         let last = last_before_gap(
             head.height,
@@ -54,6 +54,7 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
             next_kept,
         );
         let last = last.or(head.height.checked_sub(1).map(|seq| (Seq(seq), head.head)));
+
         let kept = statements_by_log(ledger.statements(member)).remove(&log);
         let cut = Cut {
             logs: last.map(|last| (log, last)).into_iter().collect(),
@@ -65,6 +66,7 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
             cut,
         });
     }
+
     Ok(Some(heads))
 }
 
@@ -86,6 +88,7 @@ pub(crate) fn statements_by_log<'l>(
             deleted: held.is_due,
         });
     }
+
     by_log
 }
 

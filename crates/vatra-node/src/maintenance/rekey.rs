@@ -45,6 +45,7 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
     let remedy = "peers may have alerts from this node that are missing from its store, and rotating the key would retract \
          them on all nodes. Start the node, wait until it links with a peer, then stop it and run this command \
          again; or use --force if it has published no other alerts";
+
     // This lock is released immediately, because opening the store acquires it again.
     if StoreLock::acquire(&config.store.path)
         .context("stop the node first")?
@@ -53,15 +54,18 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
         ensure!(is_forced, "this node has no store: {remedy}");
         return Ok(Cut::default());
     }
+
     let mut store = boot::open(config)?;
     ensure!(
         is_forced || are_own_logs_complete(&store.reader())?,
         "no peer has confirmed that this node's logs are complete: {remedy}"
     );
+
     let logs = restore_logs(&store.reader())?.logs;
     let mut commit = Commit::default();
     IncarnationRequest::Rekeyed.save(&mut commit);
     store.commit(&commit)?;
+
     let mut cut: Cut = logs
         .iter()
         .filter_map(|log| last_entry(config, log))
@@ -83,7 +87,8 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
 fn last_entry(config: &NodeConfig, log: &RestoredLog) -> Option<(LogId, Seq, EntryHash)> {
     let descriptor = &log.row.descriptor;
     let signed = SignedCertificate::decode(&descriptor.certificate).ok()?;
-    let (writer, me) = (signed.certificate(), config.certificate.certificate());
+    let writer = signed.certificate();
+    let me = config.certificate.certificate();
     let is_own = (writer.member, writer.key) == (me.member, me.key);
     let contiguous = log
         .row
@@ -91,6 +96,7 @@ fn last_entry(config: &NodeConfig, log: &RestoredLog) -> Option<(LogId, Seq, Ent
         .height
         .checked_sub(1)
         .map(|seq| (seq, log.row.head.head));
+
     let others = log
         .ahead
         .iter()

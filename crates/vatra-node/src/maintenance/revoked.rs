@@ -43,17 +43,20 @@ pub fn scan(
         let Ok(signed) = SignedCertificate::decode(&descriptor.certificate) else {
             continue;
         };
+
         let Some(end) = charter.log_end(
             Writer::new(signed.certificate(), descriptor.incarnation),
             &log,
         ) else {
             continue;
         };
+
         let past = past_end(reader, log, end, signed.certificate())?;
         if past.entries > 0 || past.unreadable > 0 {
             found.push(past);
         }
     }
+
     Ok(found)
 }
 
@@ -72,7 +75,9 @@ fn past_end(
         for row in &page.rows {
             evidence.add(&row.bytes, end);
         }
+
         read += page.rows.len() + page.corrupt.len();
+
         match page.last.and_then(Seq::next) {
             Some(after) if page.has_more && read < ENTRIES_MAX => next = after,
             more => {
@@ -81,6 +86,7 @@ fn past_end(
             }
         }
     }
+
     // A forked log also has strays, which are stored separately.
     let strays = reader.strays(
         log,
@@ -91,6 +97,7 @@ fn past_end(
     )?;
     evidence.is_truncated |= strays.has_more;
     evidence.unreadable += strays.corrupt.len() as u64;
+
     for stray in strays
         .rows
         .iter()
@@ -102,6 +109,7 @@ fn past_end(
             Err(error) => return Err(error.into()),
         }
     }
+
     Ok(RevokedEntries {
         log,
         name: origin.node.clone(),
@@ -143,6 +151,7 @@ impl Evidence {
             self.unreadable += 1;
             return;
         };
+
         self.entries += 1;
         for change in entry
             .changes
@@ -185,10 +194,12 @@ mod tests {
         let record = |number| record_id(member(LT), &creation(number));
         let first = fixture.entry(LT, &[Change::Create(creation(1))]);
         fixture.ingest(vec![first.clone()]);
+
         let second = fixture.entry(LT, &[Change::Create(creation(2))]);
         fixture.ingest(vec![second]);
         let mut twin = ProjectorFixture::new();
         twin.heads.insert(LT, (1, first.hash()));
+
         let strays = [3, 4].map(|number| twin.entry(LT, &[Change::Create(creation(number))]));
         let hashes = strays.iter().map(|stray| stray.hash()).collect();
         fixture.commit_chunk(&Batch {
@@ -196,6 +207,7 @@ mod tests {
             strays: hashes,
             ..Batch::default()
         });
+
         let scan_log = |fixture: &ProjectorFixture| {
             let logs = [(log_of(LT), log_row(LT, Head::EMPTY).descriptor)];
             let revoked = scan(
@@ -205,23 +217,20 @@ mod tests {
             );
             revoked.expect("in-memory store is readable").remove(0)
         };
+
         let all = scan_log(&fixture);
         let touched: BTreeSet<RecordId> = [2, 3, 4].map(record).into();
-        assert_eq!(
-            (all.entries, all.unreadable, all.is_truncated),
-            (3, 0, false)
-        );
+        assert_eq!(all.entries, 3);
+        assert_eq!(all.unreadable, 0);
+        assert!(!all.is_truncated);
         assert_eq!(all.records.into_iter().collect::<BTreeSet<_>>(), touched);
+
         fixture.corrupt_entry(stray_log(log_of(LT), strays[0].hash()), &strays[0]);
         let rest = scan_log(&fixture);
-        assert_eq!(
-            (
-                rest.entries,
-                rest.unreadable,
-                rest.records.contains(&record(4))
-            ),
-            (2, 1, true)
-        );
+        assert_eq!(rest.entries, 2);
+        assert_eq!(rest.unreadable, 1);
+        assert!(rest.records.contains(&record(4)));
+
         let many: Vec<_> = (5..45)
             .map(|number| fixture.entry(LT, &[Change::Create(creation(number))]))
             .collect();

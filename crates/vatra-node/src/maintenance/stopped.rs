@@ -54,13 +54,12 @@ pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
     let stored = restore_logs(&reader)?;
     let current = newest_charter(&reader, &config.charter)?;
     let logs = stored.logs.iter().filter_map(|log| {
-        let (origin, descriptor) = (
-            certificate(&log.row.descriptor.certificate)?,
-            log.row.descriptor.clone(),
-        );
+        let origin = certificate(&log.row.descriptor.certificate)?;
+        let descriptor = log.row.descriptor.clone();
         let id = origin.log(descriptor.incarnation);
         Some((id, descriptor))
     });
+
     Ok(StoppedStore {
         revoked: revoked::scan(&reader, &current, logs)?,
         not_admitted: NotAdmitted::check(&current, &config.certificate).err(),
@@ -121,13 +120,12 @@ fn forks(logs: &[RestoredLog]) -> Vec<ForkStatus> {
     let unforked_nodes: BTreeSet<(MemberCode, NodeKey)> =
         unforked.map(|node| (node.member, node.key)).collect();
     let fork = |log: &RestoredLog| {
-        let (origin, descriptor) = (origin(log)?, &log.row.descriptor);
+        let origin = origin(log)?;
+        let descriptor = &log.row.descriptor;
         let id = origin.log(descriptor.incarnation);
         let seq = log.fork.as_ref()?.fork_point(id).ok()?;
-        let (strays, settled) = (
-            log.strays.len() as u64,
-            unforked_nodes.contains(&(origin.member, origin.key)),
-        );
+        let strays = log.strays.len() as u64;
+        let settled = unforked_nodes.contains(&(origin.member, origin.key));
         Some(ForkStatus {
             log: id,
             node: origin.key,
@@ -159,6 +157,7 @@ fn next_incarnation(
     let Some(incarnation) = current_incarnation(reader)? else {
         return Ok(None);
     };
+
     let me = config.certificate.certificate();
     Ok(new_incarnation_reason(reader, fence, stored, me, incarnation)?.map(str::to_owned))
 }

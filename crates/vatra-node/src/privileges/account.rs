@@ -48,6 +48,7 @@ impl Account {
                     _ => None,
                 })
         }
+
         let user = entries(passwd).find(|(_, id, _)| *id == uid);
         let name = user.map(|(name, _, _)| name);
         let fallback = if file_gid == 0 { NO_GROUP } else { file_gid };
@@ -55,8 +56,9 @@ impl Account {
             .and_then(|(_, _, gid)| gid.parse().ok())
             .unwrap_or(fallback);
         let groups = entries(group)
-            .filter(|(_, _, members)| members.split(',').any(|member| Some(member) == name));
-        let groups = groups.map(|(_, gid, _)| Gid::from_raw(gid)).collect();
+            .filter(|(_, _, members)| members.split(',').any(|member| Some(member) == name))
+            .map(|(_, gid, _)| Gid::from_raw(gid))
+            .collect();
         Account {
             uid: Uid::from_raw(uid),
             gid: Gid::from_raw(gid),
@@ -75,10 +77,12 @@ impl Account {
         if self.uid.is_root() && process::geteuid().is_root() {
             return Ok(());
         }
+
         set_thread_res_uid(None, Uid::ROOT, None)?;
         set_thread_groups(&self.groups)?;
         set_thread_res_gid(None, self.gid, None)?;
         set_thread_res_uid(None, self.uid, None)?;
+
         // A change of credentials resets this flag to the value of the sysctl `fs.suid_dumpable`.
         Ok(process::set_dumpable_behavior(
             DumpableBehavior::NotDumpable,
@@ -87,7 +91,8 @@ impl Account {
 
     /// Like [`Account::assume`], until the returned guard is dropped.
     pub(super) fn assume_for_scope(&self) -> io::Result<Previous> {
-        let (uid, gid) = (process::geteuid(), process::getegid());
+        let uid = process::geteuid();
+        let gid = process::getegid();
         let previous = Previous(Account {
             uid,
             gid,
@@ -137,10 +142,8 @@ mod tests {
     #[test]
     fn listed_user_gets_its_own_groups() {
         let account = Account::look_up(998, 0, PASSWD, GROUP);
-        assert_eq!(
-            (account.gid, &account.groups[..]),
-            (Gid::from_raw(997), &[Gid::from_raw(110)][..])
-        );
+        assert_eq!(account.gid, Gid::from_raw(997));
+        assert_eq!(&account.groups[..], &[Gid::from_raw(110)][..]);
         assert_eq!(account.to_string(), "user vatra (uid 998)");
     }
 
@@ -148,7 +151,8 @@ mod tests {
     fn unlisted_user_never_gets_group_of_root() {
         for (file_gid, expected) in [(0, NO_GROUP), (500, 500)] {
             let account = Account::look_up(500, file_gid, PASSWD, GROUP);
-            assert_eq!((account.gid.as_raw(), account.groups.len()), (expected, 0));
+            assert_eq!(account.gid.as_raw(), expected);
+            assert_eq!(account.groups.len(), 0);
         }
     }
 }

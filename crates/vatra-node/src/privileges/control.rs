@@ -46,6 +46,7 @@ pub(super) fn node_user(dir: &Path) -> anyhow::Result<Option<Account>> {
     if let Some(control) = of(dir)? {
         return Ok(Some(control.user));
     }
+
     let fixed = [
         CONFIG_FILE,
         STORE_DIR,
@@ -58,11 +59,14 @@ pub(super) fn node_user(dir: &Path) -> anyhow::Result<Option<Account>> {
     if let Some(user) = first_owner(&fixed)? {
         return Ok(Some(user));
     }
+
     ensure_exclusive(dir)?;
+
     // Only root can have written this configuration. If it is invalid, the command itself reports that.
     let Ok(file) = ConfigFile::read(dir) else {
         return Ok(None);
     };
+
     let store = file.store(dir).ok().map(|store| store.path);
     let identity = file
         .identity()
@@ -77,6 +81,7 @@ pub(super) fn node_user(dir: &Path) -> anyhow::Result<Option<Account>> {
     if user.is_none() {
         store.as_deref().map(ensure_exclusive).transpose()?;
     }
+
     Ok(user)
 }
 
@@ -117,14 +122,17 @@ fn is_root(uid: u32) -> bool {
 fn resolve(path: &Path) -> anyhow::Result<Option<Control>> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut directory = openat(CWD, "/", flags, Mode::empty())?;
+
     // The first component of an absolute path is `/`, for which `openat` ignores the directory.
     let mut pending = std::path::absolute(path)?;
-    let (mut control, mut links) = (None::<Control>, 0);
+    let mut control = None::<Control>;
+    let mut links = 0;
     loop {
         let mut components = pending.components();
         let Some(name) = components.next() else {
             return Ok(control);
         };
+
         let rest = components.as_path().to_owned();
         let entry = match openat(&directory, name.as_os_str(), flags, Mode::empty()) {
             Ok(entry) => entry,
@@ -147,6 +155,7 @@ fn resolve(path: &Path) -> anyhow::Result<Option<Control>> {
                     };
                     (found.st_mode & (group | OTHERS_WRITE) != 0).then(|| user.clone())
                 };
+
                 let is_new = |user: &Account| {
                     control
                         .as_ref()
@@ -159,7 +168,9 @@ fn resolve(path: &Path) -> anyhow::Result<Option<Control>> {
                         rest: rest.clone(),
                     });
                 }
-                (directory, pending) = (entry, rest);
+
+                directory = entry;
+                pending = rest;
             }
             _ if control.is_some() => return Ok(control),
             FileType::Symlink if is_root(found.st_uid) => {

@@ -37,6 +37,7 @@ impl StreamPoint {
         let Some(Ok(ResumePoint::Portable(parts))) = earlier.map(str::parse) else {
             return;
         };
+
         let remainder = |part: CursorPart| {
             let keys = &part.keys? - &self.keys;
             (!keys.is_empty()).then_some(CursorPart {
@@ -89,13 +90,16 @@ impl PortableCursors {
             points.remove(reader);
             return now.portable();
         }
+
         let pending = points.get(reader).filter(|pending| pending.position > at);
         if pending.is_some() {
             return None;
         }
+
         if points.len() >= SUBSCRIPTIONS_MAX && !points.contains_key(reader) {
             points.pop_first();
         }
+
         points.insert(reader.to_owned(), now)?.portable()
     }
 }
@@ -106,7 +110,8 @@ mod tests {
 
     /// Returns a point at `heights`, in logs that have no predecessors.
     fn point_at(heights: BTreeMap<LogId, u64>) -> StreamPoint {
-        let (mut lineage, member) = (Lineage::default(), "UA".parse().expect("valid member code"));
+        let mut lineage = Lineage::default();
+        let member = "UA".parse().expect("valid member code");
         for log in heights.keys() {
             lineage.insert(
                 *log,
@@ -115,6 +120,7 @@ mod tests {
                 Some(Vec::new().into()),
             );
         }
+
         StreamPoint {
             heights,
             lineage: Arc::new(lineage),
@@ -132,10 +138,8 @@ mod tests {
             let Ok(ResumePoint::Portable(parts)) = text.parse() else {
                 panic!("invalid cursor {text}")
             };
-            assert_eq!(
-                (text.len() <= 4_096, parts[0].heights.len()),
-                (true, expected)
-            );
+            assert!(text.len() <= 4_096);
+            assert_eq!(parts[0].heights.len(), expected);
         }
     }
 
@@ -147,6 +151,7 @@ mod tests {
             heights: BTreeMap::from([(LogId([1; 16]), height)]),
             keys: Some(tags(keys)),
         };
+
         let mut cursor: Option<String> = None;
         for (height, keys, expected) in [
             (3, &[1, 2][..], vec![part(3, &[1, 2])]),

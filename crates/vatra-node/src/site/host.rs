@@ -76,6 +76,7 @@ impl Host for SiteHost {
                 *known = other;
             }
         }
+
         let sibling = |other: &NodeCertificate| Sibling {
             key: other.key,
             is_linked: self.links.is_linked(&other.key),
@@ -88,8 +89,10 @@ impl Host for SiteHost {
         let Some(member) = trust.charter().current().member(self.me.member) else {
             return false;
         };
+
         // Behind NAT, this node cannot tell whether a public address leads to itself or to a sibling.
-        let (listen, own) = (self.mesh.local_address(), self.mesh.interface_addresses());
+        let listen = self.mesh.local_address();
+        let own = self.mesh.interface_addresses();
         let is_own = |address: SocketAddr| {
             let is_loopback = address.ip().is_loopback() && address.port() == listen.port();
             address == listen

@@ -63,6 +63,7 @@ pub(crate) fn restore_revocations(dir: &Path, backup: &Path) -> anyhow::Result<(
     let SavedLedger::Restored(bytes) = load(backup, false) else {
         return Ok(());
     };
+
     let mut revoked = read_revocations(dir);
     for (name, at) in codec::decode_serde::<SiteState>(&bytes, "the site's state")?.revoked_tokens {
         revoked
@@ -70,6 +71,7 @@ pub(crate) fn restore_revocations(dir: &Path, backup: &Path) -> anyhow::Result<(
             .and_modify(|known| *known = at.max(*known))
             .or_insert(at);
     }
+
     if !revoked.is_empty() {
         replace_file(
             &dir.join(RESTORED_REVOCATIONS_FILE),

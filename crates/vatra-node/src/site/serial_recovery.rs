@@ -44,6 +44,7 @@ fn is_caught_up(
     if !replica.has_complete_own_logs() || core.has_unprojected_entries() {
         return false;
     }
+
     let behind = replica.status(now).behind;
     let reaches_other_member = behind
         .iter()
@@ -76,7 +77,9 @@ fn used_serials(
             .map(|row| row.record)
             .collect()
     };
-    let (snapshot, mut used) = (node.views.reader.snapshot()?, UsedSerials::default());
+
+    let snapshot = node.views.reader.snapshot()?;
+    let mut used = UsedSerials::default();
     for record in records {
         // A corrupt record is reported when it is served, and must not keep the site from numbering alerts.
         if let Ok(Some(View::Alert(alert))) = node.views.view(&snapshot, record)
@@ -90,12 +93,14 @@ fn used_serials(
             *known = number.max(*known);
         }
     }
+
     Ok(used)
 }
 
 /// Waits until the node has caught up, and then moves the site's counters past every replicated serial number.
 pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, member: MemberCode) {
-    let (site, started_at) = (&node.site, *node.durable.borrow());
+    let site = &node.site;
+    let started_at = *node.durable.borrow();
     let mut retries = 0;
     let UsedSerials {
         highest,
@@ -106,23 +111,23 @@ pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, membe
         if let Some(response) = query
             && response.await == Ok(true)
         {
-            let (node, after) = (
-                node.clone(),
-                if is_recovering {
-                    Position(0)
-                } else {
-                    started_at
-                },
-            );
+            let node = node.clone();
+            let after = if is_recovering {
+                Position(0)
+            } else {
+                started_at
+            };
             if let Ok(Ok(used)) =
                 tokio::task::spawn_blocking(move || used_serials(&node, member, after)).await
             {
                 break used;
             }
         }
+
         tokio::time::sleep(CHECK_INTERVAL.delay(retries)).await;
         retries += 1;
     };
+
     let unaccounted = || -> BTreeMap<u16, u64> {
         let next = site.read(|state| state.next_serials.clone());
         let ahead = highest.iter().filter(|(year, number)| {
@@ -132,6 +137,7 @@ pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, membe
             .map(|(year, number)| (*year, number.saturating_add(1 + SAFETY_GAP)))
             .collect()
     };
+
     // A sibling's alert can arrive before the lease of its number. An empty lease fetches the leader's counters.
     while let Some((&year, _)) = unaccounted().first_key_value().filter(|_| !has_overlap)
         && site
@@ -145,6 +151,7 @@ pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, membe
     {
         tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL.max_ms)).await;
     }
+
     let recovered = unaccounted();
     let has_lost_state = !recovered.is_empty();
     if has_lost_state {
@@ -153,6 +160,7 @@ pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, membe
             "site had lost its serial number counters; continuing after the replicated alerts"
         );
     }
+
     let complete_since = site.read(|state| state.complete_since);
     site.confirm_serials(
         recovered,

@@ -152,6 +152,7 @@ fn year(at: WallMs) -> u16 {
 impl SerialNumbers {
     pub(crate) fn new(site: Arc<Site>, me: &NodeCertificate) -> SerialNumbers {
         let member = me.member.to_string();
+
         // Each site has its own counter, so include the site name unless it equals the member code.
         let name = me.site.to_uppercase();
         let site_prefix = if name == member {
@@ -159,6 +160,7 @@ impl SerialNumbers {
         } else {
             format!("{name}-")
         };
+
         let pool = Pool {
             block_size: BLOCK_MIN,
             ..Pool::default()
@@ -242,7 +244,9 @@ impl SerialNumbers {
         if were_too_low {
             pool.blocks.clear();
         }
-        (pool.is_confirmed, pool.is_suspended) = (true, false);
+
+        pool.is_confirmed = true;
+        pool.is_suspended = false;
         pool.early_blocks = Vec::new();
         pool.early_alerts = BTreeSet::new();
         drop(pool);
@@ -279,10 +283,12 @@ impl SerialNumbers {
                     }
                     pool.block_size = pool.block_size.max(2 * count);
                 }
+
                 self.wanted.notify_one();
                 refilled.await;
             }
         };
+
         // After a timeout, the remaining alerts are numbered later.
         let _ = tokio::time::timeout(timeout, enough).await;
     }
@@ -334,8 +340,10 @@ impl SerialNumbers {
                 let _ = tokio::time::timeout(RETRY_DELAY, self.confirmed.notified()).await;
                 continue;
             }
+
             if !has_scanned {
-                let (views, own) = (node.views.clone(), me.key);
+                let views = node.views.clone();
+                let own = me.key;
                 // If the scan fails, those alerts stay unnumbered until the next start.
                 if let Ok(Ok(records)) =
                     tokio::task::spawn_blocking(move || unnumbered(&views, own)).await
@@ -344,9 +352,11 @@ impl SerialNumbers {
                 }
                 has_scanned = true;
             }
+
             if self.number_batch(node).await {
                 continue;
             }
+
             // Wake up periodically, so that a block for a new year is leased before its first alert.
             let _ = tokio::time::timeout(YEAR_CHECK_INTERVAL, self.wanted.notified()).await;
         }
@@ -354,7 +364,8 @@ impl SerialNumbers {
 
     /// Numbers one batch of unnumbered alerts. Returns `false` if there was nothing to do.
     async fn number_batch(&self, node: &DriverHandle) -> bool {
-        let (mut ops, mut records) = (Vec::new(), Vec::new());
+        let mut ops = Vec::new();
+        let mut records = Vec::new();
         while ops.len() < NUMBERING_BATCH {
             let Some(record) = self.pool().unnumbered.pop_front() else {
                 break;
@@ -366,14 +377,17 @@ impl SerialNumbers {
             records.push(record);
             ops.push(LocalOp::AssignSerial { record, serial });
         }
+
         if ops.is_empty() {
             return false;
         }
+
         let (reply, response) = oneshot::channel();
         let weight = Weight {
             changes: ops.len(),
             ..Weight::SMALL
         };
+
         let call = DriverInput::Call {
             ops,
             options: CallOptions::with_clearance(Tlp::Red),
@@ -383,6 +397,7 @@ impl SerialNumbers {
             Ok(()) => response.await.unwrap_or_default(),
             Err(_) => Vec::new(),
         };
+
         // Retry after store failures, which are temporary. Other errors, such as a removed alert, are final.
         let is_retryable = |result: Option<&LocalResult>| {
             matches!(
@@ -392,6 +407,7 @@ impl SerialNumbers {
                     | LocalError::NotStored))
             )
         };
+
         let to_retry: Vec<RecordId> = records
             .into_iter()
             .enumerate()
@@ -403,6 +419,7 @@ impl SerialNumbers {
         if !is_done {
             tokio::time::sleep(RETRY_DELAY).await;
         }
+
         true
     }
 }
@@ -423,6 +440,7 @@ fn unnumbered(views: &Views, own: NodeKey) -> anyhow::Result<Vec<RecordId>> {
         {
             continue;
         }
+
         if let Some(View::Alert(alert)) = views.view(&snapshot, row.record)?
             && alert.serial.is_none()
             && alert.exercise.is_none()
@@ -430,6 +448,7 @@ fn unnumbered(views: &Views, own: NodeKey) -> anyhow::Result<Vec<RecordId>> {
             records.push(row.record);
         }
     }
+
     records.reverse();
     Ok(records)
 }
@@ -468,6 +487,7 @@ mod tests {
             ..Pool::default()
         };
         assert!(!pool.is_low());
+
         let taken: Vec<Option<u64>> = (0..6).map(|_| pool.take()).collect();
         assert_eq!(taken, [Some(1), Some(2), Some(9), Some(10), Some(11), None]);
         assert!(pool.is_low() && pool.blocks.is_empty());

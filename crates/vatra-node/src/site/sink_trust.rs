@@ -247,6 +247,7 @@ impl SinkAuthority {
             token: token.name.clone(),
             token_tag: token_tag(&self.own[0], token),
         };
+
         let settings = Settings {
             filter,
             token: None,
@@ -270,6 +271,7 @@ impl SinkAuthority {
                 summary.token_tag = token_tag(&self.own[0], token);
             }
         }
+
         sink.settings = settings.encode();
         let payload = serde_json::json!(config).to_string().into_bytes();
         let signature = self.config.key.secret().sign(
@@ -369,6 +371,7 @@ impl SinkAuthority {
                 .ok_or("it was not written with any sealing key that this node has")?;
             (Some(*public), key.open(&sink.secret).ok())
         };
+
         let verify = |signed: Vec<u8>| {
             let (signature, payload) = signed.split_first_chunk()?;
             let bytes = signed_bytes(name, &sink.settings, payload);
@@ -376,6 +379,7 @@ impl SinkAuthority {
                 .ok()?
                 .verify(SIGNATURE_LABEL, &bytes, signature)
                 .ok()?;
+
             let config = serde_json::from_slice(payload).ok()?;
             let is_current = key == self.trust.charter().sealing_key(self.config.member);
             Some(OpenedSink {
@@ -403,17 +407,21 @@ impl SinkAuthority {
             has_retired_creator: false,
             has_revoked_token: false,
         };
+
         let Some(summary) = &inspection.settings.sink else {
             return inspection;
         };
         let Ok(certificate) = decode_certificate(&summary.certificate) else {
             return inspection;
         };
-        let (creator, charter) = (certificate.certificate(), self.trust.charter());
+
+        let creator = certificate.certificate();
+        let charter = self.trust.charter();
         let own = self.own.iter().position(|own| own.key == creator.key);
         inspection.creator.clone_from(&creator.node);
         inspection.has_retired_creator = own > Some(0);
         inspection.has_revoked_token = own.is_some() && self.creating_token(summary).is_none();
+
         match self.open(name, sink, summary, &certificate) {
             Ok(mut opened) => {
                 opened.is_trusted |= was_trusted;
@@ -422,6 +430,7 @@ impl SinkAuthority {
             }
             Err(reason) => inspection.obstacle = Some(reason),
         }
+
         let is_admitted = (creator.member, &creator.site)
             == (self.config.member, &self.config.site)
             && charter.admit(&certificate).is_ok();
@@ -439,10 +448,12 @@ impl SinkAuthority {
         } else {
             None
         };
+
         if inspection.hold.is_none() && inspection.obstacle.is_none() && sink.paused.is_none() {
             // A node that lacks the current key can deliver only the older sealed records, so it is the last resort.
             inspection.rank = if self.current_key().is_some() { 2 } else { 1 };
         }
+
         inspection
     }
 
@@ -494,6 +505,7 @@ impl SinkInspector {
     pub(crate) fn new(config: &NodeConfig) -> SinkInspector {
         let own = Arc::new(own_keys(&config.dir, &config.key));
         let accepted_path = config.dir.join(ACCEPTED_SINKS_FILE);
+
         // Without the file, sinks under a replaced sealing key need an administrator's approval.
         let tags = read_file(&accepted_path, SUBSCRIPTIONS_MAX * 32).unwrap_or_default();
         let accepted = Mutex::new(tags.chunks(32).map(<[u8]>::to_vec).collect());

@@ -36,6 +36,7 @@ impl Sink {
         let Some(first) = envelopes.first() else {
             return Ok(0);
         };
+
         let sent = async {
             match &mut self.transport {
                 Transport::Webhook(webhook) => webhook.send(first).await,
@@ -46,6 +47,7 @@ impl Sink {
                 )),
             }
         };
+
         match timeout(SEND_TIMEOUT, sent).await {
             Ok(Ok(())) => Ok(count),
             Ok(Err(SendError::Unavailable(reason) | SendError::Rejected(reason))) => Err(reason),

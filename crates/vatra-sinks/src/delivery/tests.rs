@@ -135,6 +135,7 @@ impl Delivery {
             "secrets": ["whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"],
             "allow_private": true,
         });
+
         let sink = Sink::new(&serde_json::from_value(config).unwrap(), "ua-1").unwrap();
         let hub = Hub::start(
             Arc::new(Alerts(watch::Sender::new(Position(alerts)))),
@@ -166,10 +167,8 @@ impl Delivery {
     /// Starts the receiver. It responds with the statuses in `script`, and then with 200.
     fn listen(&mut self, script: &[u16]) {
         let listener = self.socket.take().unwrap().listen(8).unwrap();
-        let (attempts, script) = (
-            self.attempts.clone(),
-            Mutex::new(VecDeque::from(script.to_vec())),
-        );
+        let attempts = self.attempts.clone();
+        let script = Mutex::new(VecDeque::from(script.to_vec()));
         tokio::spawn(async move {
             let respond = |request: Request<Incoming>| async {
                 let webhook_id = request.headers()["webhook-id"].to_str().unwrap().to_owned();
@@ -182,6 +181,7 @@ impl Delivery {
                     webhook_id,
                     at: Instant::now(),
                 });
+
                 // `HANG_UP` is not a valid status, and hyper closes the connection if the service fails.
                 let status = script.lock().pop_front().unwrap_or(200);
                 Response::builder()
@@ -234,10 +234,9 @@ async fn accepted_events_are_sent_once_and_in_order() {
     let progress = delivery
         .wait_for(|progress| progress.position == Position(3))
         .await;
-    assert_eq!(
-        (delivery.numbers(), progress.delivered, progress.report),
-        (vec![1, 2, 3], 3, Report::default())
-    );
+    assert_eq!(delivery.numbers(), vec![1, 2, 3]);
+    assert_eq!(progress.delivered, 3);
+    assert_eq!(progress.report, Report::default());
 }
 
 #[tokio::test]
@@ -249,10 +248,9 @@ async fn outage_is_retried_with_backoff_and_blocks_later_events() {
         .wait_for(|progress| progress.position == Position(2))
         .await;
     assert_eq!(delivery.numbers(), [1, 1, 1, 1, 1, 2]);
-    assert_eq!(
-        (progress.delivered, progress.report),
-        (2, Report::default())
-    );
+    assert_eq!(progress.delivered, 2);
+    assert_eq!(progress.report, Report::default());
+
     let attempts = delivery.attempts.lock();
     for (pair, delay_ms) in attempts.windows(2).zip([250, 500, 1_000, 2_000]) {
         assert!(
@@ -264,6 +262,7 @@ async fn outage_is_retried_with_backoff_and_blocks_later_events() {
             "the receiver must be able to deduplicate"
         );
     }
+
     assert_ne!(attempts[4].webhook_id, attempts[5].webhook_id);
 }
 
@@ -273,15 +272,15 @@ async fn refused_connection_is_reported_and_retried() {
     let progress = delivery
         .wait_for(|progress| progress.report.failing.is_some())
         .await;
-    assert_eq!((progress.position, progress.delivered), (Position(0), 0));
+    assert_eq!(progress.position, Position(0));
+    assert_eq!(progress.delivered, 0);
+
     delivery.listen(&[]);
     let progress = delivery
         .wait_for(|progress| progress.position == Position(2))
         .await;
-    assert_eq!(
-        (delivery.numbers(), progress.report),
-        (vec![1, 2], Report::default())
-    );
+    assert_eq!(delivery.numbers(), vec![1, 2]);
+    assert_eq!(progress.report, Report::default());
 }
 
 #[tokio::test]
@@ -290,10 +289,9 @@ async fn repeatedly_rejected_record_becomes_dead_letter() {
     let progress = delivery
         .wait_for(|progress| progress.position == Position(2))
         .await;
-    assert_eq!(
-        (delivery.numbers(), progress.delivered),
-        (vec![1, 1, 1, 1, 2], 1)
-    );
+    assert_eq!(delivery.numbers(), vec![1, 1, 1, 1, 2]);
+    assert_eq!(progress.delivered, 1);
+
     let letters = Vec::from_iter(
         progress
             .report
@@ -310,10 +308,8 @@ async fn dead_letters_get_one_attempt_on_resume() {
     let mut delivery = Delivery::start(2, &Start::Now, dead_letters(1..=2));
     delivery.listen(&[400]);
     let progress = delivery.wait_for(|progress| progress.delivered == 1).await;
-    assert_eq!(
-        (delivery.numbers(), progress.report),
-        (vec![1, 2], dead_letters(1..=1))
-    );
+    assert_eq!(delivery.numbers(), vec![1, 2]);
+    assert_eq!(progress.report, dead_letters(1..=1));
 }
 
 #[tokio::test]
@@ -322,13 +318,13 @@ async fn rejected_record_is_not_skipped_at_dead_letter_limit() {
     let full = dead_letters((100..).take(DEAD_LETTERS_MAX));
     let mut delivery = Delivery::start(1, &Start::Beginning, full.clone());
     delivery.listen(&[400; REJECTIONS_MAX as usize]);
+
     let progress = delivery
         .wait_for(|progress| progress.position == Position(1))
         .await;
-    assert_eq!(
-        (delivery.numbers(), progress.delivered, progress.report),
-        (vec![1; 5], 1, full)
-    );
+    assert_eq!(delivery.numbers(), vec![1; 5]);
+    assert_eq!(progress.delivered, 1);
+    assert_eq!(progress.report, full);
 }
 
 #[tokio::test]
@@ -366,19 +362,17 @@ fn large_record_keeps_its_text_and_links_to_its_indicators() {
             .event["data"]
             .clone()
     };
-    let (webhook, syslog) = (
-        data(&view, "webhook", "http://a.example"),
-        data(&view, "syslog", "tcp://a.example"),
-    );
-    assert_eq!(
-        (&webhook["body"], &webhook["omitted"]),
-        (&view["body"], &json!(["indicators"]))
-    );
+
+    let webhook = data(&view, "webhook", "http://a.example");
+    let syslog = data(&view, "syslog", "tcp://a.example");
+    assert_eq!(&webhook["body"], &view["body"]);
+    assert_eq!(&webhook["omitted"], &json!(["indicators"]));
     assert_eq!(syslog["omitted"], json!(["indicators", "body"]));
     assert!(
         (6_000..=7_000).contains(&syslog.to_string().len()),
         "{syslog}"
     );
+
     for data in [webhook, syslog] {
         assert_eq!(
             data["indicators_url"],
@@ -389,6 +383,7 @@ fn large_record_keeps_its_text_and_links_to_its_indicators() {
             json!(["Botnet", ["energy"], null])
         );
     }
+
     view["audience"] = json!(["LT"]);
     assert_eq!(
         data(&view, "webhook", "http://a.example"),

@@ -66,6 +66,7 @@ impl ReadTracker {
             self.summarise(now, true, batch);
             *self = ReadTracker::new(now.instant);
         }
+
         let bit = self.readers.len();
         let new_reader = || Reader {
             bit,
@@ -80,21 +81,28 @@ impl ReadTracker {
             .readers
             .entry_ref(caller.name())
             .or_insert_with(new_reader);
-        let (word, mask) = (*bit / 64, 1 << (*bit % 64));
-        let (path, mut none) = ((caller.source(), action), HashSet::new());
+        let word = *bit / 64;
+
+        let mask = 1 << (*bit % 64);
+        let path = (caller.source(), action);
+        let mut none = HashSet::new();
         let recent = if account.spent_bytes < BUDGET_BYTES {
             recent.entry(path).or_default()
         } else {
             recent.get_mut(&path).unwrap_or(&mut none)
         };
-        let (mut subjects, mut omitted) = (Vec::new(), 0);
+
+        let mut subjects = Vec::new();
+        let mut omitted = 0;
         for record in records {
             if recent.contains(record) {
                 continue;
             }
+
             let readers = &mut self.read_today.entry(*record).or_default()[word];
             let is_first = *readers & mask == 0;
             *readers |= mask;
+
             if account.spent_bytes < BUDGET_BYTES {
                 account.spent_bytes += ID_BYTES + if subjects.is_empty() { LINE_BYTES } else { 0 };
                 recent.insert(*record);
@@ -102,8 +110,10 @@ impl ReadTracker {
                 omitted += 1;
                 continue;
             }
+
             subjects.push(record.to_string());
         }
+
         if omitted > 0 {
             account.omit(
                 action,
@@ -113,6 +123,7 @@ impl ReadTracker {
                 omitted,
             );
         }
+
         if !subjects.is_empty() {
             let event = AuditEvent::done(caller.actor(), action, subjects);
             batch.push(Entry {

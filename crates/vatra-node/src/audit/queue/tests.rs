@@ -94,7 +94,8 @@ fn records(numbers: std::ops::Range<u128>) -> Vec<RecordId> {
 
 #[test]
 fn read_is_logged_once_per_token_action_and_window() {
-    let (mut fixture, ids) = (Fixture::new(), records(0..1));
+    let mut fixture = Fixture::new();
+    let ids = records(0..1);
     for (token, action) in [("a", "list"), ("a", "list"), ("b", "list"), ("a", "read")] {
         fixture.read(token, action, &ids);
     }
@@ -102,15 +103,19 @@ fn read_is_logged_once_per_token_action_and_window() {
         fixture.take(),
         ["token a list", "token b list", "token a read"].map(|by| format!("{by} {}", ids[0]))
     );
+
     fixture.read("a", "list", &ids);
     assert!(fixture.take_after(WINDOW).is_empty());
+
     fixture.read("a", "list", &ids);
     assert_eq!(fixture.take().len(), 1);
 }
 
 #[test]
 fn exhausted_budget_does_not_hide_first_read() {
-    let (mut fixture, decoys, target) = (Fixture::new(), records(1..10_001), records(0..1));
+    let mut fixture = Fixture::new();
+    let decoys = records(1..10_001);
+    let target = records(0..1);
     fixture.disclose(Disclosure::Export, "spy", "exportBundle", &target);
     fixture.read("other", "read", &target);
     fixture.read("spy", "list", &decoys);
@@ -121,9 +126,11 @@ fn exhausted_budget_does_not_hide_first_read() {
             .binary_search(&id.to_string())
             .is_ok()
     }));
+
     fixture.take();
     fixture.read("spy", "board", &decoys);
     fixture.read("spy", "read", &target);
+
     let expected = [
         format!("token spy read {}", target[0]),
         "token spy omitEvents 10000 board done (over budget)".into(),
@@ -141,13 +148,16 @@ fn exhausted_budget_does_not_hide_first_read() {
 #[test]
 fn reads_of_more_tokens_than_can_be_tracked_are_logged() {
     let mut fixture = Fixture::new();
-    (0..600).for_each(|number| fixture.read(&number.to_string(), "read", &records(0..1)));
+    for number in 0..600 {
+        fixture.read(&number.to_string(), "read", &records(0..1));
+    }
     assert_eq!(fixture.take().len(), 600);
 }
 
 #[test]
 fn flood_is_counted_and_leaves_other_events_intact() {
-    let (mut fixture, mut lines) = (Fixture::new(), Vec::new());
+    let mut fixture = Fixture::new();
+    let mut lines = Vec::new();
     for number in 0..50_000 {
         fixture.push(
             "token spam",
@@ -160,6 +170,7 @@ fn flood_is_counted_and_leaves_other_events_intact() {
             lines.extend(fixture.take_after(Duration::from_secs(1)));
         }
     }
+
     fixture.push(
         "token spam",
         "changeLabel",
@@ -169,6 +180,7 @@ fn flood_is_counted_and_leaves_other_events_intact() {
     );
     fixture.push("token spam", "cancelAlert", "done", &["id"], None);
     fixture.push("token other", "erase", "forbidden", &["id"], None);
+
     let last = fixture.take_after(WINDOW);
     assert_eq!(
         last[..3],
@@ -178,6 +190,7 @@ fn flood_is_counted_and_leaves_other_events_intact() {
             "token other erase id"
         ]
     );
+
     lines.extend(last);
     let counts = lines.iter().filter_map(|line| {
         line.strip_prefix("token spam omitEvents ")?
@@ -198,7 +211,8 @@ fn flood_is_counted_and_leaves_other_events_intact() {
 
 #[test]
 fn identical_events_are_counted_but_label_changes_stay_whole() {
-    let (mut fixture, id) = (Fixture::new(), records(0..1)[0].to_string());
+    let mut fixture = Fixture::new();
+    let id = records(0..1)[0].to_string();
     for _ in 0..100 {
         fixture.push("token a", "healLinks", "done", &[], None);
         fixture.push(
@@ -209,6 +223,7 @@ fn identical_events_are_counted_but_label_changes_stay_whole() {
             None,
         );
     }
+
     let lines = fixture.take();
     let count = |text: &str| lines.iter().filter(|line| line.trim_end() == text).count();
     assert_eq!(count("token a healLinks"), REPEATS_MAX as usize);
@@ -231,14 +246,20 @@ fn anonymous_clients_are_bounded_per_network_and_in_total() {
             Some(Ipv6Addr::from_bits(bits).into()),
         );
     };
-    (0..10_000).for_each(|host| fail(&mut fixture, host, "flood"));
+    for host in 0..10_000 {
+        fail(&mut fixture, host, "flood");
+    }
+
     fail(&mut fixture, 1 << 64, "other");
     let lines = fixture.take();
     assert!(
         lines.len() < 64 && lines.contains(&"anonymous authenticate other".to_owned()),
         "{lines:?}"
     );
-    (0..10_000).for_each(|network| fail(&mut fixture, network << 64, "flood"));
+
+    for network in 0..10_000 {
+        fail(&mut fixture, network << 64, "flood");
+    }
     assert!(fixture.take().len() < 100);
     assert_eq!(fixture.queue.accounts.len(), NETWORKS_MAX + 1);
 }
@@ -246,15 +267,16 @@ fn anonymous_clients_are_bounded_per_network_and_in_total() {
 #[test]
 fn full_queue_affects_only_its_actor() {
     let mut fixture = Fixture::new();
-    (0..40_000).for_each(|number| {
+    for number in 0..40_000 {
         fixture.push(
             "token spam",
             "cutLinks",
             "done",
             &[&number.to_string()],
             None,
-        )
-    });
+        );
+    }
+
     fixture.push("token other", "healLinks", "done", &["now"], None);
     let lines = fixture.take();
     assert!(lines.len() <= QUEUED_BYTES_MAX / LINE_BYTES);

@@ -42,6 +42,7 @@ impl ProcessStats {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
         // Field 2 is the command name in parentheses, which may itself contain spaces and parentheses (proc(5)).
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+
         // Use the field numbers of proc(5), which start at 1 and include the two fields skipped above.
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
         #[expect(
@@ -67,6 +68,7 @@ impl Collector for ProcessCollector {
         let Some(stats) = ProcessStats::read() else {
             return Ok(());
         };
+
         let cpu = ConstCounter::new(stats.cpu_seconds);
         let about = encoder.encode_descriptor(
             "process_cpu_seconds",
@@ -75,6 +77,7 @@ impl Collector for ProcessCollector {
             prometheus_client::metrics::MetricType::Counter,
         )?;
         cpu.encode(about)?;
+
         let integer = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         for (name, help, value) in [
             (
@@ -106,6 +109,7 @@ impl Collector for ProcessCollector {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
+
         let start = ConstGauge::new(self.start_seconds);
         let help = "Start time of the process in seconds since the Unix epoch";
         start.encode(encoder.encode_descriptor(

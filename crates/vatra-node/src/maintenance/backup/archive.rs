@@ -105,6 +105,7 @@ pub(super) fn write(
         files.len() <= FILES_MAX,
         "the node has more than {FILES_MAX} files"
     );
+
     let recipients = config.backup_recipients.with_node(&config.key);
     let encryptor = Encryptor::with_recipients(recipients.iter().map(Box::as_ref))?;
     let mut archive = tar::Builder::new(zstd::Encoder::new(
@@ -118,6 +119,7 @@ pub(super) fn write(
         header.set_mtime(now.0 / 1000);
         archive.append_data(&mut header, path, content)
     };
+
     let mut checksums = Vec::new();
     for (name, path) in files {
         let file = match File::open(&path) {
@@ -133,8 +135,10 @@ pub(super) fn write(
             "{} was truncated during the backup; try again",
             path.display()
         );
+
         checksums.push(content.finish(name));
     }
+
     let manifest = Manifest {
         version: VERSION,
         node: config.certificate.certificate().key,
@@ -149,6 +153,7 @@ pub(super) fn write(
     for (name, mut content) in [(MANIFEST_FILE, &text[..]), (SIGNATURE_FILE, &signature[..])] {
         append(name.as_ref(), content.len() as u64, &mut content)?;
     }
+
     archive.into_inner()?.finish()?.finish()?.flush()?;
     Ok(manifest)
 }

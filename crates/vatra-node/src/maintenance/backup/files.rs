@@ -76,6 +76,7 @@ fn copy_subtree(
             copy_file(from, to, &relative)?;
         }
     }
+
     to.access(relative, |dir| File::open(dir)?.sync_all())
 }
 
@@ -103,6 +104,7 @@ pub(super) fn list_files(
         files.push((name.to_owned(), path.to_owned()));
         return Ok(());
     }
+
     for item in fs::read_dir(path)? {
         let item = item?;
         // A link to a directory could form a cycle.
@@ -119,6 +121,7 @@ pub(super) fn list_files(
             }
         }
     }
+
     Ok(())
 }
 
@@ -132,11 +135,13 @@ pub(super) fn finalize_store(store: &Path) -> anyhow::Result<()> {
             _ => {}
         }
     }
+
     let mut files = Vec::new();
     list_files(store, Path::new(""), &mut files).with_context(|| display_path(store))?;
-    files
-        .iter()
-        .try_for_each(|(_, path)| sync(path).and_then(|()| sync_parent(path)))
+    for (_, path) in &files {
+        sync(path).and_then(|()| sync_parent(path))?;
+    }
+    Ok(())
 }
 
 /// Moves `staged` to `target`, atomically if the file system supports `RENAME_EXCHANGE`.
@@ -159,6 +164,7 @@ pub(super) fn exchange(
         sync_parent(target)?;
         return Ok(None);
     }
+
     match renameat_with(CWD, staged, CWD, target, RenameFlags::EXCHANGE) {
         Ok(()) => fs::rename(staged, aside).with_context(message)?,
         Err(_) => {
@@ -168,6 +174,7 @@ pub(super) fn exchange(
             fs::rename(staged, target).with_context(message)?;
         }
     }
+
     sync_parent(target)?;
     Ok(Some(aside.to_owned()))
 }

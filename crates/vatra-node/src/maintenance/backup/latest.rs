@@ -40,13 +40,11 @@ impl LatestBackup {
 ///
 /// Fails on an I/O error.
 pub fn record_backup(dir: &Path, manifest: &Manifest) -> anyhow::Result<()> {
-    let (path, latest) = (
-        dir.join(LATEST_BACKUP_FILE),
-        LatestBackup {
-            node: manifest.node,
-            made_at: manifest.made_at,
-        },
-    );
+    let path = dir.join(LATEST_BACKUP_FILE);
+    let latest = LatestBackup {
+        node: manifest.node,
+        made_at: manifest.made_at,
+    };
     replace_file(&path, &serde_json::to_vec(&latest)?).with_context(|| display_path(&path))
 }
 
@@ -57,10 +55,8 @@ pub(crate) struct BackupCollector(pub(crate) PathBuf);
 impl Collector for BackupCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let seconds = LatestBackup::read(&self.0).map_or(0, |latest| latest.made_at.0 / 1000);
-        let (gauge, help) = (
-            ConstGauge::new(seconds.cast_signed()),
-            "Unix time of the latest backup, or 0",
-        );
+        let gauge = ConstGauge::new(seconds.cast_signed());
+        let help = "Unix time of the latest backup, or 0";
         gauge.encode(encoder.encode_descriptor(
             "vatra_backup_timestamp_seconds",
             help,

@@ -79,11 +79,13 @@ pub fn repair(
     progress: impl FnMut(u64, u64),
 ) -> anyhow::Result<RepairOutcome> {
     let store_path = &config.store.path;
+
     // Keep the old store open until it is replaced, so that a node cannot start on it.
     let old = boot::open(config)?;
     let staged = sibling_path(store_path, STAGED);
     remove_dir(&staged)?;
     check_staging_space(store_path, old.reader().disk_bytes())?;
+
     let rebuilt = boot::open_at(config, &staged)
         .map_err(anyhow::Error::new)
         .and_then(|mut new| {
@@ -100,6 +102,7 @@ pub fn repair(
                 entries > 0 || lost == 0,
                 "none of the {lost} entries is readable; the store is unchanged"
             );
+
             drop(new);
             finalize_store(&staged)?;
             Ok(rebuilt)
@@ -108,6 +111,7 @@ pub fn repair(
         // Discard the staged store. The original has not been touched.
         let _ = fs::remove_dir_all(&staged);
     })?;
+
     let aside = sibling_path(store_path, &format!("{KEPT}{}", now.0));
     let kept = exchange(store_path, &staged, &aside)?.unwrap_or(aside);
     Ok(RepairOutcome {
@@ -135,15 +139,14 @@ pub(super) fn check_staging_space(store: &Path, bytes: u64) -> anyhow::Result<()
              that file system and update store.path in node.toml",
         store.display()
     );
+
     check_space(parent_dir, bytes)
 }
 
 /// Checks that the file system of `dir` has space for `bytes` bytes plus a reserve for the node's writes.
 pub(crate) fn check_space(dir: &Path, bytes: u64) -> anyhow::Result<()> {
-    let (free, needed) = (
-        free_space(dir).unwrap_or(u64::MAX),
-        bytes.saturating_add(RESERVED_BYTES),
-    );
+    let free = free_space(dir).unwrap_or(u64::MAX);
+    let needed = bytes.saturating_add(RESERVED_BYTES);
     ensure!(
         free >= needed,
         "not enough space in {} for another store: {free} bytes free, {needed} required; free up disk space",
@@ -161,6 +164,7 @@ pub(crate) fn earlier_repair(config: &NodeConfig) -> Option<PathBuf> {
     if staged.exists() {
         return Some(staged);
     }
+
     let prefix = sibling_path(&config.store.path, KEPT);
     let siblings = fs::read_dir(prefix.parent()?)
         .ok()?
@@ -248,6 +252,7 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
         }
         _ => owner.charter.clone(),
     };
+
     let fallback = IncarnationRow {
         number: Incarnation(0),
         opened: now,
@@ -262,17 +267,21 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
         incarnation: incarnation.number,
     };
     let mut logs = recover_logs(&snapshot, &mut packer, &trust, own_log, own)?;
+
     let forks = strays::forks(old)?;
     for (log, fork) in &forks {
         if let Some(recovered) = logs.get_mut(log) {
             recovered.end = fork.seq;
         }
     }
+
     let times = receive_times(&snapshot, store.next_position());
     let mut found = Vec::new();
+
     // If this row is corrupt, the scan below recovers its contents from the statements in the logs.
     let mut forgotten = stored_erasure_ledger(old).unwrap_or_default();
     forgotten.apply_charter(&charter);
+
     let mut lost = 0;
     for (log, recovered) in &mut logs {
         let signer = recovered.checked.writer();
@@ -289,9 +298,11 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
             },
         )?;
     }
+
     // Entries of a log whose descriptor is lost were not scanned, so also compare with the stored count.
     lost = lost.max(stored.saturating_sub(found.len() as u64));
     found.sort_by_key(|entry| (entry.received, entry.position, entry.log, entry.seq));
+
     let me = owner.certificate.certificate().key;
     Ok(StoreScan {
         charter,
@@ -321,6 +332,7 @@ fn replay(
         entries: found,
         ..
     } = scan;
+
     let snapshot = old.snapshot()?;
     let mut packer = Packer::new();
     let mut projector = Projector::open(
@@ -331,6 +343,7 @@ fn replay(
     )?;
     projector.crash_marker = crash_marker;
     projector.set_keys(scan.keys.clone())?;
+
     let row = |recovered: &RecoveredLog| LogRow {
         descriptor: recovered.checked.descriptor.clone(),
         head: recovered.head,
@@ -346,6 +359,7 @@ fn replay(
         hlc: stored_state(old).unwrap_or_default().hlc,
         ..Batch::default()
     };
+
     let total = found.len() as u64;
     let mut rest = &found[..];
     loop {
@@ -364,29 +378,31 @@ fn replay(
                 .context("entry disappeared during the rebuild")?;
             let checked =
                 unpack_entry(&mut packer, &bytes)?.check(&logs[&entry.log].checked.public)?;
+
             // Use the replica's rule, which limits how far a remote timestamp can advance the local HLC.
             batch.hlc = batch.hlc.observe(checked.header().hlc, now);
             if entry.stored != entry.log {
                 batch.strays.insert(checked.hash());
             }
+
             batch.entries.push(
                 scan.removed
                     .deleted(logs[&entry.log].checked.certificate.member)
                     .strip(Arc::new(checked)),
             );
         }
+
         projector.write(store, &batch, scan.me, received)?;
         progress(total - later.len() as u64, total);
         if later.is_empty() {
             break;
         }
-        (rest, batch) = (
-            later,
-            Batch {
-                hlc: batch.hlc,
-                ..Batch::default()
-            },
-        );
+
+        rest = later;
+        batch = Batch {
+            hlc: batch.hlc,
+            ..Batch::default()
+        };
     }
 
     store.commit(&carried_over(old, &snapshot))?;
@@ -402,6 +418,7 @@ fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
     {
         incarnations::append(&mut commit, history, last);
     }
+
     for key in [ADDRESS_BOOK_KEY, RESOLVED_NAMES_KEY] {
         commit.meta.extend(
             snapshot
@@ -411,11 +428,13 @@ fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
                 .map(|addresses| (key, addresses)),
         );
     }
+
     if let Ok(mut progress) = stored_deletion_progress(old) {
         // The rebuild has applied every stored change, but only a restoration finds the entries that are missing.
         progress.restoring.merge(&progress.missing.clone());
         commit.meta.push((DELETION_PROGRESS, progress.encode()));
     }
+
     if let Ok(site) = snapshot.site_rows()
         && site.corrupt.is_empty()
     {
@@ -423,6 +442,7 @@ fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
             .site
             .extend(site.rows.into_iter().map(|(key, row)| (key, Some(row))));
     }
+
     // This node's most recent entries may be among those lost, so open a new incarnation to avoid reusing sequence
     // numbers.
     IncarnationRequest::Repaired.save(&mut commit);
@@ -450,11 +470,13 @@ fn recover_logs(
             Err(_) => drop(without_row.insert(*log)),
         }
     }
+
     for log in without_row {
         if let Some(descriptor) = descriptor_from_first_entry(snapshot, packer, log) {
             descriptors.entry(log).or_insert(descriptor);
         }
     }
+
     // Fall back to a descriptor built from the node's certificate, because no other node may have these entries.
     if snapshot
         .entries(own_log, Seq(0), Seq(u64::MAX), PageLimits::rows(1))?
@@ -463,6 +485,7 @@ fn recover_logs(
     {
         descriptors.entry(own_log).or_insert(own);
     }
+
     let recovered = descriptors.into_iter().filter_map(|(log, descriptor)| {
         let checked = trust
             .check_log(descriptor)
@@ -508,6 +531,7 @@ fn receive_times(snapshot: &Snapshot, end: Position) -> BTreeMap<(LogId, Seq), (
                 .or_insert((row.received, position));
         }
     }
+
     times
 }
 
@@ -534,6 +558,7 @@ fn scan_log(
         if (header.log, header.seq) != (log, seq) {
             return None;
         }
+
         // Without a stream row, use the entry's creation time, which is a lower bound on its arrival.
         let unlisted = (header.hlc.wall().min(now), Position(u64::MAX));
         let (received, position) = times.get(&(stored, seq)).copied().unwrap_or(unlisted);
@@ -549,6 +574,7 @@ fn scan_log(
         );
         Some(entry)
     };
+
     let mut from = Seq(0);
     loop {
         let limits = PageLimits {
@@ -557,11 +583,13 @@ fn scan_log(
         };
         let page = old.entries(log, from, Seq(u64::MAX), limits)?;
         lost += page.corrupt.len() as u64;
+
         for row in &page.rows {
             let Some(entry) = verify(log, row.seq, &row.bytes) else {
                 lost += 1;
                 continue;
             };
+
             let follows =
                 row.seq.0 == recovered.head.height && entry.header().prev == recovered.head.head;
             if follows && row.seq.0 < recovered.end {
@@ -571,19 +599,23 @@ fn scan_log(
                 };
             }
         }
+
         match page.last.and_then(Seq::next) {
             Some(next) if page.has_more => from = next,
             _ => break,
         }
     }
+
     if recovered.end < u64::MAX {
         for stray in strays::listed(old, log)? {
-            let (stored, seq) = (stray_log(log, stray.hash), Seq(stray.seq));
+            let stored = stray_log(log, stray.hash);
+            let seq = Seq(stray.seq);
             let is_valid = old
                 .entry(stored, seq)?
                 .is_some_and(|bytes| verify(stored, seq, &bytes).is_some());
             lost += u64::from(!is_valid);
         }
     }
+
     Ok(lost)
 }

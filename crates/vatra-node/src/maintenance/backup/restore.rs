@@ -59,12 +59,11 @@ impl Staging {
     fn new(dir: &Path, store: &Path) -> anyhow::Result<Staging> {
         let path = dir.join(RESTORE_STAGING_DIR);
         create_private_dir(&path).with_context(|| display_path(&path))?;
-        let (_lock, files, store) = (
-            lock_files(&path)?,
-            path.join("node"),
-            sibling_path(store, STAGED_STORE),
-        );
+        let _lock = lock_files(&path)?;
+        let files = path.join("node");
+        let store = sibling_path(store, STAGED_STORE);
         remove_dir(&files).and_then(|()| remove_dir(&store))?;
+
         Ok(Staging {
             files,
             store,
@@ -117,6 +116,7 @@ pub fn verify_backup(
         "the store in the backup is corrupt ({} findings); run `vatra fsck` on the node",
         outcome.report.findings_count + outcome.global_findings.len() as u64
     );
+
     Ok((extracted.manifest, extracted.entries))
 }
 
@@ -135,6 +135,7 @@ pub fn restore_archive(
     } else {
         None
     };
+
     let lock = |file: &ConfigFile| {
         StoreLock::acquire(&file.store(dir)?.path).context("stop the node first")
     };
@@ -145,18 +146,21 @@ pub fn restore_archive(
         entries,
         _staging,
     } = extract(dir, source)?;
+
     let _lock = lock_files(dir)?;
     let is_new = current.is_none();
     let file = match current {
         Some(file) => file,
         None => ConfigFile::read(&archived.dir)?,
     };
-    let (identity, store) = (file.identity()?, file.store(dir)?);
+    let identity = file.identity()?;
+    let store = file.store(dir)?;
     ensure!(
         store.engine == archived.store.engine,
         "store.engine must be {:?}",
         archived.store.engine.as_str()
     );
+
     if is_new {
         let store_path = store.path.strip_prefix(dir).unwrap_or(&store.path);
         let is_contained = [&*identity.key_file, &identity.charter_file, store_path]
@@ -309,12 +313,14 @@ fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
                 .map(|identity| identity as Box<dyn Identity>),
         );
     }
+
     ensure!(
         !identities.is_empty(),
         "{} has no node key with which to decrypt the backup; copy the key there as {KEY_FILE}, or pass the identity \
          of one of the backup's recipients with --identity",
         dir.display()
     );
+
     let file = as_owner(from, || File::open(from)).with_context(|| display_path(from))?;
     let store = ConfigFile::read(dir)
         .and_then(|file| file.store(dir))
@@ -332,6 +338,7 @@ fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
                  recipients with --identity; to create a node from another node's store, use `vatra node clone`"
             );
         };
+
         ensure!(
             own_keys.is_empty() || own_keys.contains(&manifest.node),
             "it belongs to node {} of {}, which has a different key; to create a node from another node's store, use \
@@ -339,17 +346,20 @@ fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
             manifest.name.escape_debug(),
             manifest.member
         );
+
         let mut config = NodeConfig::load_archived(&root)?;
         config.store.path = staging.store.clone();
         ensure!(
             config.certificate.certificate().key == manifest.node,
             "it is not signed by the node that it contains"
         );
+
         config.charter.admit_log(&config.certificate)?;
         if let Some(charter) = charter_path(dir).filter(|path| path.exists()) {
             let is_same = read_charter(&charter)?.founding_hash() == config.charter.founding_hash();
             ensure!(is_same, "it belongs to another federation");
         }
+
         let entries = prepare(
             &config,
             &config.store.path,
@@ -358,6 +368,7 @@ fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
         )?;
         Ok((manifest, config, entries))
     };
+
     match check() {
         Ok((manifest, config, entries)) => Ok(Extracted {
             manifest,
@@ -405,6 +416,7 @@ fn move_path(from: &Path, to: &Path) -> anyhow::Result<()> {
     to.parent()
         .map_or(Ok(()), create_private_dir)
         .with_context(|| display_path(to))?;
+
     match fs::rename(from, to) {
         Err(error) if error.kind() == std::io::ErrorKind::CrossesDevices && from.is_dir() => {
             copy_store(Configured(from), Configured(to))?;
@@ -414,6 +426,7 @@ fn move_path(from: &Path, to: &Path) -> anyhow::Result<()> {
         }
         moved => moved.with_context(|| display_path(to))?,
     }
+
     sync(to).and_then(|()| sync_parent(to))
 }
 

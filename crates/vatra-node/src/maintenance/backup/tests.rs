@@ -16,11 +16,13 @@ fn store(dir: &Path, data: &str) {
 #[test]
 fn copy_excludes_runtime_files() {
     let temp = tempfile::tempdir().unwrap();
-    let (from, to) = (temp.path().join("store"), temp.path().join("copies/store"));
+    let from = temp.path().join("store");
+    let to = temp.path().join("copies/store");
     store(&from, "data");
     copy_store(Configured(&from), Named(&to)).unwrap();
     assert_eq!(fs::read(to.join("sled/db")).unwrap(), b"data");
     assert!(!to.join("LOCK").exists() && !to.join("ballast").exists());
+
     let mut files = Vec::new();
     list_files(&from, Path::new("store"), &mut files).unwrap();
     files.sort();
@@ -39,16 +41,16 @@ fn exchange_keeps_replaced_store() {
         exchange(&path("store"), &path("staged"), &path("aside")).unwrap(),
         None
     );
+
     store(&path("staged"), "newer");
     assert_eq!(
         exchange(&path("store"), &path("staged"), &path("aside")).unwrap(),
         Some(path("aside"))
     );
+
     let data = |name: &str| fs::read_to_string(path(name).join("sled/db")).unwrap();
-    assert_eq!(
-        (data("store").as_str(), data("aside").as_str()),
-        ("newer", "new")
-    );
+    assert_eq!(data("store").as_str(), "newer");
+    assert_eq!(data("aside").as_str(), "new");
     assert!(!path("staged").exists());
 }
 
@@ -61,6 +63,7 @@ fn find_store_accepts_parent_or_store_directory() {
             .to_string()
             .contains("no store found in")
     );
+
     store(&temp.path().join("store"), "data");
     assert_eq!(find_store(temp.path()).unwrap(), temp.path().join("store"));
     assert_eq!(

@@ -48,9 +48,11 @@ impl TestSite {
             purpose: Purpose::Lab,
             engine: EngineKind::Memory,
         };
+
         let dir = self.lab.path().join(name);
         plan.create(&dir, "UA".parse().unwrap(), &self.root, WallMs(1))
             .unwrap();
+
         let config = NodeConfig::load(&dir).unwrap();
         SinkAuthority {
             own: Arc::new(own_keys(&dir, &config.key)),
@@ -76,6 +78,7 @@ fn sink(node: &SinkAuthority, key: Option<[u8; 32]>) -> Subscription {
         &config,
         &node.config.api.tokens[0],
     );
+
     let mut settings = Settings::of(&sink);
     settings.sink.as_mut().unwrap().is_local = key.is_none();
     node.sign(
@@ -91,11 +94,9 @@ fn sink(node: &SinkAuthority, key: Option<[u8; 32]>) -> Subscription {
 #[test]
 fn only_nodes_with_the_sealing_key_read_and_deliver_a_sink() {
     let site = TestSite::new();
-    let (first, second, relay) = (
-        site.node("a", &[NEW_KEY]),
-        site.node("b", &[NEW_KEY]),
-        site.node("relay", &[]),
-    );
+    let first = site.node("a", &[NEW_KEY]);
+    let second = site.node("b", &[NEW_KEY]);
+    let relay = site.node("relay", &[]);
     let sink = sink(&first, Some(NEW_KEY));
     assert_eq!(
         [&first, &second, &relay].map(|node| node.inspect("soar", &sink, false).rank),
@@ -111,7 +112,8 @@ fn only_nodes_with_the_sealing_key_read_and_deliver_a_sink() {
 #[test]
 fn sink_written_or_altered_without_the_sealing_key_is_not_delivered() {
     let site = TestSite::new();
-    let (reader, relay) = (site.node("a", &[NEW_KEY]), site.node("relay", &[]));
+    let reader = site.node("a", &[NEW_KEY]);
+    let relay = site.node("relay", &[]);
     let genuine = sink(&reader, Some(NEW_KEY));
     let mut paused = Subscription {
         paused: Some("by admin".into()),
@@ -127,6 +129,7 @@ fn sink_written_or_altered_without_the_sealing_key_is_not_delivered() {
             .unwrap(),
     );
     assert!(reader.inspect("soar", &paused, false).opened.is_some());
+
     let forgeries = [
         ("created as a local sink", sink(&relay, None)),
         ("created with another key", sink(&relay, Some(NEW_KEY))),
@@ -168,13 +171,15 @@ fn sink_written_or_altered_without_the_sealing_key_is_not_delivered() {
             "{description}"
         );
     }
+
     assert_eq!(reader.inspect("other", &genuine, false).rank, 0, "renamed");
 }
 
 #[test]
 fn reading_node_cannot_name_another_node_as_creator() {
     let site = TestSite::new();
-    let (honest, mut thief) = (site.node("a", &[NEW_KEY]), site.node("b", &[NEW_KEY]));
+    let honest = site.node("a", &[NEW_KEY]);
+    let mut thief = site.node("b", &[NEW_KEY]);
     Arc::make_mut(&mut thief.config).certificate = honest.config.certificate.clone();
     assert!(
         honest
@@ -187,7 +192,8 @@ fn reading_node_cannot_name_another_node_as_creator() {
 #[test]
 fn creator_pauses_sink_of_revoked_token_even_without_the_sealing_key() {
     let site = TestSite::new();
-    let (mut creator, other) = (site.node("a", &[NEW_KEY]), site.node("b", &[NEW_KEY]));
+    let mut creator = site.node("a", &[NEW_KEY]);
+    let other = site.node("b", &[NEW_KEY]);
     let sink = sink(&creator, Some(NEW_KEY));
     creator.sealing.clear();
     assert!(
@@ -195,24 +201,21 @@ fn creator_pauses_sink_of_revoked_token_even_without_the_sealing_key() {
             .revision("soar", &sink, &creator.inspect("soar", &sink, false))
             .is_none()
     );
+
     Arc::make_mut(&mut creator.config).api.tokens[0].sha256 = [0; 32];
     let paused = creator
         .revision("soar", &sink, &creator.inspect("soar", &sink, false))
         .unwrap();
     let inspection = other.inspect("soar", &paused, true);
-    assert_eq!(
-        (inspection.rank, inspection.hold.as_deref()),
-        (0, Some(TOKEN_REVOKED))
-    );
+    assert_eq!(inspection.rank, 0);
+    assert_eq!(inspection.hold.as_deref(), Some(TOKEN_REVOKED));
 }
 
 #[test]
 fn replaced_sealing_key_authorises_no_new_sink() {
     let site = TestSite::new();
-    let (reader, demoted) = (
-        site.node("a", &[OLD_KEY, NEW_KEY]),
-        site.node("b", &[OLD_KEY]),
-    );
+    let reader = site.node("a", &[OLD_KEY, NEW_KEY]);
+    let demoted = site.node("b", &[OLD_KEY]);
     let sink = sink(&demoted, Some(OLD_KEY));
     let unknown = reader.inspect("soar", &sink, false);
     assert!(unknown.rank == 0 && reader.revision("soar", &sink, &unknown).is_none());
