@@ -69,16 +69,15 @@ impl NodeConfig {
             ("log.level", self.log_level == newer.log_level),
         ];
 
-        let changed = |needs_restart: bool| {
-            move |(key, is_same): (&'static str, bool)| {
-                (!is_same).then_some(Change { key, needs_restart })
+        let mut changes = Vec::new();
+        for (settings, needs_restart) in [(&on_reload[..], false), (&on_restart[..], true)] {
+            for &(key, is_same) in settings {
+                if !is_same {
+                    changes.push(Change { key, needs_restart });
+                }
             }
-        };
-        on_reload
-            .into_iter()
-            .filter_map(changed(false))
-            .chain(on_restart.into_iter().filter_map(changed(true)))
-            .collect()
+        }
+        changes
     }
 
     /// Returns this configuration with the reloadable settings taken from `newer`.

@@ -244,15 +244,16 @@ impl Key {
         }
 
         let secret = hex::decode(&parsed.secret).unwrap_or_default();
-        let seed = match parsed.passphrase {
-            true => passphrase
-                .and_then(|passphrase| passphrase::decrypt(&secret, passphrase))
-                .ok_or_else(|| KeyError::Passphrase {
-                    path: path.to_owned(),
-                })?,
-            false => secret
+        let seed = if parsed.passphrase {
+            let decrypted =
+                passphrase.and_then(|passphrase| passphrase::decrypt(&secret, passphrase));
+            decrypted.ok_or_else(|| KeyError::Passphrase {
+                path: path.to_owned(),
+            })?
+        } else {
+            secret
                 .try_into()
-                .map_err(|_| content("secret must be 64 hexadecimal characters"))?,
+                .map_err(|_| content("secret must be 64 hexadecimal characters"))?
         };
 
         let public = kind.public_of(&seed);
@@ -298,12 +299,13 @@ impl Key {
 /// Returns whether the key file at `path` has a passphrase, or `None` if it is not a readable key file.
 pub(crate) fn is_encrypted(path: &Path) -> Option<bool> {
     // Opening a named pipe would block.
-    let bytes = path
-        .is_file()
-        .then(|| super::read_file(path, KEY_FILE_BYTES_MAX as usize).ok())??;
-    toml::from_slice::<KeyFile>(&bytes)
-        .ok()
-        .map(|file| file.passphrase)
+    if !path.is_file() {
+        return None;
+    }
+
+    let bytes = super::read_file(path, KEY_FILE_BYTES_MAX as usize).ok()?;
+    let file: KeyFile = toml::from_slice(&bytes).ok()?;
+    Some(file.passphrase)
 }
 
 /// Returns the readable root key files in `dir`, in its parent, and in the subdirectories of both.

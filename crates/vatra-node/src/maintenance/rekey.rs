@@ -89,14 +89,12 @@ fn last_entry(config: &NodeConfig, log: &RestoredLog) -> Option<(LogId, Seq, Ent
     let signed = SignedCertificate::decode(&descriptor.certificate).ok()?;
     let writer = signed.certificate();
     let me = config.certificate.certificate();
-    let is_own = (writer.member, writer.key) == (me.member, me.key);
-    let contiguous = log
-        .row
-        .head
-        .height
-        .checked_sub(1)
-        .map(|seq| (seq, log.row.head.head));
+    if writer.member != me.member || writer.key != me.key {
+        return None;
+    }
 
+    let head = log.row.head;
+    let contiguous = head.height.checked_sub(1).map(|seq| (seq, head.head));
     let others = log
         .ahead
         .iter()
@@ -105,7 +103,6 @@ fn last_entry(config: &NodeConfig, log: &RestoredLog) -> Option<(LogId, Seq, Ent
     let (seq, hash) = contiguous
         .into_iter()
         .chain(others)
-        .max_by_key(|(seq, _)| *seq)
-        .filter(|_| is_own)?;
+        .max_by_key(|(seq, _)| *seq)?;
     Some((writer.log(descriptor.incarnation), Seq(seq), hash))
 }

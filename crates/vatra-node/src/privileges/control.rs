@@ -68,18 +68,17 @@ pub(super) fn node_user(dir: &Path) -> anyhow::Result<Option<Account>> {
     };
 
     let store = file.store(dir).ok().map(|store| store.path);
-    let identity = file
-        .identity()
-        .into_iter()
-        .flat_map(|identity| [identity.key_file, identity.charter_file]);
-    let configured: Vec<PathBuf> = store
-        .iter()
-        .cloned()
-        .chain(identity.map(|path| dir.join(path)))
-        .collect();
+    let mut configured: Vec<PathBuf> = store.iter().cloned().collect();
+    if let Ok(identity) = file.identity() {
+        configured.push(dir.join(identity.key_file));
+        configured.push(dir.join(identity.charter_file));
+    }
+
     let user = first_owner(&configured)?;
-    if user.is_none() {
-        store.as_deref().map(ensure_exclusive).transpose()?;
+    if user.is_none()
+        && let Some(store) = &store
+    {
+        ensure_exclusive(store)?;
     }
 
     Ok(user)

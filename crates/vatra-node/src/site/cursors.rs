@@ -56,24 +56,22 @@ impl StreamPoint {
     ///
     /// Carried parts and logs that do not fit are omitted, so their events may be repeated.
     pub(crate) fn portable(&self) -> Option<String> {
-        (0..=CURSOR_LOGS_MAX)
-            .rev()
-            .step_by(16)
-            .find_map(|logs_max| {
-                let heights = self.lineage.compress(&self.heights, logs_max);
-                let parts = [
-                    &[CursorPart {
-                        heights,
-                        keys: Some(self.keys.clone()),
-                    }],
-                    &self.carried[..],
-                ]
-                .concat();
-                let mut texts = (1..=parts.len())
-                    .rev()
-                    .map(|count| ResumePoint::Portable(parts[..count].to_vec()).to_string());
-                texts.find(|text| text.len() <= CURSOR_BYTES_MAX)
-            })
+        for logs_max in (0..=CURSOR_LOGS_MAX).rev().step_by(16) {
+            let mut parts = vec![CursorPart {
+                heights: self.lineage.compress(&self.heights, logs_max),
+                keys: Some(self.keys.clone()),
+            }];
+            parts.extend_from_slice(&self.carried);
+
+            while !parts.is_empty() {
+                let text = ResumePoint::Portable(parts.clone()).to_string();
+                if text.len() <= CURSOR_BYTES_MAX {
+                    return Some(text);
+                }
+                parts.pop();
+            }
+        }
+        None
     }
 }
 

@@ -50,10 +50,9 @@ pub(crate) fn load(dir: &Path, has_fence: bool) -> SavedLedger {
 }
 
 fn read_revocations(dir: &Path) -> BTreeMap<String, WallMs> {
-    serde_json::from_slice(
-        &read_file(&dir.join(RESTORED_REVOCATIONS_FILE), BYTES_MAX).unwrap_or_default(),
-    )
-    .unwrap_or_default()
+    let path = dir.join(RESTORED_REVOCATIONS_FILE);
+    let bytes = read_file(&path, BYTES_MAX).unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
 }
 
 /// Keeps the token revocations of the extracted `backup` for [`apply_restored_revocations`].
@@ -91,8 +90,6 @@ pub(crate) async fn apply_restored_revocations(dir: &Path, site: &Site) {
 }
 
 pub(super) fn save(dir: &Path, bytes: &[u8]) -> io::Result<()> {
-    replace_file(
-        &dir.join(SITE_STATE_FILE),
-        &[&Sha256::digest(bytes)[..], bytes].concat(),
-    )
+    let content = [&Sha256::digest(bytes)[..], bytes].concat();
+    replace_file(&dir.join(SITE_STATE_FILE), &content)
 }

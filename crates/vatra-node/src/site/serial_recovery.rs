@@ -139,16 +139,15 @@ pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, membe
     };
 
     // A sibling's alert can arrive before the lease of its number. An empty lease fetches the leader's counters.
-    while let Some((&year, _)) = unaccounted().first_key_value().filter(|_| !has_overlap)
-        && site
-            .write(Command::LeaseSerials {
-                year,
-                count: 0,
-                from: 0,
-            })
-            .await
-            .is_err()
-    {
+    while !has_overlap && let Some(year) = unaccounted().into_keys().next() {
+        let empty_lease = Command::LeaseSerials {
+            year,
+            count: 0,
+            from: 0,
+        };
+        if site.write(empty_lease).await.is_ok() {
+            break;
+        }
         tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL.max_ms)).await;
     }
 

@@ -150,7 +150,8 @@ impl ReadTracker {
             *self = ReadTracker::new(now);
         }
         for reader in self.readers.values_mut() {
-            (reader.account, reader.recent) = Default::default();
+            reader.account = Default::default();
+            reader.recent = Default::default();
         }
     }
 
