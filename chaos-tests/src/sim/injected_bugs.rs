@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use vatra_core::Output;
+use vatra_core::local::LocalOp;
 use vatra_model::{NodeKey, Scheme, SignatureBytes};
-use vatra_node::core::Output;
-use vatra_node::core::local::LocalOp;
 
 use crate::sim::signatures::KeyedHash;
 use crate::sim::world::{Setup, World};

@@ -3,17 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use prometheus_client::registry::Registry;
+use vatra_core::boot::CoreConfig;
+use vatra_core::local::LocalResult;
+use vatra_core::serve::{ResponseFrame, estimated_size};
+use vatra_core::{CoreInput, NodeCore, Output, SealingConfig};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse};
 use vatra_model::{
     CheckedEntry, EntryHash, Hlc, LogId, MonoMs, NodeKey, Secret, SignatureBytes, WallMs, codec,
 };
-use vatra_node::core::boot::CoreConfig;
-use vatra_node::core::local::LocalResult;
-use vatra_node::core::serve::{ResponseFrame, estimated_size};
-use vatra_node::core::{CoreInput, NodeCore, Output, SealingConfig};
-use vatra_node::health::metrics::Metrics;
 use vatra_projection::rows::{STATE, StateRow, stored_state};
 use vatra_replica::{Batch, Now, ReceivedDescriptors, Replica, SentDescriptors};
 use vatra_store::{Commit, Store};
@@ -388,6 +386,7 @@ fn core_config(site: &Site, certificates: Vec<SignedCertificate>, seed: [u8; 32]
         },
         seed,
         crash_marker: Box::default(),
-        metrics: Arc::new(Metrics::register(&mut Registry::default())),
+        disk_observer: Arc::new(()),
+        metrics: Arc::default(),
     }
 }

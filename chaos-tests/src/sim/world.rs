@@ -14,9 +14,9 @@ mod receive;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use vatra_core::CoreInput;
 use vatra_model::pack::Packer;
 use vatra_model::{EntryHash, LogId, NodeKey};
-use vatra_node::core::CoreInput;
 use vatra_replica::{Cost, Event as ReplicaEvent, Input};
 
 use crate::sim::federation::{Federation, Site};

@@ -4,12 +4,12 @@ use chaos_tests::sim::disk::Keep;
 use chaos_tests::sim::federation::Federation;
 use chaos_tests::sim::{Setup, World};
 use serde_json::json;
+use vatra_core::local::LocalOp;
 use vatra_model::charter::{Cut, Retention, Revocation};
 use vatra_model::draft::{AlertPatch, ResponseDraft};
 use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::{Class, Position, RecordId};
-use vatra_node::core::local::LocalOp;
 use vatra_replica::Input;
 use vatra_stream::EventType;
 

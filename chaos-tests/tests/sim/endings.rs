@@ -2,14 +2,14 @@
 
 use chaos_tests::sim::{Federation, Setup, World};
 use serde_json::{Value, json};
+use vatra_core::ReaddressParams;
+use vatra_core::local::{LocalError, LocalOp};
 use vatra_model::change::{Source, Tombstone};
 use vatra_model::charter::{Quota, Retention};
 use vatra_model::draft::AlertPatch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{AlertView, Summary};
 use vatra_model::{Audience, Change, Class, Op, Position, RecordId};
-use vatra_node::core::ReaddressParams;
-use vatra_node::core::local::{LocalError, LocalOp};
 use vatra_projection::listing::Listing;
 use vatra_replica::Input;
 use vatra_stream::EventType;

@@ -8,11 +8,11 @@ use chaos_tests::sim::disk::{Backup, Keep};
 use chaos_tests::sim::rng::SimRng;
 use chaos_tests::sim::{Setup, World};
 use serde_json::json;
+use vatra_core::local::LocalOp;
 use vatra_model::charter::Retention;
 use vatra_model::draft::{AlertPatch, ResponseDraft};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::{LogId, Position, Realm, RecordId, Seq};
-use vatra_node::core::local::LocalOp;
 use vatra_projection::listing::Listing;
 use vatra_store::Space;
 
@@ -386,7 +386,7 @@ impl Harness {
                 );
                 visible += usize::from(view.is_some());
             }
-            let logs = |core: &vatra_node::core::NodeCore| {
+            let logs = |core: &vatra_core::NodeCore| {
                 core.replica()
                     .status(self.world.nodes[node].now(self.world.now_us()))
                     .logs

@@ -4,12 +4,12 @@ use chaos_tests::sim::federation::Federation;
 use chaos_tests::sim::network::Shape;
 use chaos_tests::sim::rng::derive_bytes;
 use chaos_tests::sim::world::{Setup, World};
+use vatra_core::local::LocalOp;
 use vatra_model::change::KeyAnnouncement;
 use vatra_model::charter::Retention;
 use vatra_model::draft::AlertPatch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::{Audience, Class, Create, Seq, record_id};
-use vatra_node::core::local::LocalOp;
 use vatra_replica::Input;
 
 use crate::sealing::{

@@ -2,11 +2,11 @@
 
 use chaos_tests::sim::hostile::Act;
 use chaos_tests::sim::{Federation, Setup, World};
+use vatra_core::local::LocalOp;
 use vatra_model::charter::Retention;
 use vatra_model::draft::AlertPatch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::{Class, RecordId};
-use vatra_node::core::local::LocalOp;
 
 /// The second node of the first member.
 const SIBLING: usize = 3;

@@ -3,11 +3,11 @@
 use chaos_tests::sim::federation::Federation;
 use chaos_tests::sim::{Setup, World};
 use serde_json::json;
+use vatra_core::local::LocalOp;
 use vatra_model::RecordId;
 use vatra_model::draft::AlertPatch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::AlertView;
-use vatra_node::core::local::LocalOp;
 
 const SETTLE_MS: u64 = 20_000;
 

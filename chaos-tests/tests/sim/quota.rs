@@ -3,11 +3,11 @@
 use chaos_tests::sim::checks::r2_disk;
 use chaos_tests::sim::world::{Setup, World};
 use serde_json::json;
+use vatra_core::local::{LocalError, LocalOp, LocalResult};
 use vatra_model::charter::{Quota, Retention};
 use vatra_model::draft::AlertPatch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::{Change, Class, RecordId, record_id};
-use vatra_node::core::local::{LocalError, LocalOp, LocalResult};
 use vatra_replica::Input;
 
 const SHARE: u64 = Quota::BYTES_MIN;

@@ -7,6 +7,8 @@ use chaos_tests::sim::checks::s9_sealed;
 use chaos_tests::sim::disk::Keep;
 use chaos_tests::sim::rng::SimRng;
 use chaos_tests::sim::world::{Setup, Topology, World, seeds};
+use vatra_core::local::LocalOp;
+use vatra_core::{NodeCore, ReaddressParams};
 use vatra_model::change::{KeyAnnouncement, Seen, Source};
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft};
 use vatra_model::pack::Packer;
@@ -17,8 +19,6 @@ use vatra_model::{
     Audience, Change, CheckedEntry, Class, Create, Edit, Entry, EntryDraft, EntryHash, Hlc,
     Incarnation, LogId, Op, RecordId, Secret, SectionId, Seq, Value, record_id,
 };
-use vatra_node::core::local::LocalOp;
-use vatra_node::core::{NodeCore, ReaddressParams};
 use vatra_replica::Input;
 use vatra_seal::{ContentKey, Readers};
 

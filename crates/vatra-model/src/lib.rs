@@ -91,6 +91,7 @@ pub mod exercise;
 pub mod file;
 pub mod fork;
 pub mod frontier;
+pub mod quarantine;
 pub mod wire;
 
 pub mod codec;

@@ -63,3 +63,5 @@ pub const FRAME_ENTRIES_MAX: usize = 4096;
 pub const BEACON_BYTES_MAX: usize = 128 * 1024;
 /// Maximum length of the software version in a hello message.
 pub const SOFTWARE_BYTES_MAX: usize = 128;
+/// Maximum size of a cursor that the nodes of a site share.
+pub const SITE_CURSOR_BYTES_MAX: usize = 4 * 1024;

@@ -3,7 +3,6 @@
 //! [`layout`] lists the files of a node directory. An error about a setting gives the file, line, key, value and the
 //! expected values.
 
-mod admission;
 pub(crate) mod backup_keys;
 mod changes;
 pub mod directory;
@@ -31,6 +30,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use vatra_api::{OidcConfig, Tls};
+pub use vatra_core::NotAdmitted;
+use vatra_core::SealingConfig;
 use vatra_egress::allowlist::Destination;
 use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
@@ -41,7 +42,6 @@ use vatra_transport::DialAddress;
 
 use crate::site::host::is_sibling;
 
-pub use self::admission::NotAdmitted;
 pub use self::backup_keys::BackupRecipients;
 pub use self::changes::Change;
 pub use self::error::ConfigError;
@@ -55,7 +55,6 @@ pub use self::mesh::{FallbackSettings, MeshConfig, ProxySetting};
 pub use self::tokens::{TokensFile, check_token_name};
 pub use self::values::{EngineKind, LogLevel, PeerSource, TokenRole};
 use crate::config::keys::{Key, KeyKind, Purpose};
-use crate::core::SealingConfig;
 
 /// Name under which the token in [`HELPER_TOKEN_FILE`] appears in logs.
 pub(crate) const HELPER_TOKEN_NAME: &str = "local helper";

@@ -10,9 +10,8 @@ mod stopped;
 
 pub(crate) use self::backup::earlier_repair;
 pub use self::backup::{
-    BackupSource, Manifest, RepairOutcome, Restoration, StoreOwner, back_up, back_up_snapshot,
-    clone_store, external_files, rebuild, record_backup, repair, restore_archive, restore_copy,
-    verify_backup,
+    BackupSource, Manifest, RepairOutcome, Restoration, back_up, back_up_snapshot, clone_store,
+    external_files, record_backup, repair, restore_archive, restore_copy, verify_backup,
 };
 pub(crate) use self::fsck::has_non_entry_corruption;
 pub use self::fsck::{FsckOutcome, fsck};

@@ -30,13 +30,12 @@ use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 use self::logging::{LogControl, LogFormat};
 use crate::audit::AuditWriter;
 use crate::config::{FallbackSettings, NodeConfig};
-use crate::core::NodeCore;
-use crate::core::boot::{crash_marker_path, fence_path};
-use crate::core::crash_marker;
+use crate::health::disk_wait::DiskWait;
 use crate::health::mesh_metrics;
 use crate::health::metrics::Metrics;
 use crate::runtime::address_book::AddressBook;
 use crate::runtime::clock::Clock;
+use crate::runtime::crash_marker;
 use crate::runtime::drill::Drills;
 use crate::runtime::driver::{Driver, DriverHandle, DriverInput};
 use crate::runtime::links::Links;
@@ -47,6 +46,7 @@ use crate::runtime::scrub::Scrub;
 use crate::runtime::search_index::SearchIndex;
 use crate::runtime::serve_queue::ServeQueue;
 use crate::runtime::served::ServedFile;
+use crate::runtime::startup::{crash_marker_path, fence_path, start_core};
 use crate::service::recent::RecentEvents;
 use crate::site::{SerialNumbers, SiteHost, ledger_file};
 
@@ -327,7 +327,8 @@ impl Node {
         )));
         // Opening the core creates the fence, so check for it first.
         let ledger = ledger_file::load(&config.dir, fence_path(&config.dir).exists());
-        let (mut core, store_id) = NodeCore::open(config, metrics.clone(), clock.now())?;
+        let disk = Arc::new(DiskWait::new(&metrics));
+        let (mut core, store_id) = start_core(config, &metrics, disk.clone(), clock.now())?;
         let reader = &core.views().reader.clone();
         let end = reader.last_position()?;
         let (mailbox, links): (Arc<Mailbox<DriverInput>>, Arc<Links>) = Default::default();
@@ -388,7 +389,7 @@ impl Node {
             node_changes: watch::Sender::default(),
             state: watch::Sender::new(core.state()),
             pulse: watch::Sender::new(Instant::now()),
-            disk: core.disk_wait().clone(),
+            disk,
             site,
             has_unchecked_sinks: false.into(),
             serials,

@@ -6,6 +6,7 @@
 
 pub(crate) mod address_book;
 pub(crate) mod clock;
+pub(crate) mod crash_marker;
 pub(crate) mod drill;
 pub(crate) mod driver;
 pub(crate) mod egress;
@@ -21,3 +22,4 @@ pub(crate) mod scrub;
 pub(crate) mod search_index;
 pub(crate) mod serve_queue;
 pub(crate) mod served;
+pub(crate) mod startup;

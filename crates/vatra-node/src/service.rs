@@ -49,6 +49,7 @@ use vatra_api_types::{
     HistoryItem, IfMatch, IndicatorPage, LogHead, LookupResult, Preview, Reach, ReaddressRequest,
     ReaddressResult, Receipt, ReloadResult, ServiceError, ServiceErrorKind, Status,
 };
+use vatra_core::local::{self, CallOptions, LocalError, LocalOp};
 use vatra_model::draft::{AlertDraft, AlertPatch, CommentDraft, Patched, ResponseDraft, SetPatch};
 use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -62,13 +63,12 @@ use vatra_transport::Mesh;
 use self::audiences::{call_options, check_clearance};
 use crate::bundles::Bundles;
 use crate::config::NodeConfig;
-use crate::core::boot::random;
-use crate::core::local::{self, CallOptions, LocalError, LocalOp};
 use crate::run::{Node, ReloadReply};
 use crate::runtime::clock::{Clock, wall};
 use crate::runtime::drill::Drills;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::mailbox::{Source, Urgency, Weight};
+use crate::runtime::startup::random;
 use crate::site::PortableCursors;
 use crate::site::sink_trust::SinkInspector;
 

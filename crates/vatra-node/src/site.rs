@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use vatra_site::Command;
 
-pub(crate) use self::cursors::{CURSOR_LOGS_MAX, PortableCursors, StreamPoint};
+pub(crate) use self::cursors::PortableCursors;
 pub(crate) use self::host::{SiteHost, is_sibling};
 pub(crate) use self::serials::SerialNumbers;
 use crate::runtime::driver::DriverHandle;

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::registry::Registry;
 use tokio::sync::oneshot;
+use vatra_core::local::{CallOptions, LocalError, LocalOp, LocalResult};
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::Tlp;
 
 use crate::config::{NodeConfig, PeerSource};
-use crate::core::local::{CallOptions, LocalError, LocalOp, LocalResult};
 use crate::run::{Node, start_mesh};
 use crate::runtime::driver::DriverInput;
 use crate::runtime::mailbox::{Urgency, Weight};
@@ -215,12 +215,12 @@ async fn fence_write_failure_makes_node_read_only_until_retry_succeeds() {
         "{rejected:?}"
     );
     wait_until("the metric reports read-only", || {
-        ua.shared.metrics.writable.get() == 0
+        ua.shared.metrics.core.writable.get() == 0
     })
     .await;
     std::fs::remove_dir(&fence).expect("directory is empty");
     wait_until("the fence write is retried", || {
-        ua.shared.metrics.writable.get() == 1
+        ua.shared.metrics.core.writable.get() == 1
     })
     .await;
     assert!(call(&ua, vec![draft("with a fence")]).await[0].is_ok());

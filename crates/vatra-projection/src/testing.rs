@@ -421,8 +421,23 @@ pub fn response_edit(record: RecordId, note: &str) -> Change {
     )
 }
 
+/// Returns a charter that admits both writers.
+pub fn founding_charter() -> Charter {
+    charter_with(Vec::new())
+}
+
 /// Returns a charter that revokes the key of `writer` after the entry `last`, or entirely if `last` is `None`.
 pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
+    let last_valid = last.map(|last| (log_of(writer), last.header().seq, last.hash()));
+    charter_with(vec![Revocation {
+        name: String::new(),
+        only_of: None,
+        key: secret(writer).node_key(),
+        cut: last_valid.into_iter().collect(),
+    }])
+}
+
+fn charter_with(revocations: Vec<Revocation>) -> Charter {
     let listed = |writer: u8| CharterMember {
         code: member(writer),
         name: "Centre".into(),
@@ -431,21 +446,12 @@ pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
         sealing: SealingPublicKey::new([writer; _]),
         addresses: vec![],
     };
-    let last_valid: Vec<_> = last
-        .map(|last| (log_of(writer), last.header().seq, last.hash()))
-        .into_iter()
-        .collect();
     let epoch = CharterEpoch {
         epoch: 1,
         previous: [0; 32],
         federation: "test".into(),
         members: vec![listed(LT), listed(UA)],
-        revocations: vec![Revocation {
-            name: String::new(),
-            only_of: None,
-            key: secret(writer).node_key(),
-            cut: last_valid.into_iter().collect(),
-        }],
+        revocations,
         cuts: Vec::new(),
         groups: Default::default(),
         retention: None,

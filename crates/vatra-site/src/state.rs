@@ -14,9 +14,8 @@ use serde::{Deserialize, Serialize};
 use vatra_model::{RecordId, WallMs};
 
 pub(crate) use self::merge::{Changes, Scope};
-pub use self::quarantine::{
-    QUARANTINE_LOGS_MAX, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin,
-};
+pub use self::quarantine::QUARANTINES_MAX;
+pub use vatra_model::quarantine::{QUARANTINE_LOGS_MAX, QuarantineRule, QuarantinedOrigin};
 
 /// Maximum number of token names that a node revokes for its site. Concurrent revocations may double it.
 pub const REVOKED_TOKENS_MAX: usize = 1024;
@@ -39,7 +38,7 @@ pub const REPORT_BYTES_MAX: usize = 6 * 1024;
 /// Maximum length of the name of a claimant, node or subscription, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Maximum size of each of the two cursors in a [`StreamPosition`], in bytes.
-pub const CURSOR_BYTES_MAX: usize = 4 * 1024;
+pub const CURSOR_BYTES_MAX: usize = vatra_model::limits::SITE_CURSOR_BYTES_MAX;
 
 /// A time-limited assignment (lease) of an alert to one person or desk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

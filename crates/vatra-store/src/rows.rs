@@ -104,6 +104,10 @@ impl MetaKey {
     pub const DIGEST: MetaKey = MetaKey("digest");
     /// The current charter.
     pub const CHARTER: MetaKey = MetaKey("charter");
+    /// The addresses of other nodes.
+    pub const ADDRESS_BOOK: MetaKey = MetaKey("whereabouts");
+    /// The addresses to which host names were last resolved.
+    pub const RESOLVED_NAMES: MetaKey = MetaKey("resolved-names");
 
     /// Indicates, in the caller's encoding, that [`crate::Reader::compact`] may be due. Compaction deletes this value.
     pub const GARBAGE: MetaKey = MetaKey("garbage");

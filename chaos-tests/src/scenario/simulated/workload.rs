@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use vatra_core::local::LocalOp;
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
 use vatra_model::{Class, Create, RecordId, record_id};
-use vatra_node::core::local::LocalOp;
 
 use crate::scenario::format::verbs::Action;
 use crate::scenario::simulated::simulation::{Simulation, Task};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_node::core::local::LocalError;
+use vatra_core::local::LocalError;
 
 use crate::sim::world::World;
 

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 
-use vatra_node::core::CoreInput;
+use vatra_core::CoreInput;
 use vatra_replica::Input;
 
 /// Formats a caught panic as a violation. `at` names the input that was being processed.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use vatra_core::NodeCore;
 use vatra_model::charter::Quota;
 use vatra_model::pack::Packer;
 use vatra_model::{MemberCode, NodeKey, Seq};
-use vatra_node::core::NodeCore;
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits};
 

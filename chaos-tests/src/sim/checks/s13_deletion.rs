@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use vatra_core::local::{LocalOp, Receipt};
 use vatra_model::change::{IdSource, Source, record_id};
 use vatra_model::draft::Patched;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::View;
 use vatra_model::{LogId, MemberCode, RecordId};
-use vatra_node::core::local::{LocalOp, Receipt};
 
 use crate::sim::checks::s1_acknowledged::EntryKey;
 use crate::sim::checks::stored::idle;

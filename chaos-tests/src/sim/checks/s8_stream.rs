@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use vatra_core::NodeCore;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::Summary;
 use vatra_model::{ChangeId, Position, RecordId, RecordKind};
-use vatra_node::core::NodeCore;
 use vatra_stream::{StoreId, StoredEvent};
 
 use crate::sim::checks::stored::idle;

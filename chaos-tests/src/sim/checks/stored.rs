@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use vatra_core::NodeCore;
 use vatra_model::{ChangeId, EntryHash, LogId};
-use vatra_node::core::NodeCore;
 
 use crate::sim::disk::Image;
 use crate::sim::node::Node;

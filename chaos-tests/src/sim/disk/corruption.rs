@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use vatra_core::rebuild::{StoreOwner, rebuild};
 use vatra_model::{EntryHash, Head, LogId, Seq, WallMs};
-use vatra_node::maintenance::{self, StoreOwner};
 use vatra_replica::Batch;
 use vatra_store::{Fence, FenceState, MemoryDisk, Space, Store};
 
@@ -75,7 +75,7 @@ impl Disk {
         let rows = MemoryDisk::new();
         let mut store = Store::open_memory(&rows).expect("an in-memory disk can be opened");
         let old = Store::open_memory(&self.rows).expect("an in-memory disk can be opened");
-        maintenance::rebuild(&old, &mut store, owner, now, |_, _| ())
+        rebuild(&old, &mut store, owner, now, |_, _| ())
             .expect("rebuilding an in-memory store succeeds");
         self.rows = rows;
         self.unreadable.clear();

@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use vatra_core::NodeCore;
 use vatra_model::erasure::{ChangeRef, ErasureLedger, Pruned};
 use vatra_model::pack::Packer;
 use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, Public, Seq};
-use vatra_node::core::NodeCore;
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::strays::stray_bytes;
 use vatra_store::{MemoryDisk, Store};

@@ -12,7 +12,7 @@ use vatra_model::{
     RecordId, Secret, SectionId, Seq,
 };
 
-use vatra_node::core::local::LocalOp;
+use vatra_core::local::LocalOp;
 
 use super::{Act, FLOOD_ENTRIES, HostileNode};
 use crate::sim::network::CONTROL;

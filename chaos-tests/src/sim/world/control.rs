@@ -1,8 +1,8 @@
 //! The test interface of a world: writes, link cuts, crashes, restarts, full disks, restores and convergence checks.
 
+use vatra_core::StartError;
+use vatra_core::local::LocalOp;
 use vatra_model::Class;
-use vatra_node::core::StartError;
-use vatra_node::core::local::LocalOp;
 use vatra_replica::Input;
 use vatra_store::ReadOnlyReason;
 

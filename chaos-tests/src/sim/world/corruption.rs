@@ -1,12 +1,13 @@
 //! Bit rot: injection of corrupt rows, their detection, and their repair or loss.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 
+use vatra_core::Request;
+use vatra_core::error_chain;
+use vatra_core::rebuild::StoreOwner;
+use vatra_core::serve::{ResponseFrame, serve};
 use vatra_model::{LogId, Seq};
-use vatra_node::core::Request;
-use vatra_node::core::error_chain;
-use vatra_node::core::serve::{ResponseFrame, serve};
-use vatra_node::maintenance::StoreOwner;
 use vatra_replica::Input;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, Space};
 
@@ -140,7 +141,7 @@ impl World {
         while let Some(request) = rest {
             let result = serve(&reader, &mut self.packer, request, |_, frame| {
                 frames.push(frame);
-                Ok(true)
+                Ok::<_, Infallible>(true)
             });
             rest = result.unwrap_or_else(|error| {
                 self.violation(format!(

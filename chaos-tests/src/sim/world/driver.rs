@@ -3,11 +3,11 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use vatra_core::local::LocalResult;
+use vatra_core::serve::ResponseFrame;
+use vatra_core::{CoreInput, NodeCore, Output};
 use vatra_model::wire::Message;
 use vatra_model::{CheckedEntry, Class, Entry, codec};
-use vatra_node::core::local::LocalResult;
-use vatra_node::core::serve::ResponseFrame;
-use vatra_node::core::{CoreInput, NodeCore, Output};
 use vatra_replica::{Batch, Input, Now};
 use vatra_store::ReadOnlyReason;
 

@@ -4,10 +4,10 @@
 //! An operation that ends a right to write takes its cut from the disk of the node `via`, as an operator does with that
 //! node's directory, and installs the new charter there. The charter replicates from that node.
 
+use vatra_core::CoreInput;
 use vatra_model::charter::{CharterEpoch, Cut, MemberCut, Retention, Revocation};
 use vatra_model::erasure::Statement;
 use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Seq};
-use vatra_node::core::CoreInput;
 use vatra_replica::Input;
 
 use crate::sim::checks::s11_revocation::IntendedCut;

@@ -1,12 +1,12 @@
 //! Client and operator actions on one node: calls, source imports, erasure, restarts and the passage of long periods.
 
 use serde_json::{Value, json};
+use vatra_core::local::{CallOptions, LocalOp, LocalResult};
+use vatra_core::{CoreInput, NodeCore};
 use vatra_model::draft::{AlertCreates, AlertDraft};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::View;
 use vatra_model::{RecordId, WallMs};
-use vatra_node::core::local::{CallOptions, LocalOp, LocalResult};
-use vatra_node::core::{CoreInput, NodeCore};
 use vatra_replica::Input;
 
 use crate::sim::disk::Keep;

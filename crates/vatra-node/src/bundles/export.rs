@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use vatra_api::{BundleChunk, BundleRequest};
 use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_bundle::{BundleWriter, LogRange, Manifest, SignedReceipt, WriteError, signer_remedy};
+use vatra_core::LogInventory;
 use vatra_model::charter::LogEnd;
 use vatra_model::pack::Packer;
 use vatra_model::wire::LogDescriptor;
@@ -24,7 +25,6 @@ use vatra_replica::Trust;
 use vatra_store::{PageLimits, Reader};
 
 use super::{Bundles, store_read_error};
-use crate::core::LogInventory;
 use crate::runtime::clock::wall;
 
 /// Number of bytes to buffer before a chunk is sent to the client.

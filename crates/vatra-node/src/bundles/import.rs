@@ -13,6 +13,8 @@ use vatra_api_types::{
 use vatra_bundle::{
     BundleId, BundleItem, BundleReader, Chunk, ImportCounts, ReadError, ReadLimits,
 };
+use vatra_core::ImportResult;
+use vatra_core::metrics::reject_reason;
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::{CheckedEntry, ForkProof, LogId, WallMs};
@@ -21,8 +23,6 @@ use vatra_store::{Health, ReadOnlyReason};
 
 use super::spool::Spool;
 use super::{Bundles, INFLATION_MAX};
-use crate::core::ImportResult;
-use crate::health::metrics::reject_reason;
 use crate::runtime::driver::DriverInput;
 use crate::runtime::mailbox::{Source, Urgency, Weight};
 use crate::service::shutdown_error;

@@ -8,6 +8,7 @@ use vatra_api::{BundleRequest, BundleUpload};
 use vatra_bundle::{
     BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadLimits, Receipt, SignedReceipt,
 };
+use vatra_core::local::LocalOp;
 use vatra_model::charter::{Revocation, SignedEpoch};
 use vatra_model::draft::AlertDraft;
 use vatra_model::limits::AHEAD_ENTRIES_MAX;
@@ -20,7 +21,6 @@ use vatra_replica::Input;
 
 use super::*;
 use crate::config::keys::{Key, KeyKind};
-use crate::core::local::LocalOp;
 use crate::run::Node;
 use crate::runtime::driver::DriverInput;
 use crate::runtime::mailbox::{Urgency, Weight};

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 use vatra_api_types::{ServiceError, ServiceErrorKind};
+use vatra_core::DiskObserver;
 
 use crate::health::metrics::Metrics;
 
@@ -32,29 +33,6 @@ impl DiskWait {
             commits_failed: metrics.commits_failed.clone(),
             commit_seconds: metrics.commit_seconds.clone(),
         }
-    }
-
-    /// Runs a commit like `track`, and records its outcome and duration in the metrics.
-    pub(crate) fn commit<E>(&self, write: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
-        let began = Instant::now();
-        let written = self.track(write);
-        match written {
-            Ok(()) => {
-                self.commits.inc();
-                self.commit_seconds.observe(began.elapsed().as_secs_f64());
-            }
-            Err(_) => drop(self.commits_failed.inc()),
-        }
-
-        written
-    }
-
-    /// Runs `write` and exposes its start time to other threads until it returns.
-    pub(crate) fn track<T>(&self, write: impl FnOnce() -> T) -> T {
-        self.set(Some(Instant::now()));
-        let result = write();
-        self.set(None);
-        result
     }
 
     /// Returns the start time of the write in progress, if there is one.
@@ -82,8 +60,27 @@ impl DiskWait {
         Err(ServiceError::new(ServiceErrorKind::Unavailable, detail)
             .with_remedy("check the disk and the system log; the node resumes automatically when the disk recovers"))
     }
+}
 
-    fn set(&self, since: Option<Instant>) {
-        *self.since.lock() = since;
+impl DiskObserver for DiskWait {
+    fn write_started(&self) {
+        *self.since.lock() = Some(Instant::now());
+    }
+
+    fn commit_finished(&self, is_durable: bool) {
+        let started = self.since.lock().take();
+        if !is_durable {
+            self.commits_failed.inc();
+            return;
+        }
+
+        self.commits.inc();
+        if let Some(started) = started {
+            self.commit_seconds.observe(started.elapsed().as_secs_f64());
+        }
+    }
+
+    fn fence_write_finished(&self) {
+        *self.since.lock() = None;
     }
 }

@@ -12,7 +12,7 @@ use vatra_replica::ReplicaStatus;
 
 use super::quota::is_near;
 use super::{FindingExt, Findings, finding};
-use crate::site::CURSOR_LOGS_MAX;
+use vatra_core::CURSOR_LOGS_MAX;
 
 /// The usage of one limit.
 #[derive(Clone, Debug)]

@@ -2,19 +2,20 @@
 
 mod process;
 
+use std::sync::Arc;
+
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
+use vatra_core::metrics::CoreMetrics;
 use vatra_model::erasure::InvalidStatement;
-use vatra_projection::metrics::ProjectorMetrics;
-use vatra_replica::Reject;
 
-/// Label set for the reason of a rejection.
+/// Label set for the reason why a statement is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct Reason {
+struct Reason {
     reason: &'static str,
 }
 
@@ -33,15 +34,13 @@ struct Member {
 /// The node's metrics, excluding those of the API and the transport. See [`Metrics::register`] for their names and help
 /// texts.
 pub struct Metrics {
-    pub(crate) projector: ProjectorMetrics,
-    pub(crate) rejects: Family<Reason, Counter>,
+    pub(crate) core: Arc<CoreMetrics>,
     invalid_statements: Family<Reason, Counter>,
     pub(crate) pushed: Counter,
     pub(crate) served: Counter,
     pub(crate) shed: Counter,
     pub(crate) throttled: Counter,
     pub(crate) slow_frames: Counter,
-    pub(crate) stored: Counter,
     pub(crate) commits: Counter,
     pub(crate) commits_failed: Counter,
     pub(crate) commit_seconds: Histogram,
@@ -52,13 +51,11 @@ pub struct Metrics {
     quota_node_used: Family<Member, Gauge>,
     quota: Gauge,
     quota_node: Gauge,
-    pub(crate) writable: Gauge,
     pub(crate) forks: Counter,
     pub(crate) unsent: Counter,
     pub(crate) fork_checks_dropped: Counter,
     pub(crate) corrupt: Counter,
     pub(crate) repaired: Counter,
-    pub(crate) reemitted: Counter,
     pub(crate) bundles_exported: Counter,
     pub(crate) bundles_imported: Counter,
     pub(crate) bundles_rejected: Counter,
@@ -112,8 +109,8 @@ impl Metrics {
 
     /// Creates the metrics and adds them to `registry`.
     pub fn register(registry: &mut Registry) -> Metrics {
-        let projector = ProjectorMetrics::default();
-        projector.register(registry);
+        let core = Arc::new(CoreMetrics::default());
+        core.register(registry);
         registry.register_collector(Box::new(process::ProcessCollector::new()));
 
         let commit_seconds = Histogram::new(exponential_buckets(0.000_1, 2.0, 16));
@@ -124,13 +121,8 @@ impl Metrics {
         );
 
         let metrics = Metrics {
-            projector,
+            core,
             commit_seconds,
-            rejects: register_metric(
-                registry,
-                "vatra_rejects",
-                "Messages and entries from peers that were rejected, by reason",
-            ),
             invalid_statements: register_metric(
                 registry,
                 "vatra_statements_rejected",
@@ -160,11 +152,6 @@ impl Metrics {
                 registry,
                 "vatra_frames_slow",
                 "Received frames that were slow to verify",
-            ),
-            stored: register_metric(
-                registry,
-                "vatra_entries_stored",
-                "Entries written to the store",
             ),
             commits: register_metric(registry, "vatra_commits", "Successful durable commits"),
             commits_failed: register_metric(registry, "vatra_commits_failed", "Failed commits"),
@@ -203,11 +190,6 @@ impl Metrics {
                 "vatra_quota_node_bytes",
                 "Share of the quota for each node key",
             ),
-            writable: register_metric(
-                registry,
-                "vatra_store_writable",
-                "Whether the store accepts writes (1) or is read-only (0)",
-            ),
             forks: register_metric(registry, "vatra_forks", "Log forks that have been proven"),
             unsent: register_metric(
                 registry,
@@ -228,11 +210,6 @@ impl Metrics {
                 registry,
                 "vatra_entries_repaired",
                 "Corrupt entries that were repaired",
-            ),
-            reemitted: register_metric(
-                registry,
-                "vatra_events_reemitted",
-                "Events re-emitted after an entry was repaired",
             ),
             bundles_exported: register_metric(
                 registry,
@@ -255,7 +232,6 @@ impl Metrics {
                 "Entries in imported bundles, by outcome",
             ),
         };
-        metrics.writable.set(1);
         metrics.init_labels();
         metrics
     }
@@ -263,10 +239,6 @@ impl Metrics {
     /// Initialises every series with a known label value to 0. Prometheus cannot detect an increase in a series that
     /// did not exist before.
     fn init_labels(&self) {
-        for reason in REJECT_REASONS {
-            self.rejects.get_or_create(&Reason { reason }).inc_by(0);
-        }
-
         for reason in InvalidStatement::ALL {
             self.invalid_statements
                 .get_or_create(&Reason {
@@ -306,66 +278,12 @@ impl Metrics {
                 .inc_by(count);
         }
     }
-
-    /// Counts one rejection under its reason.
-    pub(crate) fn count_rejection(&self, reject: &Reject) {
-        let reason = reject_reason(reject);
-        debug_assert!(
-            REJECT_REASONS.contains(&reason),
-            "{reason} is missing from REJECT_REASONS"
-        );
-        self.rejects.get_or_create(&Reason { reason }).inc();
-    }
-
-    /// Returns the number of rejections so far for each reason.
-    pub(crate) fn rejection_counts(&self) -> Vec<(&'static str, u64)> {
-        let count = |reason| {
-            self.rejects
-                .get(&Reason { reason })
-                .map_or(0, |count| count.get())
-        };
-        REJECT_REASONS
-            .map(|reason| (reason, count(reason)))
-            .to_vec()
-    }
-}
-
-/// Every value that [`reject_reason`] can return.
-const REJECT_REASONS: [&str; 12] = [
-    "version",
-    "other_federation",
-    "not_admitted",
-    "malformed",
-    "undescribed_log",
-    "bad_entry",
-    "not_entitled",
-    "fork_proof",
-    "quota",
-    "full",
-    "charter",
-    "unexpected",
-];
-
-/// Returns the label that identifies a rejection in metrics and API responses.
-pub(crate) fn reject_reason(reject: &Reject) -> &'static str {
-    match reject {
-        Reject::Version { .. } => "version",
-        Reject::OtherFederation => "other_federation",
-        Reject::Admit(_) => "not_admitted",
-        Reject::Malformed { .. } => "malformed",
-        Reject::UndescribedLog(_) => "undescribed_log",
-        Reject::Entry { .. } => "bad_entry",
-        Reject::NotEntitled { .. } => "not_entitled",
-        Reject::Fork { .. } => "fork_proof",
-        Reject::Quota(_) => "quota",
-        Reject::Full { .. } => "full",
-        Reject::Charter(_) => "charter",
-        Reject::Unexpected(_) => "unexpected",
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use vatra_replica::Reject;
+
     use super::*;
 
     /// Prefixes of documented metrics that this test does not cover, such as those of the transport and the API.
@@ -385,8 +303,7 @@ mod tests {
     fn known_label_values_are_initialised_to_zero() {
         let mut registry = Registry::default();
         let metrics = Metrics::register(&mut registry);
-        metrics.count_rejection(&Reject::OtherFederation);
-
+        metrics.core.count_rejection(&Reject::OtherFederation);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry)
             .expect("writing to a string succeeds");
@@ -401,6 +318,7 @@ mod tests {
         }
 
         let counted: Vec<_> = metrics
+            .core
             .rejection_counts()
             .into_iter()
             .filter(|(_, count)| *count > 0)
@@ -424,6 +342,7 @@ mod tests {
         }
 
         metrics
+            .core
             .projector
             .set_quarantine_counts([("UA".parse().expect("member code is valid"), 1)].into());
 

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use vatra_core::boot::{newest_charter, restore_logs};
 use vatra_model::WallMs;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
@@ -32,14 +33,14 @@ use self::files::{
 };
 pub use self::latest::record_backup;
 pub(crate) use self::latest::{BackupCollector, LatestBackup};
-pub use self::repair::{RepairOutcome, StoreOwner, rebuild, repair};
+pub use self::repair::{RepairOutcome, repair};
 pub(crate) use self::repair::{check_space, earlier_repair};
 pub use self::restore::{BackupSource, restore_archive, verify_backup};
 use crate::config::directory::ensure_absent;
 use crate::config::layout::{self, CONFIG_FILE, Locations, Policy, STORE_DIR};
 use crate::config::{ConfigFile, NodeConfig, retired_keys};
-use crate::core::boot::{self, restore_logs};
 use crate::privileges::as_owner;
+use crate::runtime::startup;
 
 /// Suffix of the snapshot directory, which is named after the store.
 const SNAPSHOT: &str = "snapshot";
@@ -81,7 +82,7 @@ pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Re
     repair::check_staging_space(&config.store.path, 2 * reader.disk_bytes())?;
 
     let write = || {
-        boot::open_at(config, &staged)?.fill_from(&reader.snapshot()?)?;
+        startup::open_store_at(config, &staged)?.fill_from(&reader.snapshot()?)?;
         fs::rename(&staged, &target)?;
         anyhow::Ok(())
     };
@@ -214,7 +215,7 @@ fn files_of(config: &NodeConfig, store: &Path) -> anyhow::Result<Vec<(PathBuf, P
 
 /// Verifies that a store can be opened as it would be on restore.
 fn check_restorable(config: &NodeConfig, store: &Path) -> anyhow::Result<()> {
-    let opened = boot::open_at(config, store)
+    let opened = startup::open_store_at(config, store)
         .map_err(anyhow::Error::new)
         .and_then(|store| {
             let reader = store.reader();
@@ -333,7 +334,7 @@ pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter
     let prepared = copy_store(Configured(&source.store.path), Named(&staged)).and_then(|()| {
         as_owner(&staged, || {
             prepare(source, &staged, IncarnationRequest::Cloned, |_, reader| {
-                charter = boot::newest_charter(reader, &source.charter)?;
+                charter = newest_charter(reader, &source.charter)?;
                 Ok(())
             })
         })
@@ -359,7 +360,7 @@ fn prepare(
     request: IncarnationRequest,
     check: impl FnOnce(&NodeConfig, &Reader) -> anyhow::Result<()>,
 ) -> anyhow::Result<u64> {
-    let mut store = boot::open_at(config, store)?;
+    let mut store = startup::open_store_at(config, store)?;
     let reader = store.reader();
     check(config, &reader)?;
     let mut commit = Commit::default();

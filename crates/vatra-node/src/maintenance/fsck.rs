@@ -23,7 +23,7 @@ use vatra_store::fsck::{Finding, FsckReport, Inspector, verify};
 use vatra_store::{EntryRow, MetaKey, ReadError, Reader, StreamRow};
 
 use crate::config::NodeConfig;
-use crate::core::boot;
+use crate::runtime::startup;
 
 /// Result of checking a store.
 pub struct FsckOutcome {
@@ -37,7 +37,7 @@ pub struct FsckOutcome {
 
 /// Checks the store of a stopped node. `progress` receives the number of rows done and the total.
 pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Result<FsckOutcome> {
-    let store = boot::open(config)?;
+    let store = startup::open_store(config)?;
     let reader = store.reader();
     let charter = match reader.meta(MetaKey::CHARTER) {
         Ok(Some(bytes)) => Charter::decode(&bytes).context("invalid charter in the store")?,
@@ -91,7 +91,7 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
 
 /// Returns whether a stopped node's store can be opened and has corruption in data other than entries.
 pub(crate) fn has_non_entry_corruption(config: &NodeConfig) -> bool {
-    let Ok(store) = boot::open(config) else {
+    let Ok(store) = startup::open_store(config) else {
         return false;
     };
     let Ok(report) = verify(&store.reader(), &mut ()) else {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use vatra_api_types::{LogStatement, StatementKind};
+use vatra_core::boot::{restore_logs, rows_from};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Cut;
 use vatra_model::erasure::{ChangeRef, HeldStatement, Statement};
@@ -14,7 +15,7 @@ use vatra_replica::AheadRow;
 use vatra_store::{Reader, StoreLock};
 
 use crate::config::NodeConfig;
-use crate::core::boot::{self, restore_logs, rows_from};
+use crate::runtime::startup;
 
 /// What a node stores of one log.
 #[derive(Clone, Debug)]
@@ -37,7 +38,7 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
         return Ok(None);
     }
 
-    let store = boot::open(config)?;
+    let store = startup::open_store(config)?;
     let ledger = stored_erasure_ledger(&store.reader())?;
     let mut heads = Vec::new();
     for stored in restore_logs(&store.reader())?.logs {

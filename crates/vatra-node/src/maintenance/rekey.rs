@@ -8,11 +8,12 @@ use vatra_projection::rows::stored_erasure_ledger;
 use vatra_replica::RestoredLog;
 use vatra_store::{Commit, MetaKey, Reader, StoreLock};
 
+use vatra_core::boot::restore_logs;
 use vatra_projection::incarnations::IncarnationRequest;
 use vatra_projection::rows;
 
 use crate::config::NodeConfig;
-use crate::core::boot::{self, restore_logs};
+use crate::runtime::startup;
 
 /// Metadata key for the incarnation in which a peer confirmed that this store has every entry that the node ever wrote.
 ///
@@ -55,7 +56,7 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
         return Ok(Cut::default());
     }
 
-    let mut store = boot::open(config)?;
+    let mut store = startup::open_store(config)?;
     ensure!(
         is_forced || are_own_logs_complete(&store.reader())?,
         "no peer has confirmed that this node's logs are complete: {remedy}"

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use vatra_api_types::ForkStatus;
+use vatra_core::boot::{StoredLogs, new_incarnation_reason, newest_charter, restore_logs};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
@@ -11,11 +12,9 @@ use vatra_replica::RestoredLog;
 use vatra_store::{Fence, FenceState, Health, OpenError, ReadOnlyReason, Reader, StoreLock};
 
 use crate::config::{EngineKind, NodeConfig, NotAdmitted};
-use crate::core::boot::{
-    self, StoredLogs, fence_path, new_incarnation_reason, newest_charter, restore_logs,
-};
 use crate::health::RevokedEntries;
 use crate::maintenance::revoked;
+use crate::runtime::startup::{self, fence_path};
 
 /// Summary of a store that no node has open.
 #[derive(Debug, Default)]
@@ -48,7 +47,7 @@ pub struct StoppedStore {
 ///
 /// Fails if the store cannot be opened or read, or if a node has it open.
 pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
-    let store = boot::open(config)?;
+    let store = startup::open_store(config)?;
     let reader = store.reader();
     let fence = Fence::load(&fence_path(&config.dir))?;
     let stored = restore_logs(&reader)?;
@@ -106,7 +105,7 @@ pub fn not_admitted(config: &NodeConfig) -> anyhow::Result<Option<NotAdmitted>> 
         Ok(true) => {}
         Err(error) => return Err(error.into()),
     }
-    let current = newest_charter(&boot::open(config)?.reader(), &config.charter)?;
+    let current = newest_charter(&startup::open_store(config)?.reader(), &config.charter)?;
     Ok(NotAdmitted::check(&current, &config.certificate).err())
 }
 

@@ -38,7 +38,7 @@ impl Drop for FaultGuard {
     fn drop(&mut self) {
         let has_panicked = std::thread::panicking();
         if has_panicked {
-            self.metrics.projector.panics.inc();
+            self.metrics.core.projector.panics.inc();
         }
         if has_panicked || self.must_not_exit {
             self.faults.send_replace(Some(self.component));
@@ -198,7 +198,7 @@ mod tests {
         let _ = spawn(guard, work).expect("thread starts").join();
         (
             *faults_rx.borrow() == Some(component),
-            metrics.projector.panics.get(),
+            metrics.core.projector.panics.get(),
         )
     }
 

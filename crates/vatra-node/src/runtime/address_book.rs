@@ -13,10 +13,6 @@ use vatra_replica::Trust;
 use vatra_store::{Commit, MetaKey, Reader};
 use vatra_transport::ResolvedNames;
 
-/// Key of the store row that contains the address book.
-pub(crate) const ADDRESS_BOOK_KEY: MetaKey = MetaKey::new("whereabouts");
-/// Key of the store row that contains the addresses of host names.
-pub(crate) const RESOLVED_NAMES_KEY: MetaKey = MetaKey::new("resolved-names");
 /// Minimum interval between writes. Address changes tend to come in bursts, so they are batched.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -38,16 +34,17 @@ impl AddressBook {
     /// # Errors
     /// Fails if the store cannot be read.
     pub(crate) fn load(reader: &Reader) -> anyhow::Result<AddressBook> {
-        let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> = match reader.meta(ADDRESS_BOOK_KEY)? {
-            // A row that cannot be decoded must not prevent startup, because the charter also provides addresses.
-            Some(bytes) => codec::decode(&bytes, "address book").unwrap_or_default(),
-            None => Vec::new(),
-        };
+        let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> =
+            match reader.meta(MetaKey::ADDRESS_BOOK)? {
+                // A row that cannot be decoded must not prevent startup, because the charter also provides addresses.
+                Some(bytes) => codec::decode(&bytes, "address book").unwrap_or_default(),
+                None => Vec::new(),
+            };
         let row = |(node, member, addresses): (NodeKey, String, Vec<SocketAddr>)| -> Option<Row> {
             Some((node, (member.parse().ok()?, addresses)))
         };
         let names = reader
-            .meta(RESOLVED_NAMES_KEY)?
+            .meta(MetaKey::RESOLVED_NAMES)?
             .and_then(|bytes| codec::decode(&bytes, "resolved names").ok());
         let (nodes, names) = (
             rows.into_iter().filter_map(row).collect(),
@@ -124,10 +121,12 @@ impl AddressBook {
         };
         let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> = self.nodes.iter().map(row).collect();
         let mut commit = Commit::default();
-        commit.meta.push((ADDRESS_BOOK_KEY, codec::encode(&rows)));
         commit
             .meta
-            .push((RESOLVED_NAMES_KEY, codec::encode(&self.names)));
+            .push((MetaKey::ADDRESS_BOOK, codec::encode(&rows)));
+        commit
+            .meta
+            .push((MetaKey::RESOLVED_NAMES, codec::encode(&self.names)));
         Some(commit)
     }
 }

@@ -10,6 +10,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
 use tokio::sync::{Notify, oneshot, watch};
+use vatra_core::local::{CallOptions, LocalOp, LocalResult};
+use vatra_core::origin_quarantine::OriginFilter;
+use vatra_core::{CoreInput, ImportResult, NodeCore, ReaderUpdate, SealingConfig};
 use vatra_model::pack::Packer;
 use vatra_model::{CheckedEntry, NodeKey, Position, WallMs};
 use vatra_projection::listing::{ClockBounds, Listing};
@@ -24,9 +27,6 @@ use vatra_transport::{LinkId, Mesh};
 
 use self::neighbours::Neighbours;
 use crate::audit::AuditWriter;
-use crate::core::local::{CallOptions, LocalOp, LocalResult};
-use crate::core::origin_quarantine::OriginFilter;
-use crate::core::{CoreInput, ImportResult, NodeCore, ReaderUpdate, SealingConfig};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
 use crate::runtime::address_book::AddressBook;

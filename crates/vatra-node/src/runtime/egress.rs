@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use vatra_core::error_chain;
+use vatra_core::serve::{ResponseFrame, estimated_size, serve};
 use vatra_model::pack::Packer;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message};
 use vatra_model::{CheckedEntry, NodeKey};
@@ -9,8 +11,6 @@ use vatra_projection::origins::Origins;
 use vatra_store::Reader;
 use vatra_transport::{Lane, Mesh, SendError};
 
-use crate::core::error_chain;
-use crate::core::serve::{ResponseFrame, estimated_size, serve};
 use crate::health::metrics::Metrics;
 use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::{Links, Sender, encode};

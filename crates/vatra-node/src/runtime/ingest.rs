@@ -163,7 +163,7 @@ impl Ingest {
         bytes: &[u8],
     ) -> Result<Vec<(Weight, Input)>, Reject> {
         catch_unwind(AssertUnwindSafe(|| self.open(link, lane, node, bytes))).unwrap_or_else(|_| {
-            self.metrics.projector.panics.inc();
+            self.metrics.core.projector.panics.inc();
             self.packer = Packer::new();
             Err(Reject::Malformed {
                 what: "frame",
@@ -326,7 +326,7 @@ impl Ingest {
     }
 
     fn report_rejection(&mut self, node: NodeKey, reject: &Reject) {
-        self.metrics.count_rejection(reject);
+        self.metrics.core.count_rejection(reject);
         let now = Instant::now();
         let last = self.last_logged.get(&node);
         if last.is_none_or(|last| now.duration_since(*last) >= REJECTION_LOG_INTERVAL) {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use vatra_model::NodeKey;
 
-use crate::core::Request;
+use vatra_core::Request;
 
 /// Maximum number of queued requests per peer.
 const REQUESTS_PER_PEER_MAX: usize = 8;

@@ -7,6 +7,7 @@ use vatra_api_types::{
     Deletion, Delivery, Erasure, ErasureReceipt, ExerciseStatus, IfMatch, NodeReach, OpenDeletions,
     QuarantinedOrigin, Reachability, Role, ServiceError, ServiceErrorKind,
 };
+use vatra_core::local::LocalOp;
 use vatra_model::draft::AlertDraft;
 use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::exercise::{ANNOUNCEMENT, Exercise};
@@ -20,7 +21,6 @@ use vatra_projection::views::Views;
 use vatra_store::Snapshot;
 
 use super::{NodeService, call_options, wall};
-use crate::core::local::LocalOp;
 
 /// Maximum number of recent exercise advisories that are searched for announcements.
 const ANNOUNCEMENT_SCAN_MAX: usize = 10_000;

@@ -8,6 +8,7 @@ use parking_lot::RwLockReadGuard;
 use serde_json::json;
 use vatra_api::{Archive, ArchiveEntry, ArchiveQuery, Dating, EventUuids, ExportedRecord};
 use vatra_api_types::ServiceError;
+use vatra_core::origin_quarantine::OriginFilter;
 use vatra_formats::export::{History, Publisher, RECORD_PREFIX_BYTES, Uuid};
 use vatra_model::exercise::Exercise;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -18,7 +19,6 @@ use vatra_projection::views::Views;
 use vatra_projection::views::exports::RevisionRow;
 
 use super::{Inner, disk_error, store_read_error};
-use crate::core::origin_quarantine::OriginFilter;
 use crate::runtime::clock::wall;
 
 /// Cache of the MISP events from which alerts were imported.

@@ -7,6 +7,8 @@ use vatra_api_types::{
     AudienceStatus, IfMatch, Preview, PreviewReader, Reachability, ReaddressRequest,
     ReaddressResult, Role, ServiceError, ServiceErrorKind,
 };
+use vatra_core::ReaddressParams;
+use vatra_core::local::{CallOptions, LocalError, LocalOp};
 use vatra_model::audience::check_addressable;
 use vatra_model::draft::{AlertDraft, DraftError};
 use vatra_model::schema::alert_elements::TimelineEntry;
@@ -17,8 +19,6 @@ use vatra_seal::Readers;
 
 use super::labels::LabelAudit;
 use super::{Inner, NodeService, api_error, shutdown_error};
-use crate::core::ReaddressParams;
-use crate::core::local::{CallOptions, LocalError, LocalOp};
 use crate::runtime::clock::wall;
 
 impl NodeService {

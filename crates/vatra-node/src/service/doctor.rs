@@ -262,13 +262,13 @@ impl NodeService {
         let count = |counter: &Counter| counter.get();
         TrafficCounters {
             queued: u64::try_from(metrics.queued.get()).unwrap_or(0),
-            rejected: metrics.rejection_counts(),
+            rejected: metrics.core.rejection_counts(),
             audit: self.inner.shared.audit.health(),
             shed: count(&metrics.shed),
             throttled: count(&metrics.throttled),
-            newer: count(&metrics.projector.newer),
+            newer: count(&metrics.core.projector.newer),
             commits_failed: count(&metrics.commits_failed),
-            panics: count(&metrics.projector.panics),
+            panics: count(&metrics.core.projector.panics),
         }
     }
 }

@@ -10,6 +10,8 @@ use vatra_api_types::{
     AlertRelation, AttachmentStatus, Attachments, Attention, Comments, IfMatch, Receipt,
     RelatedAlert, RelatedAlerts, ServiceError, ServiceErrorKind, ThreadComment,
 };
+use vatra_core::Upload;
+use vatra_core::local::{LocalError, LocalOp};
 use vatra_model::draft::DraftError;
 use vatra_model::file::{CHUNK_BYTES, StoredFile};
 use vatra_model::schema::alert_elements::{Attachment, Element as _};
@@ -22,8 +24,6 @@ use vatra_store::Snapshot;
 
 use super::duty_desk::MemberFrontiers;
 use super::{Inner, NodeService, api_error, call_options, search};
-use crate::core::Upload;
-use crate::core::local::{LocalError, LocalOp};
 
 /// Maximum number of one member's alerts that are listed because they link to an alert.
 const INCOMING_LINKS_MAX: usize = 50;

@@ -2,13 +2,13 @@
 
 use vatra_api::{AuditEvent, AuditService as _, Caller};
 use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
+use vatra_core::local::LocalOp;
 use vatra_model::audience::FEDERATION;
 use vatra_model::change::TLP;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Audience, RecordId};
 
 use super::{NodeService, call_options, check_clearance};
-use crate::core::local::LocalOp;
 
 impl NodeService {
     /// Returns the current label of a record, or `None` if the record is not visible on this node.

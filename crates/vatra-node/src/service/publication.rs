@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api::{AuditEvent, AuditService as _, Caller, NewAlert, OnExisting};
 use vatra_api_types::{ExerciseStatus, IfMatch, Receipt, ServiceError, ServiceErrorKind};
+use vatra_core::local::{CallOptions, LocalOp};
 use vatra_model::change::{Create, IdSource, Source as ChangeSource, record_id};
 use vatra_model::draft::AlertCreates;
 use vatra_model::schema::enums::Tlp;
@@ -13,7 +14,6 @@ use super::audiences::check_clearance;
 use super::cap_chains::Chains;
 use super::labels::LabelAudit;
 use super::{NodeService, call_options, nonce, shutdown_error};
-use crate::core::local::{CallOptions, LocalOp};
 use crate::runtime::mailbox::{Source, Urgency};
 
 /// State that the alerts of one call share.

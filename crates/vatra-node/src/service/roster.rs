@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use vatra_api::{Caller, ContactService, ListQuery, NewContact, Page, Roster, ViewJson};
 use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
+use vatra_core::local::LocalOp;
 use vatra_model::draft::ContactPatch;
 use vatra_model::schema::enums::{ContactStatus, Tlp};
 use vatra_model::view::{ContactView, View};
@@ -11,7 +12,6 @@ use vatra_model::{MemberCode, RecordId, RecordKind};
 
 use super::audiences::{call_options, check_clearance};
 use super::{Inner, NodeService, lists, nonce};
-use crate::core::local::LocalOp;
 use crate::health::RosterContact;
 use crate::runtime::clock::wall;
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
+use vatra_core::origin_quarantine::OriginFilter;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{ItemTag, Summary};
 use vatra_model::{Class, Position, RecordId, WallMs};
@@ -17,7 +18,6 @@ use vatra_stream::{
     CursorPart, EventBatch, EventSource, EventType, KeyTag, NodeChangeCounts, StoreId, StoredEvent,
 };
 
-use crate::core::origin_quarantine::OriginFilter;
 use crate::service::recent::RecentEvents;
 
 /// Number of stream rows per read when only their positions are needed.

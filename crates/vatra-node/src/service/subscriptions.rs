@@ -16,8 +16,8 @@ use super::site::outcome_error;
 use super::sources::source_name;
 use super::{NodeService, shutdown_error, store_read_error};
 use crate::runtime::clock::wall;
-use crate::site::StreamPoint;
 use crate::site::sink_trust::Settings;
+use vatra_core::StreamPoint;
 
 /// Number of attempts to change a subscription that other clients are changing at the same time.
 const ATTEMPTS_MAX: usize = 5;

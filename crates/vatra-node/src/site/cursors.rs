@@ -5,75 +5,12 @@
 //! acknowledgement, the node records its current position and heights. It publishes those heights with the first later
 //! acknowledgement that reaches that position.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use vatra_model::{LogId, Position};
-use vatra_projection::lineage::Lineage;
-use vatra_site::{CURSOR_BYTES_MAX, SUBSCRIPTIONS_MAX};
-use vatra_stream::{CURSOR_PARTS_MAX, CursorPart, KeyTag, ResumePoint};
-
-/// Number of logs that a portable cursor can list, if they have fewer than 16,384 entries on average.
-pub(crate) const CURSOR_LOGS_MAX: usize = 160;
-
-/// A stream position and the log heights that this node had when its stream ended there.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct StreamPoint {
-    pub(crate) position: Position,
-    pub(crate) heights: BTreeMap<LogId, u64>,
-    /// The lineage by which the heights are compressed.
-    pub(crate) lineage: Arc<Lineage>,
-    /// The sealing keys for which the stream has all events of those entries.
-    pub(crate) keys: BTreeSet<KeyTag>,
-    /// The subscription's progress for other sealing keys, which this node cannot advance.
-    pub(crate) carried: Vec<CursorPart>,
-}
-
-impl StreamPoint {
-    /// Takes the progress for other sealing keys from an `earlier` portable cursor of the same subscription. Their
-    /// events then wait for a node that can decrypt them, and are neither skipped nor repeated.
-    pub(crate) fn carry_over(&mut self, earlier: Option<&str>) {
-        let Some(Ok(ResumePoint::Portable(parts))) = earlier.map(str::parse) else {
-            return;
-        };
-
-        let remainder = |part: CursorPart| {
-            let keys = &part.keys? - &self.keys;
-            (!keys.is_empty()).then_some(CursorPart {
-                heights: part.heights,
-                keys: Some(keys),
-            })
-        };
-        self.carried = parts
-            .into_iter()
-            .filter_map(remainder)
-            .take(CURSOR_PARTS_MAX - 1)
-            .collect();
-    }
-
-    /// Encodes the point as a portable cursor.
-    ///
-    /// Carried parts and logs that do not fit are omitted, so their events may be repeated.
-    pub(crate) fn portable(&self) -> Option<String> {
-        for logs_max in (0..=CURSOR_LOGS_MAX).rev().step_by(16) {
-            let mut parts = vec![CursorPart {
-                heights: self.lineage.compress(&self.heights, logs_max),
-                keys: Some(self.keys.clone()),
-            }];
-            parts.extend_from_slice(&self.carried);
-
-            while !parts.is_empty() {
-                let text = ResumePoint::Portable(parts.clone()).to_string();
-                if text.len() <= CURSOR_BYTES_MAX {
-                    return Some(text);
-                }
-                parts.pop();
-            }
-        }
-        None
-    }
-}
+use vatra_core::StreamPoint;
+use vatra_model::Position;
+use vatra_site::SUBSCRIPTIONS_MAX;
 
 /// For each subscription, the recorded stream point that it has not reached yet.
 #[derive(Default)]
@@ -104,6 +41,11 @@ impl PortableCursors {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use vatra_model::LogId;
+    use vatra_projection::lineage::Lineage;
+
     use super::*;
 
     /// Returns a point at `heights`, in logs that have no predecessors.
@@ -123,47 +65,6 @@ mod tests {
             heights,
             lineage: Arc::new(lineage),
             ..StreamPoint::default()
-        }
-    }
-
-    #[test]
-    fn logs_that_do_not_fit_are_omitted() {
-        for (height, expected) in [(10_000, CURSOR_LOGS_MAX), (u64::MAX - 1, 112)] {
-            let heights = (0..1_000_u128)
-                .map(|number| (LogId(number.to_be_bytes()), height))
-                .collect();
-            let text = point_at(heights).portable().expect("a cursor always fits");
-            let Ok(ResumePoint::Portable(parts)) = text.parse() else {
-                panic!("invalid cursor {text}")
-            };
-            assert!(text.len() <= 4_096);
-            assert_eq!(parts[0].heights.len(), expected);
-        }
-    }
-
-    #[test]
-    fn progress_for_missing_sealing_keys_is_carried_over() {
-        let tags =
-            |keys: &[u8]| BTreeSet::from_iter(keys.iter().map(|key| KeyTag::of(&[*key; 32])));
-        let part = |height, keys: &[u8]| CursorPart {
-            heights: BTreeMap::from([(LogId([1; 16]), height)]),
-            keys: Some(tags(keys)),
-        };
-
-        let mut cursor: Option<String> = None;
-        for (height, keys, expected) in [
-            (3, &[1, 2][..], vec![part(3, &[1, 2])]),
-            (5, &[2], vec![part(5, &[2]), part(3, &[1])]),
-            (7, &[], vec![part(7, &[]), part(5, &[2]), part(3, &[1])]),
-            (9, &[1, 2], vec![part(9, &[1, 2])]),
-        ] {
-            let mut point = StreamPoint {
-                keys: tags(keys),
-                ..point_at(part(height, keys).heights)
-            };
-            point.carry_over(cursor.as_deref());
-            cursor = point.portable();
-            assert_eq!(cursor, Some(ResumePoint::Portable(expected).to_string()));
         }
     }
 

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use vatra_core::NodeCore;
 use vatra_model::pacing::Backoff;
 use vatra_model::view::View;
 use vatra_model::{MemberCode, Position, RecordKind, WallMs};
 use vatra_site::Command;
 
 use super::SerialNumbers;
-use crate::core::NodeCore;
 use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
 

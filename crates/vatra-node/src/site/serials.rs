@@ -12,6 +12,8 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
+use vatra_core::SerialAllocator;
+use vatra_core::local::{CallOptions, LocalError, LocalOp, LocalResult};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::View;
@@ -19,8 +21,6 @@ use vatra_model::{NodeKey, RecordId, WallMs};
 use vatra_projection::views::Views;
 use vatra_site::{Command, Outcome, Site};
 
-use crate::core::SerialAllocator;
-use crate::core::local::{CallOptions, LocalError, LocalOp, LocalResult};
 use crate::runtime::clock::wall;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::mailbox::{Urgency, Weight};

@@ -7,8 +7,8 @@ use vatra_model::{ChangeId, LogId, Position, RecordId, Seq};
 use vatra_store::Space;
 
 use super::*;
-use crate::core::boot;
 use crate::maintenance::{FsckOutcome, fsck};
+use crate::runtime::startup;
 
 fn check(dir: &Path) -> FsckOutcome {
     fsck(
@@ -110,7 +110,7 @@ async fn fsck_passes_clean_store_and_detects_bit_flip() {
 
     let config = NodeConfig::load(&ua).expect("lab node configuration loads");
     let entry = {
-        let reader = boot::open(&config).expect("store opens").reader();
+        let reader = startup::open_store(&config).expect("store opens").reader();
         let row = reader.log_rows().expect("readable").rows.remove(0);
         let limits = vatra_store::PageLimits::rows(2);
         let entries = reader
@@ -144,7 +144,7 @@ async fn assert_log_is_abandoned(
     populate_store(&ua).await;
     let config = NodeConfig::load(&ua).expect("lab node configuration loads");
     let (log, target) = {
-        let reader = boot::open(&config).expect("store opens").reader();
+        let reader = startup::open_store(&config).expect("store opens").reader();
         let (log, row) = reader.log_rows().expect("readable").rows.remove(0);
         (log, choose(&reader, log, row))
     };
@@ -165,7 +165,7 @@ async fn assert_log_is_abandoned(
 /// Returns the packed bytes of the given entries of `log` in a closed store.
 fn packed(dir: &Path, log: LogId, seqs: &[u64]) -> Vec<Vec<u8>> {
     let config = NodeConfig::load(dir).expect("lab node configuration loads");
-    let reader = boot::open(&config).expect("store opens").reader();
+    let reader = startup::open_store(&config).expect("store opens").reader();
     let bytes = |seq: &u64| {
         reader
             .entry(log, Seq(*seq))
@@ -326,7 +326,7 @@ async fn skipped_events_are_reemitted_after_repair() {
     lt.stop().await;
     let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
     wait_until("the events are re-emitted", || {
-        lt.shared.metrics.reemitted.get() == seqs.len() as u64
+        lt.shared.metrics.core.reemitted.get() == seqs.len() as u64
     })
     .await;
     wait_until("subscribers are notified again", || is_announced(&lt)).await;
@@ -415,7 +415,7 @@ async fn store_is_rebuilt_from_entries() {
     node.stop().await;
     let config = NodeConfig::load(&ua).expect("lab node configuration loads");
     let targets = {
-        let reader = boot::open(&config).expect("store opens").reader();
+        let reader = startup::open_store(&config).expect("store opens").reader();
         let log = reader.log_rows().expect("readable").rows.remove(0).1;
         let document = before
             .0

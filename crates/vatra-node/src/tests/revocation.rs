@@ -1,13 +1,14 @@
 //! Tests for the report of entries that a revoked key wrote before the revocation arrived.
 
+use vatra_core::boot;
 use vatra_model::charter::{
     Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
 };
 use vatra_model::{EntryHash, LogId, NodeKey, Secret, Seq};
 
 use super::*;
-use crate::core::boot;
 use crate::maintenance::revoked;
+use crate::runtime::startup;
 
 /// Returns a one-member charter that revokes `key`, keeping its entries up to `last_valid`.
 fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> Charter {
@@ -60,7 +61,7 @@ async fn entries_past_revocation_are_listed_with_records() {
     node.stop().await;
     let config = NodeConfig::load(&ua).expect("lab node configuration loads");
     let key = config.certificate.certificate().key;
-    let reader = boot::open(&config).expect("store opens").reader();
+    let reader = startup::open_store(&config).expect("store opens").reader();
     let log = made[0].log;
     let logs = || {
         let logs = boot::restore_logs(&reader)

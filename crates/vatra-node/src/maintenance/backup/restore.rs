@@ -28,9 +28,9 @@ use crate::config::layout::{
 };
 use crate::config::retired_keys::local_secrets;
 use crate::config::{ConfigFile, NodeConfig, TokensFile, read_charter, read_file, sealing};
-use crate::core::boot::fence_path;
 use crate::maintenance::fsck;
 use crate::privileges::as_owner;
+use crate::runtime::startup::fence_path;
 use crate::site::ledger_file;
 
 /// Suffix of the temporary store, which is next to the node's store because that may have a larger disk.

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use vatra_api::AuditEvent;
+use vatra_core::local::{CallOptions, LocalOp};
+use vatra_core::{CoreInput, Output, Request};
 use vatra_model::draft::ResponseDraft;
 use vatra_model::erasure::Statement;
 use vatra_model::schema::enums::Tlp;
@@ -16,8 +18,6 @@ use vatra_stream::{EventType, StoredEvent};
 use vatra_transport::{Lane, SendError};
 
 use super::{Driver, DriverInput, ROUND_CHANGES_MAX, Urgency, Weight};
-use crate::core::local::{CallOptions, LocalOp};
-use crate::core::{CoreInput, Output, Request};
 use crate::runtime::clock::wall;
 use crate::runtime::egress::frames_of;
 use crate::runtime::links::{Disconnect, Sender, encode};
@@ -90,7 +90,7 @@ impl Driver {
                 }
             }
             Output::Close { peer, reason } => {
-                self.shared.metrics.count_rejection(&reason);
+                self.shared.metrics.core.count_rejection(&reason);
                 tracing::warn!(peer = %self.display_name(&peer), %reason, "rejected peer; closing link");
                 let truncated = reason
                     .to_string()
@@ -265,7 +265,7 @@ impl Driver {
                     .record_rejected_by(peer, Disconnect { at: wall(), reason });
             }
             Event::Rejected { peer, reject } => {
-                self.shared.metrics.count_rejection(&reject);
+                self.shared.metrics.core.count_rejection(&reject);
                 let peer = peer.map(|peer| self.display_name(&peer));
                 tracing::warn!(peer, %reject, "rejected data from peer");
             }

@@ -81,7 +81,7 @@ fn panicking_frame_is_rejected_and_next_frame_is_accepted() {
     let mut ingest = ingest();
     let rejected = ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &frame(b"panic, please"));
     assert!(matches!(rejected, Err(Reject::Malformed { .. })));
-    assert_eq!(ingest.metrics.projector.panics.get(), 1);
+    assert_eq!(ingest.metrics.core.projector.panics.get(), 1);
     assert!(
         ingest
             .open_guarded(LinkId(1), Lane::Bulk, NODE, &entries())
@@ -105,7 +105,7 @@ fn malformed_frames_are_rejected_without_panic() {
             "{bytes:?}"
         );
     }
-    assert_eq!(ingest.metrics.projector.panics.get(), 0);
+    assert_eq!(ingest.metrics.core.projector.panics.get(), 0);
 }
 
 /// Builds a response frame with one entry whose origin is a UA node other than the peer.

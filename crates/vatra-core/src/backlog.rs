@@ -1,0 +1,218 @@
+//! Background work that runs between rounds.
+//!
+//! The backlog covers erasure and pruning, retries of entries that another software version quarantined, pending
+//! changes whose dependencies have arrived, follow-up changes, re-emission of events for repaired entries and released
+//! origins, and expiry events.
+
+use std::sync::Arc;
+
+use vatra_model::pack::Packer;
+use vatra_model::{CheckedEntry, MonoMs, Position, Public};
+use vatra_projection::entry_codec::unpack_entry;
+use vatra_projection::pending::ChangeLocation;
+use vatra_projection::quarantine;
+use vatra_replica::{Batch, Now};
+
+use crate::deletion::DeletionState;
+use crate::erasure::ErasureState;
+use crate::follow_up::FollowUps;
+use crate::origin_quarantine::OriginQuarantine;
+use crate::pruning::Pruning;
+use crate::{CoreError, NodeCore, Output, ReaderUpdate, error_chain};
+
+/// Delay before the backlog is retried after a step has failed.
+const RETRY_DELAY_MS: u64 = 1_000;
+
+/// Progress of the background work.
+pub(crate) struct Backlog {
+    /// Time of the next attempt, if a step failed in the previous one.
+    retry_at: Option<MonoMs>,
+    /// Whether the node must start a new log, because the end of its own log could not be determined after a batch was
+    /// lost.
+    pub(crate) must_abandon_log: bool,
+    /// Stream position up to which pending events have been re-emitted, or `None` if no event is known to be pending.
+    pub(crate) reemit_cursor: Option<Position>,
+    pub(crate) erasure: ErasureState,
+    pub(crate) deletion: DeletionState,
+    pub(crate) pruning: Pruning,
+    pub(crate) origin_quarantine: OriginQuarantine,
+    pub(crate) follow_ups: FollowUps,
+}
+
+impl Default for Backlog {
+    fn default() -> Backlog {
+        Backlog {
+            retry_at: None,
+            must_abandon_log: false,
+            reemit_cursor: Some(Position(0)),
+            erasure: ErasureState::default(),
+            deletion: DeletionState::default(),
+            pruning: Pruning::default(),
+            origin_quarantine: OriginQuarantine::default(),
+            follow_ups: FollowUps::default(),
+        }
+    }
+}
+
+/// One bounded unit of background work.
+type Step = fn(&mut NodeCore, Now) -> Result<(), CoreError>;
+
+impl NodeCore {
+    /// Runs every step once. A failing step does not prevent the others from running.
+    pub(crate) fn process_backlog_steps(&mut self, now: Now) {
+        if !self.is_writable() || self.backlog.retry_at.is_some_and(|until| until > now.mono) {
+            return;
+        }
+        let steps: [(&str, Step); _] = [
+            (
+                "remove erased and pruned records",
+                NodeCore::continue_removal,
+            ),
+            (
+                "process erasure requests for this member",
+                NodeCore::erase_own_contributions,
+            ),
+            ("end grace periods", NodeCore::end_grace_periods),
+            ("refetch deleted entries", NodeCore::refetch_missing),
+            ("scan for alerts to prune", NodeCore::continue_pruning),
+            ("retry quarantined entries", NodeCore::retry_quarantined),
+            ("apply pending changes", NodeCore::continue_projection),
+            ("write follow-up changes", NodeCore::continue_follow_ups),
+            ("re-emit events", NodeCore::reemit_events),
+            ("release quarantined origins", NodeCore::continue_release),
+            ("emit expiry events", NodeCore::emit_expiry_events),
+        ];
+        self.backlog.retry_at = None;
+        for (task, step) in steps {
+            if let Err(error) = step(self, now) {
+                self.backlog.retry_at = Some(now.mono.plus(RETRY_DELAY_MS));
+                tracing::error!(
+                    task,
+                    error = error_chain(&error),
+                    "background task failed; retrying"
+                );
+            }
+        }
+    }
+
+    /// Returns the earliest time at which background work is known to be due.
+    pub(crate) fn backlog_deadline(&self, now: Now) -> Option<MonoMs> {
+        if !self.is_writable() {
+            return None;
+        }
+        let expiry = self.projector.notices_due_at(now.wall);
+        let expiry = expiry.map(|due| now.mono.plus(due.0.saturating_sub(now.wall.0)));
+        let has_work = self.projector.has_due_work()
+            || self.backlog.reemit_cursor.is_some()
+            || self.backlog.origin_quarantine.has_work();
+        let due = expiry
+            .into_iter()
+            .chain(has_work.then_some(now.mono))
+            .chain(self.projector.next_trial_at().map(|at| at.max(now.mono)))
+            .chain(self.removal_deadline())
+            .chain(self.deletion_deadline())
+            .chain(self.pruning_deadline())
+            .chain(self.backlog.follow_ups.deadline())
+            .min()?;
+        Some(self.backlog.retry_at.map_or(due, |until| due.max(until)))
+    }
+
+    /// Retries, once, the entries that another software version quarantined.
+    fn retry_quarantined(&mut self, now: Now) -> Result<(), CoreError> {
+        let locations = self.projector.quarantine.take_retries();
+        if locations.is_empty() {
+            return Ok(());
+        }
+        let mut packer = Packer::new();
+        for location in locations {
+            let (log, seq) = (location.log, location.seq.0);
+            match self.retry_entry(now, &mut packer, location) {
+                Ok(()) => tracing::info!(%log, seq, "retried entry quarantined by another version"),
+                Err(error) => {
+                    tracing::error!(%log, seq, error = error_chain(&error), "failed to retry entry; it remains quarantined")
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn retry_entry(
+        &mut self,
+        now: Now,
+        packer: &mut Packer,
+        location: ChangeLocation,
+    ) -> Result<(), CoreError> {
+        let entry = self.stored_entry(packer, location)?;
+        let row = quarantine::key(location.log, location.seq, location.index);
+        self.project_more(now, vec![Arc::new(entry)], Some(row))
+    }
+
+    fn stored_entry(
+        &self,
+        packer: &mut Packer,
+        location: ChangeLocation,
+    ) -> Result<CheckedEntry, CoreError> {
+        let snapshot = self.projector.views.reader.snapshot()?;
+        let bytes = snapshot
+            .entry(location.log, location.seq)?
+            .ok_or(CoreError::Inconsistent("entry is missing from the store"))?;
+        let origin = self
+            .projector
+            .views
+            .origins
+            .get(&location.log)
+            .ok_or(CoreError::Inconsistent("log descriptor is missing"))?;
+        Ok(unpack_entry(packer, &bytes)?.check(&Public::new(&origin.node.0)?)?)
+    }
+
+    /// Applies pending changes that did not fit in the commit that delivered their dependencies, and continues
+    /// retractions caused by revocations.
+    fn continue_projection(&mut self, now: Now) -> Result<(), CoreError> {
+        self.projector.set_clock(now.mono);
+        if self.projector.has_due_work() {
+            self.project_more(now, Vec::new(), None)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Projects and commits `entries` without involving the replica. If `quarantine_key` is given, the same commit
+    /// removes that quarantine row.
+    fn project_more(
+        &mut self,
+        now: Now,
+        entries: Vec<Arc<CheckedEntry>>,
+        quarantine_key: Option<Vec<u8>>,
+    ) -> Result<(), CoreError> {
+        let batch = Batch {
+            entries,
+            hlc: self.projector.state.hlc,
+            ..Batch::default()
+        };
+        let projected = self.project_and_commit(now, &batch, 0, quarantine_key)?;
+        self.publish(projected);
+        Ok(())
+    }
+
+    /// Emits events for records that have expired since the last call, according to the wall clock.
+    fn emit_expiry_events(&mut self, now: Now) -> Result<(), CoreError> {
+        let Some(notices) = self
+            .projector
+            .notices(now.wall, self.disk.next_position())?
+        else {
+            return Ok(());
+        };
+        if !notices.commit.stream.is_empty() {
+            self.commit_rows(&notices.commit)?;
+        }
+        self.projector.after_notices(&notices);
+        let state = self.projector.state;
+        self.outputs.push(Output::Readers(ReaderUpdate {
+            summaries: notices.list_updates,
+            events: notices.events,
+            state,
+            ..ReaderUpdate::default()
+        }));
+        Ok(())
+    }
+}

@@ -1,0 +1,358 @@
+//! Node startup: loads the logs, detects a rollback by comparing the store with the fence, and selects the incarnation.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+use vatra_model::certificate::{NodeCertificate, SignedCertificate};
+use vatra_model::charter::Charter;
+use vatra_model::limits::STRAYS_MAX;
+use vatra_model::{Head, Incarnation, LogId, Secret, Seq, codec};
+use vatra_projection::crash_marker::CrashMarker;
+use vatra_projection::entry_codec::unpack_header;
+use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};
+use vatra_projection::projector::Projector;
+use vatra_projection::rows::{IncarnationRow, current_incarnation, stored_state};
+use vatra_projection::strays;
+use vatra_replica::{AheadRow, LogRow, Now, Replica, ReplicaConfig, Restored, RestoredLog};
+use vatra_store::{Commit, Fence, FenceState, MetaKey, PAGE_ROWS_MAX, PageLimits, Reader, Store};
+use vatra_stream::StoreId;
+
+use crate::metrics::CoreMetrics;
+use crate::{CoreError, DiskObserver, NodeCore, NodeDisk, SealingConfig, StartError, error_chain};
+
+/// Identity and startup parameters of a [`NodeCore`].
+pub struct CoreConfig {
+    /// The node's private key.
+    pub secret: Secret,
+    /// The certificate for that key.
+    pub certificate: SignedCertificate,
+    /// The charter from the node directory. The store may contain a newer one.
+    pub charter: Charter,
+    /// Certificates of other nodes, from the node directory.
+    pub certificates: Vec<SignedCertificate>,
+    /// Software name and version, announced to peers.
+    pub software: String,
+    /// Seed for all of the core's randomness.
+    pub seed: [u8; 32],
+    /// Keys and settings for sealing and decrypting entries.
+    pub sealing: SealingConfig,
+    /// Marker that records the entry being processed, so that a crash can be attributed to it.
+    pub crash_marker: Box<dyn CrashMarker>,
+    /// Observer of the core's writes to the store and the fence.
+    pub disk_observer: Arc<dyn DiskObserver>,
+    /// Metrics that the core updates.
+    pub metrics: Arc<CoreMetrics>,
+}
+
+impl NodeCore {
+    /// Starts a core from a store and its fence, and records the start in both.
+    ///
+    /// Opens a new incarnation if the store may have been rolled back. Returns the core and the store ID that
+    /// subscription cursors refer to.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read, or if the current charter does not allow this node to write.
+    pub fn start(
+        mut store: Store,
+        mut fence: Fence,
+        config: CoreConfig,
+        now: Now,
+    ) -> Result<(NodeCore, StoreId), StartError> {
+        let reader = store.reader();
+        let mut commit = Commit::default();
+        let state = stored_state(&reader)?;
+        let stored = restore_logs(&reader)?;
+        let charter = newest_charter(&reader, &config.charter)?;
+        let term = charter.term(config.certificate.certificate().member);
+        let first = IncarnationRow {
+            number: Incarnation::in_term(
+                u64::from_le_bytes(derive_bytes(&config.seed, "incarnation")),
+                term,
+            ),
+            opened: now.wall,
+            boot: 1,
+        };
+        let (incarnation, reason) = match IncarnationRequest::read(&reader)? {
+            Some(request) => (first, Some(request.reason())),
+            None => next_incarnation(
+                &reader,
+                &fence,
+                &stored,
+                config.certificate.certificate(),
+                first,
+            )?,
+        };
+        let store_id = match reader.meta(MetaKey::STORE_ID)? {
+            Some(bytes) if reason.is_none() => {
+                StoreId(bytes.try_into().map_err(|_| StartError::CorruptStoreId)?)
+            }
+            // A new incarnation may reuse stream positions, because it continues from an older copy of the store. A new
+            // store ID invalidates the existing cursors.
+            _ => {
+                let id = StoreId(derive_bytes(&config.seed, "store"));
+                commit.meta.push((MetaKey::STORE_ID, id.0.to_vec()));
+                id
+            }
+        };
+        commit
+            .meta
+            .push((MetaKey::INCARNATION, codec::encode(&incarnation)));
+        IncarnationRequest::clear(&mut commit);
+        let (number, opened) = (incarnation.number, incarnation.opened);
+        let recorded = IncarnationInfo {
+            number,
+            opened,
+            reason: reason.map(str::to_owned),
+        };
+        incarnations::append(&mut commit, incarnations::read(&reader)?, recorded);
+        commit.meta.push((MetaKey::CHARTER, charter.encode()));
+        // If the disk is read-only, the node still starts and serves its data; the start is then recorded before any
+        // other write. Commit to the store before updating the fence: a fence that is ahead of the store would look
+        // like a rollback on the next start.
+        let recorded = store.commit(&commit).map_err(CoreError::from);
+        let recorded = recorded.and_then(|()| Ok(fence.record_start(number, incarnation.boot)?));
+        let pending_start = recorded.err().map(|error| {
+            tracing::error!(
+                error = error_chain(&error),
+                "failed to record node start in the store or fence"
+            );
+            commit
+        });
+        if let Some(reason) = reason {
+            let incarnation = incarnations::format_incarnation(number);
+            tracing::warn!(
+                incarnation,
+                reason,
+                "opened new incarnation; entries of the previous one will be fetched from peers"
+            );
+        }
+        let me = config.certificate.certificate().clone();
+        let replica = ReplicaConfig {
+            secret: config.secret,
+            certificate: config.certificate,
+            charter,
+            certificates: config.certificates,
+            software: config.software,
+            seed: config.seed,
+        };
+        let restored = Restored {
+            incarnation: number,
+            opened,
+            boot: incarnation.boot,
+            hlc: state.hlc,
+            logs: stored.logs,
+        };
+        let replica = Replica::new(replica, restored, now).map_err(StartError::Replica)?;
+        for reject in replica.skipped_logs() {
+            tracing::error!(%reject, "ignoring stored log that the charter does not admit; it will be fetched from peers once a charter \
+                 admits it");
+        }
+        let metrics = config.metrics;
+        let mut projector = Projector::open(
+            &reader,
+            incarnation,
+            replica.trust().charter(),
+            metrics.projector.clone(),
+        )?;
+        projector.crash_marker = config.crash_marker;
+        let mut core = NodeCore::new(
+            me,
+            replica,
+            projector,
+            NodeDisk::new(store, fence, pending_start, now.wall, config.disk_observer),
+            metrics,
+        );
+        core.set_sealing(config.sealing)?;
+        core.restore_erasures(now)?;
+        core.load_usage()?;
+        Ok((core, store_id))
+    }
+}
+
+/// Derives `N` pseudo-random bytes (at most 32) from `seed`. `purpose` is the domain-separation label.
+fn derive_bytes<const N: usize>(seed: &[u8; 32], purpose: &str) -> [u8; N] {
+    let digest = Sha256::new()
+        .chain_update(seed)
+        .chain_update(purpose)
+        .finalize();
+    *digest
+        .first_chunk()
+        .expect("N is at most the SHA-256 output size")
+}
+
+/// Selects the incarnation for this start.
+///
+/// Continues the stored incarnation unless the store is empty or may have been rolled back. In those cases, returns
+/// `first` and, unless this is a new node, the reason.
+fn next_incarnation(
+    reader: &Reader,
+    fence: &Fence,
+    stored: &StoredLogs,
+    me: &NodeCertificate,
+    first: IncarnationRow,
+) -> Result<(IncarnationRow, Option<&'static str>), CoreError> {
+    let Some(incarnation) = current_incarnation(reader)? else {
+        let lost =
+            "the store is empty but a fence file exists: the previous store was lost or deleted";
+        return Ok((
+            first,
+            (*fence.state() != FenceState::Absent).then_some(lost),
+        ));
+    };
+    match new_incarnation_reason(reader, fence, stored, me, incarnation)? {
+        None => Ok((
+            IncarnationRow {
+                boot: incarnation.boot + 1,
+                ..incarnation
+            },
+            None,
+        )),
+        Some(reason) => Ok((first, Some(reason))),
+    }
+}
+
+/// Returns the reason why this start must open a new incarnation, or `None` if the stored `incarnation` can continue.
+pub fn new_incarnation_reason(
+    reader: &Reader,
+    fence: &Fence,
+    stored: &StoredLogs,
+    me: &NodeCertificate,
+    incarnation: IncarnationRow,
+) -> Result<Option<&'static str>, CoreError> {
+    Ok(match fence.state() {
+        // The end of this node's log is unknown. Reusing a sequence number would fork the log.
+        _ if !stored.knows_log_ends(me, incarnation.number) => {
+            Some("a log row or one of the newest entries is corrupt")
+        }
+        FenceState::Valid(mark)
+            if mark.incarnation == incarnation.number && mark.starts <= incarnation.boot =>
+        {
+            None
+        }
+        FenceState::Valid(mark) if mark.incarnation == incarnation.number => Some(
+            "the store records fewer starts than the fence: it was restored from an older copy",
+        ),
+        FenceState::Valid(_) => {
+            Some("the fence belongs to another incarnation: the store was restored or cloned")
+        }
+        // A node that has never written has no fence and can safely continue.
+        FenceState::Absent if reader.counts()?.entries == 0 => None,
+        FenceState::Absent => {
+            Some("the store has entries but there is no fence file: it was copied from elsewhere")
+        }
+        FenceState::Corrupt { .. } => Some("the fence file is corrupt"),
+    })
+}
+
+/// Merges the stored charter with the `configured` one and returns the result. Both must belong to the same federation.
+pub fn newest_charter(reader: &Reader, configured: &Charter) -> Result<Charter, StartError> {
+    let Some(bytes) = reader.meta(MetaKey::CHARTER)? else {
+        return Ok(configured.clone());
+    };
+    let stored = Charter::decode(&bytes).map_err(StartError::CorruptCharter)?;
+    if stored.founding_hash() != configured.founding_hash() {
+        return Err(StartError::ForeignCharter);
+    }
+    let merged = stored.merged(&configured.encode())?;
+    // If the two charters have diverged, the operator selects a branch by installing a file with a higher epoch.
+    if merged.diverged.is_some() && configured.current().epoch > stored.current().epoch {
+        return Ok(configured.clone());
+    }
+    Ok(merged.charter.unwrap_or(stored))
+}
+
+/// Log state loaded from the store.
+pub struct StoredLogs {
+    /// Each log, with its entries beyond gaps.
+    pub logs: Vec<RestoredLog>,
+    /// Number of log rows that are corrupt.
+    corrupt_rows: usize,
+    /// Logs that have corrupt entries above the height recorded in their row.
+    corrupt_tails: BTreeSet<LogId>,
+}
+
+impl StoredLogs {
+    /// Returns whether the end of the log that `node` wrote in `incarnation` is known.
+    pub fn knows_log_ends(&self, node: &NodeCertificate, incarnation: Incarnation) -> bool {
+        self.corrupt_rows == 0 && !self.corrupt_tails.contains(&node.log(incarnation))
+    }
+}
+
+/// Loads the state of all logs from the store, including entries beyond gaps, fork proofs and strays.
+pub fn restore_logs(reader: &Reader) -> Result<StoredLogs, CoreError> {
+    let page = reader.log_rows()?;
+    for corruption in &page.corrupt {
+        tracing::error!(%corruption, "log row is corrupt; run `vatra fsck`");
+    }
+    let mut logs = Vec::with_capacity(page.rows.len());
+    let mut corrupt_tails = BTreeSet::new();
+    let mut forks = strays::forks(reader)?;
+    let snapshot = reader.snapshot()?;
+    for (log, bytes) in page.rows {
+        let mut row: LogRow = codec::decode(&bytes, "log row")?;
+        let fork = forks.remove(&log);
+        let end = fork.as_ref().map_or(u64::MAX, |fork| fork.seq);
+        if row.head.height > end {
+            // The row was written before the fork was detected.
+            let trunk = strays::trunk_hash(&snapshot, log, end);
+            row.head = trunk.map_or(Head::EMPTY, |head| Head { height: end, head });
+        }
+        let rows = rows_from(reader, log, row.head.height, end, &mut corrupt_tails)?;
+        let (mut beyond, ahead): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| row.seq >= end);
+        if fork.is_some() {
+            beyond.extend(strays::listed(reader, log)?);
+        }
+        logs.push(RestoredLog {
+            row,
+            ahead,
+            fork: fork.map(|fork| fork.proof),
+            strays: beyond,
+        });
+    }
+    Ok(StoredLogs {
+        logs,
+        corrupt_rows: page.corrupt.len(),
+        corrupt_tails,
+    })
+}
+
+/// Reads a log's entry headers, starting at sequence number `from`.
+///
+/// Stops paging once `STRAYS_MAX` entries at or past the fork point `end` have been read. Adds the log to
+/// `corrupt_tails` if an entry is corrupt.
+pub fn rows_from(
+    reader: &Reader,
+    log: LogId,
+    from: u64,
+    end: u64,
+    corrupt_tails: &mut BTreeSet<LogId>,
+) -> Result<Vec<AheadRow>, CoreError> {
+    let mut rows = Vec::new();
+    let mut from = Seq(from);
+    let mut past_end = 0;
+    loop {
+        let limits = PageLimits {
+            rows_max: PAGE_ROWS_MAX,
+            bytes_max: 16 << 20,
+        };
+        let entries = reader.entries(log, from, Seq(u64::MAX), limits)?;
+        if !entries.corrupt.is_empty() {
+            corrupt_tails.insert(log);
+        }
+        for entry in &entries.rows {
+            let (header, hash) = unpack_header(&entry.bytes)?;
+            past_end += usize::from(entry.seq.0 >= end);
+            rows.push(AheadRow {
+                seq: entry.seq.0,
+                hash,
+                prev: header.prev,
+            });
+        }
+        match entries.last.and_then(Seq::next) {
+            Some(next) if entries.has_more && past_end < STRAYS_MAX => from = next,
+            _ => return Ok(rows),
+        }
+    }
+}

@@ -1,0 +1,363 @@
+//! The commit path of a round: flushes the replica's batch to the store and converts the replica's effects into
+//! outputs.
+
+use vatra_model::wire::Message;
+use vatra_model::{EntryHash, LogId, Position, Seq};
+use vatra_projection::lineage::Lineage;
+use vatra_projection::projector::{Positions, ProjectedChunk};
+use vatra_projection::rows::IncarnationRow;
+use vatra_projection::strays::{headers, signed_header, stray_bytes};
+use vatra_replica::{Batch, Effect, IncarnationReason, Input, Now};
+use vatra_store::Health;
+
+use crate::boot::restore_logs;
+use crate::disk::LostBatch;
+use crate::local::LocalError;
+use crate::{CoreError, NodeCore, Output, ReaderUpdate, Request, error_chain};
+
+impl NodeCore {
+    /// Flushes everything that the replica has accepted into one batch, commits it and queues the resulting outputs.
+    pub(crate) fn write_batch(&mut self, now: Now, mut effects: Vec<Effect>) {
+        if let Some(input) = self.resolve_lost_batch(now) {
+            self.report_commit_result(now, input, &mut effects);
+        }
+        // The replica signs nothing while a lost batch is unresolved, so the fence does not need raising.
+        let has_lost = self.disk.lost_batch.is_some();
+        if !has_lost && self.replica.unsigned_count() > 0 && self.raise_fence(now).is_err() {
+            // Never sign an entry that the fence does not cover. Entries from other nodes are still written.
+            self.replica.reject_publications(&mut effects);
+        }
+        self.name_predecessors();
+        self.replica.flush(now, &mut effects);
+        let (mut positions, mut follow_up) = (Positions::new(), Vec::new());
+        for effect in effects {
+            let Effect::Persist(batch) = effect else {
+                follow_up.push(effect);
+                continue;
+            };
+            self.has_written = true;
+            self.is_usage_stale |= batch.charter.is_some();
+            let Some((input, written)) = self.persist(now, &batch) else {
+                continue;
+            };
+            if let Input::Persisted { .. } = input {
+                positions = written;
+                if let Some((number, opened, _)) = batch.incarnation {
+                    let boot = self.projector.incarnation.boot;
+                    self.disk.begin_incarnation(
+                        IncarnationRow {
+                            number,
+                            opened,
+                            boot,
+                        },
+                        now.wall,
+                    );
+                }
+                if batch.removals.is_some() {
+                    self.on_statements_stored(now);
+                }
+                self.outputs.push(Output::Stored(batch));
+            }
+            self.report_commit_result(now, input, &mut follow_up);
+        }
+        // Handle the other effects only now, so that nothing is sent or acknowledged before the commit.
+        for effect in follow_up {
+            self.handle_effect(effect, &positions);
+        }
+        self.finish_calls();
+    }
+
+    /// Selects the predecessors for entry 0, if the next flush opens this node's log.
+    fn name_predecessors(&mut self) {
+        let may_sign = self.replica.unsigned_count() > 0;
+        // Without predecessors the log is still valid, and the next one names them.
+        if may_sign
+            && self.replica.next_seq() == Seq(0)
+            && let Ok(snapshot) = self.views().reader.snapshot()
+        {
+            let heights = self
+                .replica
+                .frontier()
+                .0
+                .into_iter()
+                .map(|(log, head)| (log, head.height))
+                .collect();
+            let lineage = Lineage::load(self.views(), &snapshot, Some(self.me.member));
+            self.replica.set_predecessors(lineage.predecessors(
+                self.me.member,
+                self.me.key,
+                &heights,
+            ));
+        }
+    }
+
+    /// Reports the outcome of a commit to the replica.
+    fn report_commit_result(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
+        let must_abandon_log =
+            matches!(&input, Input::PersistFailed { .. }) && self.backlog.must_abandon_log;
+        if matches!(&input, Input::PersistFailed { .. }) {
+            self.replica
+                .restore_removals(self.views().origins.erasure_ledger(), effects);
+        }
+        self.replica.handle(now, input, effects);
+        if must_abandon_log {
+            self.backlog.must_abandon_log = false;
+            tracing::error!("this node's own log is corrupt; continuing in a new log");
+            self.replica
+                .abandon_own_logs(IncarnationReason::Corrupt, effects);
+        }
+    }
+
+    /// Commits a batch, splitting it across several commits if necessary, and returns the input for the replica.
+    ///
+    /// Returns `None` if the commit failed and the store cannot be read either. [`NodeCore::resolve_lost_batch`] then
+    /// reports the failure later.
+    fn persist(&mut self, now: Now, batch: &Batch) -> Option<(Input, Positions)> {
+        let incarnation = self.replica.incarnation();
+        let mut positions = Positions::new();
+        let mut next = 0;
+        loop {
+            match self.project_and_commit(now, batch, next, None) {
+                Ok(projected) => {
+                    next = projected.next_entry;
+                    positions.extend(self.publish(projected));
+                }
+                Err(error) => {
+                    tracing::error!(error = error_chain(&error), "failed to commit batch");
+                    self.imports
+                        .values_mut()
+                        .for_each(|import| import.is_stored = false);
+                    self.disk.lost_batch = Some(LostBatch {
+                        id: batch.id,
+                        incarnation,
+                        since: now.wall,
+                        last_attempt: None,
+                    });
+                    return Some((self.resolve_lost_batch(now)?, Positions::new()));
+                }
+            }
+            if next == batch.entries.len() {
+                return Some((Input::Persisted { batch: batch.id }, positions));
+            }
+        }
+    }
+
+    /// Projects `batch` from entry index `from` and commits the result. The same commit deletes the `obsolete` index
+    /// row, if given.
+    pub(crate) fn project_and_commit(
+        &mut self,
+        now: Now,
+        batch: &Batch,
+        from: usize,
+        obsolete: Option<Vec<u8>>,
+    ) -> Result<ProjectedChunk, CoreError> {
+        let mut projected = self.projector.project(
+            batch,
+            from,
+            self.me.key,
+            self.disk.next_position(),
+            now.wall,
+        )?;
+        // Put the deletion first, because the same commit may insert the row again.
+        projected
+            .commit
+            .index
+            .splice(0..0, obsolete.map(|key| (key, None)));
+        self.disk
+            .commit(self.projector.incarnation, &projected.commit)?;
+        self.metrics
+            .stored
+            .inc_by(projected.commit.entries.len() as u64);
+        Ok(projected)
+    }
+
+    /// Reloads the log state after a failed commit, and returns it as the replica's `PersistFailed` input.
+    ///
+    /// Returns `None` if there is no lost batch, the next attempt is not due, or the store is still unreadable. The
+    /// state must be complete, because the replica rewrites every entry that it believes to be missing.
+    fn resolve_lost_batch(&mut self, now: Now) -> Option<Input> {
+        let lost = self
+            .disk
+            .lost_batch
+            .as_mut()
+            .filter(|lost| lost.is_due(now))?;
+        let is_first = lost.last_attempt.replace(now.mono).is_none();
+        let (id, incarnation) = (lost.id, lost.incarnation);
+        match restore_logs(&self.projector.views.reader) {
+            Ok(stored) => {
+                self.backlog.must_abandon_log = !stored.knows_log_ends(&self.me, incarnation);
+                (self.disk.lost_batch, self.is_usage_stale) = (None, true);
+                Some(Input::PersistFailed {
+                    batch: id,
+                    logs: stored.logs,
+                })
+            }
+            Err(error) => {
+                if is_first {
+                    let error = error_chain(&error);
+                    tracing::error!(
+                        error,
+                        "failed to read store; ingestion is suspended until it is readable"
+                    );
+                    // Fail the waiting calls now rather than when the disk recovers.
+                    let error = self.write_error();
+                    self.fail_all_publications(&error);
+                }
+                None
+            }
+        }
+    }
+
+    /// Returns the error to report for a change that was not stored.
+    pub(crate) fn write_error(&self) -> LocalError {
+        match self.health() {
+            Health::ReadOnly { reason, .. } => LocalError::read_only(reason),
+            Health::Writable => LocalError::NotStored,
+        }
+    }
+
+    /// Makes a committed projection visible to readers and returns the stream positions of its changes.
+    pub(crate) fn publish(&mut self, projected: ProjectedChunk) -> Positions {
+        self.projector.after_commit(&projected);
+        projected
+            .usage
+            .iter()
+            .for_each(|(log, bytes)| self.replica.add_stored_bytes(*log, *bytes));
+        self.note_follow_ups(&projected);
+        if projected.has_repairs {
+            self.backlog.reemit_cursor = Some(Position(0));
+        }
+        if projected.has_retractions() {
+            self.projector.views.clear_item_cache();
+        }
+        let is_stale = !projected.commit.deleted.stream.is_empty()
+            || projected
+                .events
+                .iter()
+                .any(|event| event.event_type.is_retraction());
+        let before = projected
+            .events
+            .first()
+            .map_or(self.last_position(), |first| Position(first.position.0 - 1));
+        let ProjectedChunk {
+            list_updates: noted,
+            hidden,
+            pruned,
+            events,
+            state,
+            positions,
+            ..
+        } = projected;
+        self.outputs.push(Output::Readers(ReaderUpdate {
+            summaries: noted,
+            hidden,
+            pruned,
+            events,
+            stale_to: is_stale.then_some(before),
+            state,
+        }));
+        positions
+    }
+
+    /// Executes a replica effect that needs the store, or converts any other effect into an output.
+    fn handle_effect(&mut self, effect: Effect, positions: &Positions) {
+        let output = match effect {
+            Effect::Persist(_) => unreachable!("only a flush emits Persist"),
+            Effect::Send { peer, message } => Output::Send { peer, message },
+            Effect::Push {
+                peers,
+                class,
+                entries,
+            } => Output::Push {
+                peers,
+                class,
+                entries,
+            },
+            Effect::Serve { peer, want } => Output::Serve {
+                peer,
+                request: Request::Range(want),
+            },
+            Effect::ServeStrays {
+                peer,
+                request,
+                log,
+                items,
+            } => Output::Serve {
+                peer,
+                request: Request::Strays {
+                    request,
+                    log,
+                    items,
+                },
+            },
+            Effect::ServeHeader { peer, log, seq } => {
+                let found = self.projector.views.reader.entry(log, Seq(seq));
+                let header = found.ok().flatten().and_then(|bytes| signed_header(&bytes));
+                Output::Send {
+                    peer,
+                    message: Message::Header { log, seq, header },
+                }
+            }
+            Effect::LoadHeaders {
+                log,
+                from,
+                count_max,
+                stray,
+            } => {
+                return self.load_headers(log, from, count_max, stray);
+            }
+            Effect::Published {
+                token,
+                log,
+                locations,
+            } => return self.on_published(token, log, &locations, positions),
+            Effect::PublishRejected { token } => {
+                // A charter that revokes this node may have arrived after the call was accepted.
+                let error = self
+                    .admission_error()
+                    .map_or_else(|| self.write_error(), LocalError::NotAdmitted);
+                return self.fail_publication(token, error);
+            }
+            Effect::Close { peer, reason } => Output::Close { peer, reason },
+            Effect::TrustChanged => Output::TrustChanged,
+            Effect::Event(event) => Output::Event(event),
+        };
+        self.outputs.push(output);
+    }
+
+    /// Reads up to `count_max` headers of a log, and optionally a stray's header, as input for the replica's next
+    /// round.
+    fn load_headers(
+        &mut self,
+        log: LogId,
+        from: u64,
+        count_max: usize,
+        stray: Option<(u64, EntryHash)>,
+    ) {
+        let reader = &self.projector.views.reader;
+        let result = headers(reader, log, from, count_max).and_then(|headers| {
+            let bytes = stray
+                .map(|(seq, hash)| stray_bytes(reader, log, Seq(seq), hash))
+                .transpose()?;
+            Ok((
+                headers,
+                bytes
+                    .flatten()
+                    .and_then(|bytes| signed_header(&bytes))
+                    .map(Box::new),
+            ))
+        });
+        match result {
+            Ok((headers, stray)) => self.queued_inputs.push(Input::HeadersLoaded {
+                log,
+                from,
+                count_max,
+                headers,
+                stray,
+            }),
+            Err(error) => {
+                tracing::error!(%log, error = error_chain(&error), "failed to read log headers")
+            }
+        }
+    }
+}

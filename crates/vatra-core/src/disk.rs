@@ -1,0 +1,261 @@
+//! The core's access to the store and the fence, including read-only mode and automatic recovery from disk errors.
+
+use std::sync::Arc;
+
+use vatra_model::{Incarnation, MonoMs, Position, Seq, WallMs, codec};
+use vatra_projection::rows::{IncarnationRow, STATE};
+use vatra_replica::Now;
+use vatra_store::{Commit, CommitError, Fence, FenceError, Health, ReadOnlyReason, Store};
+
+use crate::{NodeCore, error_chain};
+
+/// Interval between attempts to write to a read-only store, or to read it after a lost batch.
+///
+/// This is longer than the one second for which a storage engine rejects requests after an error. Otherwise every
+/// second attempt would be wasted.
+const RETRY_MS: u64 = 1_050;
+
+/// An observer of the core's writes. The core reads no clock, so the observer measures how long they take.
+///
+/// Writes do not overlap. The implementation for `()` ignores them.
+pub trait DiskObserver: Send + Sync {
+    /// Called before a commit or a write to the fence.
+    fn write_started(&self) {}
+
+    /// Called after a commit.
+    fn commit_finished(&self, _is_durable: bool) {}
+
+    /// Called after a write to the fence, whether or not it succeeded.
+    fn fence_write_finished(&self) {}
+}
+
+impl DiskObserver for () {}
+
+/// The store and the fence of a node, with their error state.
+pub(crate) struct NodeDisk {
+    pub(crate) store: Store,
+    pub(crate) fence: Fence,
+    /// Cause and start time of the current failure to write the fence.
+    fence_failure: Option<(ReadOnlyReason, WallMs)>,
+    /// The commit that records this start, until it has been written.
+    pending_start: Option<Commit>,
+    /// A batch whose commit failed, kept until the replica's state has been reloaded from the store.
+    pub(crate) lost_batch: Option<LostBatch>,
+    /// Time at which the node started.
+    started: WallMs,
+    /// Time of the last attempt to resume writing.
+    last_attempt: Option<MonoMs>,
+    /// Whether the replica currently considers the store writable.
+    is_reported_writable: bool,
+    observer: Arc<dyn DiskObserver>,
+}
+
+/// A batch whose commit failed. The replica writes no further batch until it has been resynchronised with the store.
+pub(crate) struct LostBatch {
+    pub(crate) id: u64,
+    /// The incarnation in which the batch was written.
+    pub(crate) incarnation: Incarnation,
+    pub(crate) since: WallMs,
+    /// Time of the last attempt to read the store.
+    pub(crate) last_attempt: Option<MonoMs>,
+}
+
+impl LostBatch {
+    /// Returns whether the next attempt to read the store is due.
+    pub(crate) fn is_due(&self, now: Now) -> bool {
+        self.last_attempt
+            .is_none_or(|tried| now.mono >= tried.plus(RETRY_MS))
+    }
+}
+
+impl NodeDisk {
+    pub(crate) fn new(
+        store: Store,
+        fence: Fence,
+        pending_start: Option<Commit>,
+        started: WallMs,
+        observer: Arc<dyn DiskObserver>,
+    ) -> NodeDisk {
+        let (fence_failure, lost_batch, last_attempt) = (None, None, None);
+        NodeDisk {
+            store,
+            fence,
+            fence_failure,
+            pending_start,
+            lost_batch,
+            started,
+            last_attempt,
+            is_reported_writable: true,
+            observer,
+        }
+    }
+
+    /// Returns the stream position that the next change will get.
+    pub(crate) fn next_position(&self) -> Position {
+        self.store.next_position()
+    }
+
+    /// Commits to the store, first writing the start record if that failed at startup.
+    pub(crate) fn commit(
+        &mut self,
+        incarnation: IncarnationRow,
+        commit: &Commit,
+    ) -> Result<(), CommitError> {
+        if let Some(start) = &self.pending_start {
+            commit_observed(&mut self.store, start, &*self.observer)?;
+            self.pending_start = None;
+            self.begin_incarnation(incarnation, self.started);
+        }
+        commit_observed(&mut self.store, commit, &*self.observer)
+    }
+
+    /// Updates the fence for an incarnation that has just been committed to the store.
+    ///
+    /// This must happen immediately, or the next start would detect a mismatch between store and fence. A failure is
+    /// logged and retried later.
+    pub(crate) fn begin_incarnation(&mut self, incarnation: IncarnationRow, now: WallMs) {
+        self.observer.write_started();
+        let begun = self
+            .fence
+            .record_start(incarnation.number, incarnation.boot);
+        self.observer.fence_write_finished();
+
+        let _ = self.record_fence_result(begun, now);
+    }
+
+    /// Durably reserves the sequence numbers up to `seq` in the fence. Must be called before entries with those numbers
+    /// are signed.
+    pub(crate) fn raise_fence(
+        &mut self,
+        incarnation: Incarnation,
+        seq: Seq,
+        now: WallMs,
+    ) -> Result<(), ReadOnlyReason> {
+        self.observer.write_started();
+        let raised = self.fence.raise(incarnation, seq);
+        self.observer.fence_write_finished();
+
+        self.record_fence_result(raised, now)
+    }
+
+    /// Replaces the list of erasures next to the fence.
+    pub(crate) fn save_erasures(&mut self, list: &[u8]) -> Result<(), FenceError> {
+        self.observer.write_started();
+        let saved = self.fence.save_erasures(list);
+        self.observer.fence_write_finished();
+        saved
+    }
+
+    /// Records the result of a fence write. Nothing can be published while fence writes fail.
+    fn record_fence_result(
+        &mut self,
+        written: Result<(), FenceError>,
+        now: WallMs,
+    ) -> Result<(), ReadOnlyReason> {
+        let Err(error) = written else {
+            if self.fence_failure.take().is_some() {
+                tracing::info!("fence is writable again");
+            }
+            return Ok(());
+        };
+        let reason = error.reason();
+        if self.fence_failure.is_none() {
+            let error = error_chain(&error);
+            tracing::error!(error, "failed to write fence file; publishing is suspended");
+            self.fence_failure = Some((reason, now));
+        }
+        Err(reason)
+    }
+
+    /// Returns the health of the store. A store with an unresolved lost batch counts as read-only.
+    pub(crate) fn store_health(&self) -> Health {
+        match (self.store.health(), &self.lost_batch) {
+            (Health::Writable, Some(lost)) => Health::ReadOnly {
+                reason: ReadOnlyReason::Io,
+                since: lost.since,
+            },
+            (health, _) => health,
+        }
+    }
+
+    /// Returns whether local writes are possible, which requires both the store and the fence to be writable.
+    pub(crate) fn health(&self) -> Health {
+        match (self.store_health(), self.fence_failure) {
+            (Health::Writable, Some((reason, since))) => Health::ReadOnly { reason, since },
+            (health, _) => health,
+        }
+    }
+
+    pub(crate) fn is_writable(&self) -> bool {
+        matches!(self.store.health(), Health::Writable)
+    }
+
+    /// Returns the time of the next recovery attempt, or the maximum time if the disk is healthy.
+    pub(crate) fn deadline(&self, now: Now) -> MonoMs {
+        match self.health() {
+            Health::Writable => MonoMs(u64::MAX),
+            Health::ReadOnly { .. } => self
+                .last_attempt
+                .map_or(now.mono, |tried| tried.plus(RETRY_MS)),
+        }
+    }
+}
+
+fn commit_observed(
+    store: &mut Store,
+    commit: &Commit,
+    observer: &dyn DiskObserver,
+) -> Result<(), CommitError> {
+    observer.write_started();
+    let result = store.commit(commit);
+    observer.commit_finished(result.is_ok());
+    result
+}
+
+impl NodeCore {
+    /// Reserves sequence numbers in the fence for all changes that are waiting to be signed.
+    pub(crate) fn raise_fence(&mut self, now: Now) -> Result<(), ReadOnlyReason> {
+        // In the worst case every change becomes an entry with its own key announcement, after the log's opening entry.
+        let seq = Seq(self.replica.next_seq().0 + 2 * self.replica.unsigned_count() as u64 + 2);
+        self.disk
+            .raise_fence(self.replica.incarnation(), seq, now.wall)
+    }
+
+    /// Periodically retries writing while the disk is read-only, so that the node recovers without intervention, and
+    /// reports changes of writability to the replica.
+    pub(crate) fn poll_disk_health(&mut self, now: Now) {
+        if !matches!(self.disk.health(), Health::Writable) && now.mono >= self.disk.deadline(now) {
+            self.disk.last_attempt = Some(now.mono);
+            if self.disk.fence_failure.is_some() {
+                // The failure was logged when it first occurred.
+                let _ = self.raise_fence(now);
+            }
+            // Probe the store by rewriting the state row, which is harmless.
+            let mut commit = Commit::default();
+            commit
+                .meta
+                .push((STATE, codec::encode(&self.projector.state)));
+            if let Err(error) = self.commit_rows(&commit) {
+                tracing::debug!(%error, "store is still read-only");
+            }
+        }
+        self.metrics
+            .writable
+            .set(i64::from(matches!(self.health(), Health::Writable)));
+        let is_writable = self.is_writable();
+        if is_writable == self.disk.is_reported_writable {
+            return;
+        }
+        self.disk.is_reported_writable = is_writable;
+        self.replica.set_writable(is_writable);
+        match self.disk.store.health() {
+            Health::Writable => {
+                tracing::info!("store is writable again");
+                self.projector.crash_marker.resume();
+            }
+            Health::ReadOnly { reason, .. } => {
+                tracing::error!(%reason, "store is read-only; reads continue")
+            }
+        }
+    }
+}

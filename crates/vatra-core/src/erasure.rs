@@ -1,0 +1,413 @@
+//! Erasure of records.
+//!
+//! A record's owner signs an erase statement, which hides the record. Once that statement is due (see `deletion`), every
+//! other member signs one for its own changes to that record.
+//! The list of erasures is also kept next to the fence, so that restoring an old store cannot bring erased records
+//! back.
+
+use std::collections::BTreeSet;
+
+use vatra_model::erasure::{
+    ChangeRef, ErasureLedger, HeldStatement, STATEMENT_ITEMS_MAX, Statement,
+};
+use vatra_model::pacing::Backoff;
+use vatra_model::view::View;
+use vatra_model::{Change, MonoMs, Position, RecordId};
+use vatra_projection::ProjectionError;
+use vatra_projection::projector::is_in_grace_period;
+use vatra_projection::views::has_position;
+use vatra_replica::{Batch, Input, Now};
+use vatra_store::Snapshot;
+
+use crate::calls::Outcome;
+use crate::files::part_name;
+use crate::local::{LocalError, check_writer};
+use crate::{CoreError, NodeCore, StartError, error_chain};
+
+/// Pause between two steps of removing records or of scanning for records to prune, in milliseconds.
+pub(crate) const STEP_INTERVAL_MS: u64 = 4;
+/// Number of removal steps that run before a stored statement is acknowledged. This is enough to remove most records.
+const IMMEDIATE_STEPS: usize = 4;
+/// Minimum and maximum interval between checks for changes that this member must erase, in milliseconds. It doubles
+/// after each check, and starts again with each new statement.
+const CHECK_INTERVAL: Backoff = Backoff {
+    min_ms: 1_000,
+    max_ms: 60_000,
+};
+
+#[derive(Default)]
+pub(crate) struct ErasureState {
+    /// Records named in this member's erase statements.
+    pub(crate) own: BTreeSet<RecordId>,
+    /// The contents of the erasure list next to the fence.
+    persisted: ErasureLedger,
+    next_step: MonoMs,
+    next_check: MonoMs,
+    /// Number of checks since statements were last stored.
+    checks: u32,
+}
+
+pub(crate) fn encode_statements(reason: &str, changes: &[(ChangeRef, RecordId)]) -> Vec<Vec<u8>> {
+    changes
+        .chunks(STATEMENT_ITEMS_MAX)
+        .map(|changes| {
+            Statement::Erase {
+                reason: reason.to_owned(),
+                changes: changes.to_vec(),
+            }
+            .encode()
+        })
+        .collect()
+}
+
+fn erased_changes(statement: &Statement) -> &[(ChangeRef, RecordId)] {
+    match statement {
+        Statement::Erase { changes, .. } => changes,
+        _ => &[],
+    }
+}
+
+impl NodeCore {
+    /// Builds the statements that erase one of this member's records and its parts.
+    pub(crate) fn erase(
+        &self,
+        snapshot: &Snapshot,
+        view: &View,
+        reason: &str,
+    ) -> Result<Outcome, LocalError> {
+        check_writer(self.me.member, &[view.summary().owner])?;
+        let unreadable = |error: ProjectionError| LocalError::Unreadable(error_chain(&error));
+        let (views, mut named) = (self.views(), Vec::new());
+        // Other writers erase their own files, which could otherwise exhaust our limit of erased changes.
+        let files = view
+            .as_alert()
+            .map(|alert| alert.file_parts(self.me.member))
+            .unwrap_or_default();
+        for record in views
+            .with_parts(snapshot, view.id())
+            .map_err(unreadable)?
+            .records()
+            .chain(files)
+        {
+            // Always include a record's first change, regardless of its author. This tells other writers which of their
+            // parts to erase.
+            let all = views
+                .changes_of(snapshot, record)
+                .map_err(unreadable)?
+                .into_iter()
+                .enumerate();
+            let changes = all
+                .filter(|(nth, (entry, _))| *nth == 0 || entry.origin.member == self.me.member)
+                .map(|(_, (entry, index))| entry.change_ref(index));
+            named.extend(
+                changes.map(|change| (change, views.origins.masked_record(&change, record))),
+            );
+        }
+        if !self.may_erase(named.len()) {
+            return Err(LocalError::TooManyErased);
+        }
+        let receipt = self.existing_receipt(
+            snapshot,
+            view.id(),
+            snapshot.id(view.id())?.map_or(Position(0), |id| id.latest),
+        )?;
+        // Every statement repeats the first change, so that all statements of an erasure can be found by the record.
+        let (first, rest) = named.split_at(named.len().min(1));
+        let reason = if view.audience().is_some() {
+            ""
+        } else {
+            reason
+        };
+        let chunks = rest
+            .chunks(STATEMENT_ITEMS_MAX - 1)
+            .chain(rest.is_empty().then_some(rest));
+        let statements =
+            chunks.flat_map(|chunk| encode_statements(reason, &[first, chunk].concat()));
+        Ok(Outcome::Statements(receipt, statements.collect()))
+    }
+
+    pub(crate) fn may_erase(&self, changes: usize) -> bool {
+        self.replica
+            .removals()
+            .may_erase(self.me.member, self.me.key, changes)
+    }
+
+    /// Completes outstanding erasures at startup, before any request is served.
+    ///
+    /// This includes erasures that appear only in the list next to the fence, as happens after an old store has been
+    /// restored.
+    pub(crate) fn restore_erasures(&mut self, now: Now) -> Result<(), StartError> {
+        let stored = self.views().origins.erasure_ledger();
+        let mut all =
+            ErasureLedger::decode(&self.disk.fence.erasures()).map_err(CoreError::from)?;
+        self.backlog.erasure.persisted = all.clone();
+        all.merge(&stored);
+        all.apply_charter(self.replica.trust().charter());
+        if all != stored {
+            let batch = Batch {
+                removals: Some(all.clone()),
+                hlc: self.projector.state.hlc,
+                ..Batch::default()
+            };
+            let projected = self
+                .project_and_commit(now, &batch, 0, None)
+                .map_err(StartError::StaleStore)?;
+            self.publish(projected);
+            while self.projector.has_removal_work() {
+                self.removal_step(now).map_err(StartError::StaleStore)?;
+            }
+        }
+        // A full disk must not prevent startup. The backlog finishes the work once there is space.
+        while self.projector.is_erasing() && self.removal_step(now).is_ok() {}
+        // Discard the updates, because readers initialise from the store after this point.
+        self.outputs.clear();
+        self.replica.restore_removals(all, &mut Vec::new());
+        self.refresh_own_erasures();
+        self.start_grace_periods(now);
+        Ok(())
+    }
+
+    /// Starts applying statements that have just become durable. The backlog retries anything that fails here.
+    pub(crate) fn on_statements_stored(&mut self, now: Now) {
+        self.refresh_own_erasures();
+        self.count_grace_periods(now);
+        self.backlog.erasure.next_check = self
+            .backlog
+            .erasure
+            .next_check
+            .min(now.mono.plus(CHECK_INTERVAL.min_ms));
+        self.backlog.erasure.checks = 0;
+        let _ = self.persist_erasure_list();
+        for _ in 0..IMMEDIATE_STEPS {
+            if !self.projector.is_erasing() || self.removal_step(now).is_err() {
+                break;
+            }
+        }
+    }
+
+    fn refresh_own_erasures(&mut self) {
+        let origins = &self.projector.views.origins;
+        let named = origins.erasure_ledger().for_member(self.me.member).clone();
+        self.backlog.erasure.own = named
+            .erased
+            .iter()
+            .map(|(change, erased)| origins.masked_record(change, erased.record))
+            .collect();
+    }
+
+    fn persist_erasure_list(&mut self) -> Result<(), CoreError> {
+        let forgotten = self.views().origins.erasure_ledger();
+        if forgotten != self.backlog.erasure.persisted {
+            self.disk.save_erasures(&forgotten.encode())?;
+            self.backlog.erasure.persisted = forgotten;
+        }
+        Ok(())
+    }
+
+    fn removal_step(&mut self, now: Now) -> Result<(), CoreError> {
+        let projected = self.projector.project_removal_step(
+            self.me.key,
+            self.disk.next_position(),
+            now.wall,
+        )?;
+        if !projected.commit.is_empty() {
+            self.commit_rows(&projected.commit)?;
+        }
+        self.publish(projected);
+        Ok(())
+    }
+
+    pub(crate) fn removal_deadline(&self) -> Option<MonoMs> {
+        let ErasureState {
+            next_step,
+            next_check: next_look,
+            ..
+        } = self.backlog.erasure;
+        if self.projector.has_removal_work() {
+            Some(next_step)
+        } else {
+            (!self.replica.removals().is_empty()).then_some(next_look)
+        }
+    }
+
+    pub(crate) fn continue_removal(&mut self, now: Now) -> Result<(), CoreError> {
+        if !self.projector.has_removal_work() || now.mono < self.backlog.erasure.next_step {
+            return Ok(());
+        }
+        self.backlog.erasure.next_step = now.mono.plus(STEP_INTERVAL_MS);
+        self.removal_step(now)
+    }
+
+    /// Signs erase statements for this member's changes to erased records: its responses, and edits that were
+    /// concurrent with the erasure.
+    ///
+    /// It waits until the erasure is due, unless this node signed it. A statement of its own would outlive a revocation
+    /// of the erasure's signer.
+    pub(crate) fn erase_own_contributions(&mut self, now: Now) -> Result<(), CoreError> {
+        if self.replica.removals().is_empty()
+            || self.projector.is_erasing()
+            || now.mono < self.backlog.erasure.next_check
+        {
+            return Ok(());
+        }
+        let state = &mut self.backlog.erasure;
+        state.next_check = now.mono.plus(CHECK_INTERVAL.delay_ms(state.checks));
+        state.checks += 1;
+        self.refresh_own_erasures();
+        let views = self.views().clone();
+        let (snapshot, forgotten, mut due) = (
+            views.reader.snapshot()?,
+            views.origins.erasure_ledger(),
+            BTreeSet::new(),
+        );
+        let named = |is_included: &dyn Fn(&HeldStatement) -> bool| {
+            let statements = forgotten
+                .all_statements()
+                .filter(|(_, _, held)| is_included(held));
+            let changes = statements.flat_map(|(_, _, held)| erased_changes(&held.statement));
+            BTreeSet::from_iter(
+                changes.map(|(change, record)| views.origins.masked_record(change, *record)),
+            )
+        };
+        let deleted = named(&|held| held.is_due);
+        for record in named(&|held| held.signer == self.me.key)
+            .union(&deleted)
+            .copied()
+        {
+            let is_deleted = deleted.contains(&record);
+            // A record that cannot be read is retried in a later check.
+            due.extend(
+                self.changes_to_erase(&snapshot, record, is_deleted)
+                    .unwrap_or_default(),
+            );
+        }
+        // While this node is catching up, a missing record may not have arrived yet rather than been erased.
+        if !due.is_empty() && (!self.replica.is_caught_up() || self.projector.has_work()) {
+            self.backlog.erasure.next_check = now.mono.plus(CHECK_INTERVAL.min_ms);
+            due.clear();
+        }
+        if !self.may_erase(due.len()) {
+            due.clear();
+        }
+        self.queue_statements(encode_statements("", &Vec::from_iter(due)));
+        self.expedite_responses(&snapshot, &forgotten, &deleted);
+        if self.replica.has_complete_own_logs() {
+            self.replace_lost_statements(&snapshot, &forgotten);
+        }
+        self.persist_erasure_list()
+    }
+
+    /// Ends the grace period of erasures that only name edits and parts of `deleted` records, which nothing can restore.
+    fn expedite_responses(
+        &mut self,
+        snapshot: &Snapshot,
+        ledger: &ErasureLedger,
+        deleted: &BTreeSet<RecordId>,
+    ) {
+        let views = self.views();
+        let is_obsolete = |(change, record): &(ChangeRef, RecordId)| {
+            let record = views.origins.masked_record(change, *record);
+            let parent = match views
+                .valid_entry(snapshot, change)
+                .and_then(|entry| entry.change(change.index).ok())
+            {
+                Some(Change::Edit(edit)) if edit.record == record => Some(record),
+                Some(Change::Create(create)) => part_name(&create).map(|name| name.alert),
+                _ => None,
+            };
+            parent.is_some_and(|parent| {
+                deleted.contains(&parent)
+                    && matches!(
+                        (
+                            has_position(snapshot, parent),
+                            is_in_grace_period(snapshot, parent)
+                        ),
+                        (Ok(false), Ok(false))
+                    )
+            })
+        };
+        let due = ledger.all_statements().filter(|(_, _, held)| {
+            !held.is_due
+                && matches!(&*held.statement, Statement::Erase { changes, .. } if changes.iter().all(is_obsolete))
+        });
+        let due = BTreeSet::from_iter(due.map(|(_, by, _)| by.id));
+        self.queued_inputs
+            .extend((!due.is_empty()).then(|| Input::UpdateStatements {
+                due,
+                replaced: BTreeSet::new(),
+            }));
+    }
+
+    /// Signs this member's statements again that were lost with a store. Without them, new nodes would reject the
+    /// entries whose changes were deleted.
+    fn replace_lost_statements(&mut self, snapshot: &Snapshot, ledger: &ErasureLedger) {
+        let statements = ledger.statements(self.me.member);
+        let hidden = &ledger.for_member(self.me.member).pruned;
+        let (stored, lost): (Vec<_>, Vec<_>) = statements
+            .filter(|(by, _)| !hidden.has_change(by.log, by.seq, by.index))
+            .partition(|(by, _)| self.views().valid_entry(snapshot, by).is_some());
+        let (mut due, mut replaced, mut again) =
+            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for (by, held) in lost
+            .into_iter()
+            .filter(|(_, held)| held.is_due || held.signer == self.me.key)
+        {
+            match stored
+                .iter()
+                .find(|(_, other)| other.statement == held.statement)
+            {
+                // The stored copy may have another signer, so it only replaces a statement that was already due.
+                Some((copy, other)) if held.is_due || other.signer == held.signer => {
+                    replaced.insert(by.id);
+                    due.extend(held.is_due.then_some(copy.id));
+                }
+                _ => drop(again.insert(held.statement.encode())),
+            }
+        }
+        self.queue_statements(Vec::from_iter(again));
+        self.queued_inputs
+            .extend((!replaced.is_empty()).then_some(Input::UpdateStatements { due, replaced }));
+    }
+
+    /// Returns this member's changes to `record` if the record has really been erased.
+    ///
+    /// Any member can name a record in a statement, but only its owner's statement erases it.
+    fn changes_to_erase(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        is_due: bool,
+    ) -> Result<Vec<(ChangeRef, RecordId)>, CoreError> {
+        let views = self.views();
+        let is_gone = |record| -> Result<bool, CoreError> {
+            // Any member can make its own statement due, which must not end the grace period of the owner's.
+            Ok(!(has_position(snapshot, record)?
+                || (is_due && is_in_grace_period(snapshot, record)?)))
+        };
+        let is_erased = match views.view(snapshot, record)? {
+            Some(View::Part(part)) => is_gone(part.alert)?,
+            Some(view) => {
+                view.summary().owner == self.me.member && self.backlog.erasure.own.contains(&record)
+            }
+            None => is_gone(record)?,
+        };
+        let changes = if is_erased {
+            views.changes_of(snapshot, record)?
+        } else {
+            Vec::new()
+        };
+        let mut named = Vec::new();
+        for (entry, index) in changes
+            .iter()
+            .filter(|(entry, _)| entry.origin.member == self.me.member)
+        {
+            named.push((entry.change_ref(*index), record));
+            // The owner's statement names neither a co-writer's files nor a concurrent upload.
+            named.extend(self.uploaded_parts(snapshot, entry, *index));
+        }
+        Ok(named
+            .into_iter()
+            .map(|(change, record)| (change, views.origins.masked_record(&change, record)))
+            .collect())
+    }
+}

@@ -1,0 +1,123 @@
+//! Three-way merge of indicators when a large alert is updated from its source. The indicators of the core section and
+//! of all parts are treated as one list.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vatra_model::Change;
+use vatra_model::change::{Op, Value};
+use vatra_model::draft::{AlertPatch, SetPatch};
+use vatra_model::schema::alert_elements::{Indicator, read_element};
+use vatra_model::view::AlertView;
+use vatra_store::Snapshot;
+
+use vatra_projection::ProjectionError;
+
+use crate::NodeCore;
+use crate::local::LocalError;
+
+/// The sets of an alert's core section that describe its indicators: the inline indicators, and references to the parts
+/// that contain the rest.
+pub(crate) const INDICATOR_SETS: [&str; 2] = ["indicators", "parts"];
+
+/// The indicator changes that result from a new source state.
+#[derive(Debug, Default)]
+pub(crate) struct IndicatorChanges {
+    /// Ops for the core section, one list per edit.
+    pub(crate) core: Vec<Vec<Op>>,
+    /// Creates and edits of parts.
+    pub(crate) parts: Vec<Change>,
+    /// The name of the indicators field, if the source and a user changed the same indicator differently. The user's
+    /// version is kept.
+    pub(crate) kept_field: Option<String>,
+}
+
+/// Returns whether an op on an alert's core section affects its indicators.
+pub(crate) fn is_indicator_op(op: &Op) -> bool {
+    matches!(op, Op::Add { set, .. } | Op::Remove { set, .. } if INDICATOR_SETS.contains(&set.as_str()))
+}
+
+impl NodeCore {
+    /// Merges the source's new indicators with its previous ones and the alert's current ones.
+    ///
+    /// `new_ops` are the create ops of the new source state. If `is_partial` is set, indicators that they omit are not
+    /// removed.
+    pub(crate) fn merge_indicators<'a>(
+        &self,
+        snapshot: &Snapshot,
+        alert: &AlertView,
+        new_ops: impl IntoIterator<Item = &'a Op>,
+        is_partial: bool,
+    ) -> Result<IndicatorChanges, LocalError> {
+        let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
+        let views = &self.projector.views;
+        let stored_parts = views.stored_parts(snapshot, alert).map_err(unreadable)?;
+        let records =
+            std::iter::once(alert.id).chain(alert.all_parts().into_iter().map(|part| part.id));
+        let before = replay_indicators(&views.source_ops(snapshot, records).map_err(unreadable)?);
+        let current = alert
+            .indicators
+            .iter()
+            .chain(stored_parts.iter().flat_map(|part| &part.view.indicators));
+        // Of two copies of an indicator, the first is shown.
+        let current: BTreeMap<&str, &Indicator> = current
+            .rev()
+            .map(|indicator| (indicator.iid.as_str(), indicator))
+            .collect();
+        let new_ops = replay_indicators(new_ops);
+        let (mut add, mut remove, mut kept) = (Vec::new(), Vec::new(), None);
+        for iid in before.keys().chain(new_ops.keys()).collect::<BTreeSet<_>>() {
+            let (old, new, present) = (
+                before.get(iid),
+                new_ops.get(iid),
+                current.get(iid.as_str()).copied(),
+            );
+            if old == new || present == new || (is_partial && new.is_none()) {
+                continue;
+            }
+            match new {
+                _ if present != old => kept = Some(INDICATOR_SETS[0].to_owned()),
+                Some(new) => add.push(new.clone()),
+                None => remove.push(iid.clone()),
+            }
+        }
+        if add.is_empty() && remove.is_empty() {
+            return Ok(IndicatorChanges {
+                kept_field: kept,
+                ..IndicatorChanges::default()
+            });
+        }
+        let patch = AlertPatch {
+            indicators: SetPatch::Change { add, remove },
+            ..AlertPatch::default()
+        };
+        let changes = patch
+            .into_changes(self.me.member, alert, &stored_parts)
+            .map_err(LocalError::Invalid)?;
+        Ok(IndicatorChanges {
+            core: changes.core,
+            parts: changes.parts,
+            kept_field: kept,
+        })
+    }
+}
+
+/// Replays `ops` and returns the resulting indicators by ID.
+fn replay_indicators<'a>(ops: impl IntoIterator<Item = &'a Op>) -> BTreeMap<String, Indicator> {
+    let mut listed = BTreeMap::new();
+    for op in ops {
+        match op {
+            Op::Add {
+                set,
+                key,
+                value: Value::Text(json),
+            } if set == INDICATOR_SETS[0] => {
+                listed.extend(
+                    read_element::<Indicator>(json).map(|(indicator, _)| (key.clone(), indicator)),
+                );
+            }
+            Op::Remove { set, key } if set == INDICATOR_SETS[0] => drop(listed.remove(key)),
+            _ => {}
+        }
+    }
+    listed
+}

@@ -1,0 +1,571 @@
+//! Retention-based pruning.
+//!
+//! A node periodically scans its member's logs for changes that are older than the charter's retention period, and
+//! signs a checkpoint that lists them. Clocks only influence what a member signs; every node then removes exactly the
+//! listed changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use vatra_model::change::Tombstone;
+use vatra_model::charter::Retention;
+use vatra_model::erasure::{DroppedChanges, Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement};
+use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
+use vatra_model::schema::enums::AlertStatus;
+use vatra_model::view::{AlertView, View};
+use vatra_model::{Change, LogId, MemberCode, MonoMs, Position, RecordId, Seq, WallMs, record_id};
+use vatra_projection::projector::is_in_grace_period;
+use vatra_projection::views::{DecodedEntry, Views, has_position};
+use vatra_replica::{IncarnationReason, Now};
+use vatra_store::Snapshot;
+
+use crate::erasure::STEP_INTERVAL_MS;
+use crate::{CoreError, NodeCore};
+
+/// Minimum and maximum interval between scans, in milliseconds. Within these bounds, the interval is one eighth of the
+/// retention period.
+const SCAN_INTERVAL_MS: (u64, u64) = (2_000, 86_400_000);
+/// Maximum delay before the first scan, in milliseconds. The delay lets the node learn its peers' frontiers.
+const FIRST_SCAN_DELAY_MS: u64 = 120_000;
+/// Number of changes that one step examines.
+const STEP_CHANGES: usize = 32;
+/// Number of stream rows that one step examines.
+const STEP_ROWS: usize = 2_048;
+/// Maximum number of key announcements in this node's log that are older than the retention period. Above this, it
+/// starts a new incarnation, because announcements are removed only with their whole log.
+const OLD_KEYS_MAX: usize = 4;
+/// Maximum number of tombstones that one scan writes.
+const SCAN_TOMBSTONES_MAX: usize = 16_384;
+
+#[derive(Default)]
+pub(crate) struct Pruning {
+    /// The retention policy for which `due` was computed.
+    retention: Option<Retention>,
+    due: MonoMs,
+    scan: Option<PruneScan>,
+}
+
+impl Pruning {
+    pub(crate) fn is_scanning(&self) -> bool {
+        self.scan.is_some()
+    }
+}
+
+/// Pruning limits of one of this member's logs.
+#[derive(Clone, Copy)]
+struct OwnLog {
+    /// Height of the contiguous prefix before any fork. Only entries below this height may be pruned.
+    height: u64,
+    /// Whether the log may be closed, which requires that it is no longer written and is not forked.
+    may_close: bool,
+}
+
+/// State of an incremental scan for prunable changes.
+struct PruneScan {
+    views: Arc<Views>,
+    member: MemberCode,
+    /// Alerts that ended before this time are pruned.
+    cutoff: WallMs,
+    /// The local times of arrival that count as recent. Later times come from a clock that has since been corrected.
+    recent: Range<WallMs>,
+    /// For each log, the height that every member is known to have replicated.
+    replicated_heights: BTreeMap<LogId, u64>,
+    /// Members whose latest entries this node has not received yet.
+    behind: BTreeSet<MemberCode>,
+    /// Whether this node has every sealing key that its member has ever used.
+    has_all_keys: bool,
+    logs: BTreeMap<LogId, OwnLog>,
+    /// Logs that remain to be scanned, each with the sequence number and index of its next change.
+    remaining: Vec<(LogId, u64, u16)>,
+    /// What this member has already pruned, together with what this scan has selected.
+    pruned: Pruned,
+    /// The key announcements that are older than the retention period, by log.
+    old_keys: BTreeMap<LogId, Vec<Seq>>,
+    /// What this member had already pruned when the scan began.
+    pruned_before: Pruned,
+    /// This member's changes whose grace period has ended.
+    deleted: Arc<DroppedChanges>,
+    selected: BTreeSet<RecordId>,
+    /// The tombstones that must be written and replicated before a later scan prunes their alerts.
+    tombstones: BTreeMap<RecordId, Tombstone>,
+    /// Stream position up to which no selected record has changed. A record that changes later may be active again.
+    verified_to: Position,
+}
+
+impl NodeCore {
+    pub(crate) fn pruning_deadline(&self) -> Option<MonoMs> {
+        self.backlog
+            .pruning
+            .retention
+            .as_ref()
+            .map(|_| self.backlog.pruning.due)
+    }
+
+    pub(crate) fn continue_pruning(&mut self, now: Now) -> Result<(), CoreError> {
+        let retention = &self.replica.trust().charter().current().retention;
+        let interval = retention
+            .as_ref()
+            .map_or(0, |retention| u64::from(retention.seconds) * 1_000 / 8)
+            .clamp(SCAN_INTERVAL_MS.0, SCAN_INTERVAL_MS.1);
+        if self.backlog.pruning.retention != *retention {
+            self.backlog.pruning = Pruning {
+                retention: retention.clone(),
+                due: now.mono.plus(interval.min(FIRST_SCAN_DELAY_MS)),
+                scan: None,
+            };
+        }
+        let Some(retention) = retention
+            .as_ref()
+            .filter(|_| self.backlog.pruning.due <= now.mono)
+        else {
+            return Ok(());
+        };
+        // Wait until this node has caught up: a missing entry could be the edit that keeps an alert active.
+        let is_in_sync = self.backlog.pruning.is_scanning()
+            || self.replica.is_caught_up()
+            || self
+                .replica
+                .trust()
+                .nodes()
+                .all(|node| node.key == self.me.key);
+        if !is_in_sync || self.projector.has_work() || self.projector.has_removal_work() {
+            self.backlog.pruning.due = now.mono.plus(SCAN_INTERVAL_MS.0);
+            return Ok(());
+        }
+        self.backlog.pruning.due = now.mono.plus(interval);
+        let mut scan = self
+            .backlog
+            .pruning
+            .scan
+            .take()
+            .unwrap_or_else(|| self.begin_scan(now, retention));
+        let snapshot = self.views().reader.snapshot()?;
+        if scan.remaining.is_empty() {
+            let since = snapshot.stream_after(scan.verified_to, STEP_ROWS)?;
+            // A selected record changed during the scan. Discard the scan and start again at the next interval.
+            if since
+                .rows
+                .iter()
+                .any(|row| !row.is_notice() && scan.selected.contains(&row.record))
+            {
+                return Ok(());
+            }
+            match since.last.filter(|_| since.has_more) {
+                Some(last) => scan.verified_to = last,
+                None => {
+                    if self
+                        .queue_tombstones(now, std::mem::take(&mut scan.tombstones).into_values())
+                    {
+                        self.backlog.pruning.due = now.mono.plus(interval.min(FIRST_SCAN_DELAY_MS));
+                    }
+                    self.finish_scan(&snapshot, scan);
+                    return Ok(());
+                }
+            }
+        }
+        (0..STEP_CHANGES).for_each(|_| scan.scan_next_change(&snapshot));
+        (self.backlog.pruning.scan, self.backlog.pruning.due) =
+            (Some(scan), now.mono.plus(STEP_INTERVAL_MS));
+        Ok(())
+    }
+
+    fn begin_scan(&self, now: Now, retention: &Retention) -> PruneScan {
+        let (status, trust, member) = (
+            self.replica.status(now),
+            self.replica.trust(),
+            self.me.member,
+        );
+        let mut replicated_heights =
+            BTreeMap::from_iter(status.logs.iter().map(|log| (log.log, log.head.height)));
+        let members = trust
+            .charter()
+            .current()
+            .members
+            .iter()
+            .map(|other| other.code);
+        for other in members.filter(|other| *other != member && !retention.waived.contains(other)) {
+            let nodes = Vec::from_iter(
+                trust
+                    .nodes()
+                    .filter(|node| node.member == other)
+                    .map(|node| self.replica.heights_of(&node.key)),
+            );
+            for (log, height) in &mut replicated_heights {
+                *height = nodes
+                    .iter()
+                    .filter_map(|heights| heights.get(log))
+                    .max()
+                    .map_or(0, |theirs| *theirs.min(height));
+            }
+        }
+        let own = status
+            .logs
+            .iter()
+            .filter(|log| log.member == member)
+            .map(|log| {
+                let written_in = self
+                    .replica
+                    .descriptor(&log.log)
+                    .map(|descriptor| descriptor.incarnation);
+                let reported = status
+                    .nodes
+                    .iter()
+                    .find(|node| node.node == log.origin)
+                    .and_then(|node| node.incarnation);
+                let current = if log.origin == self.me.key {
+                    Some(status.incarnation)
+                } else {
+                    reported
+                };
+                let is_abandoned = self.views().origins.end_of(&log.log).is_some()
+                    || (current.is_some() && current != written_in);
+                (
+                    log.log,
+                    OwnLog {
+                        height: log.head.height,
+                        may_close: is_abandoned && log.forked.is_none() && log.ahead == 0,
+                    },
+                )
+            });
+        let logs = BTreeMap::from_iter(own);
+        // Use the earlier of our clock and the members' clocks, so that a clock that jumped ahead cannot prune active
+        // alerts.
+        let today = self.replica.federation_time(now).min(now.wall);
+        let period_ms = u64::from(retention.seconds) * 1_000;
+        let recent_ms = period_ms.min(trust.charter().current().grace_ms());
+        PruneScan {
+            views: self.views().clone(),
+            member,
+            cutoff: WallMs(today.0.saturating_sub(period_ms)),
+            recent: WallMs(today.0.saturating_sub(recent_ms))..now.wall.plus(CLOCK_SKEW_FLAG_MS),
+            replicated_heights,
+            behind: status
+                .behind
+                .iter()
+                .filter(|(_, lag)| lag.entries > 0)
+                .map(|(member, _)| *member)
+                .collect(),
+            has_all_keys: trust
+                .charter()
+                .sealing_keys(member)
+                .all(|key| self.projector.keys().contains(&key)),
+            remaining: logs.keys().map(|log| (*log, 1, 0)).collect(),
+            logs,
+            pruned: self.replica.removals().for_member(member).pruned.clone(),
+            old_keys: BTreeMap::new(),
+            pruned_before: self.replica.removals().for_member(member).pruned.clone(),
+            deleted: self.replica.removals().deleted(member).clone(),
+            selected: BTreeSet::new(),
+            tombstones: BTreeMap::new(),
+            verified_to: Position(self.disk.next_position().0 - 1),
+        }
+    }
+
+    fn finish_scan(&mut self, snapshot: &Snapshot, mut scan: PruneScan) {
+        let known = self.replica.removals().for_member(self.me.member).clone();
+        // A revocation during the scan restored changes that the scan took as pruned.
+        if !scan.pruned_before.without(&known.pruned).is_empty() {
+            return;
+        }
+        // Another node of this member may have signed a checkpoint during the scan.
+        scan.pruned.merge(&known.pruned);
+        // A header that was kept as the last of an open log does not justify a checkpoint. That checkpoint would prune its
+        // predecessor but keep its header in turn, so an idle member would never stop signing them.
+        let mut with_headers = known.pruned.clone();
+        for (log, seq, _) in scan.pruned.without(&known.pruned).entry_ranges() {
+            if scan.logs.get(&log).is_some_and(|own| !own.may_close) {
+                with_headers.add_header(log, Seq(seq));
+            }
+        }
+        let mut has_changed = !scan.pruned.without(&with_headers).is_empty();
+        // Only checkpoints that are due are repeated and replaced, because a repetition would outlive a revocation of
+        // their signer. One repetition at a time is enough.
+        let is_repeating = !known
+            .checkpoints
+            .keys()
+            .any(|by| known.pruned.has_change(by.log, by.seq, by.index));
+        let deleted = self.replica.removals().deleted(self.me.member).clone();
+        for old in deleted.checkpoints.keys().filter(|_| is_repeating) {
+            scan.views
+                .valid_entry(snapshot, old)
+                .into_iter()
+                .for_each(|entry| scan.add(&entry, old.index));
+        }
+        // Closing a log repeats all its ranges, so they must be due too.
+        let mut with_keys = deleted.pruned.clone();
+        for (log, own) in &scan.logs {
+            for seq in scan.old_keys.get(log).into_iter().flatten() {
+                with_keys.add_entries(*log, seq.0, seq.0);
+            }
+            let Some(last) = own
+                .height
+                .checked_sub(1)
+                .filter(|last| with_keys.has_changes(*log, 1, *last))
+            else {
+                continue;
+            };
+            if own.may_close
+                && !scan.behind.contains(&self.me.member)
+                && self.replica.head(log).height == own.height
+            {
+                scan.pruned.add_entries(*log, 0, last);
+                has_changed = true;
+            }
+        }
+        if scan
+            .old_keys
+            .get(&self.replica.own_log())
+            .is_some_and(|keys| keys.len() > OLD_KEYS_MAX)
+        {
+            self.replica
+                .abandon_own_logs(IncarnationReason::Pruned, &mut Vec::new());
+        }
+        if has_changed {
+            tracing::info!(
+                records = scan.selected.len(),
+                "signing checkpoint to prune records past the retention period"
+            );
+            let mut ranges = scan.pruned.without(&known.pruned);
+            if is_repeating {
+                ranges.merge(&deleted.pruned);
+            }
+            self.queue_statements(encode_checkpoints(
+                self.replica.trust().charter().current().epoch,
+                &ranges,
+            ));
+        }
+    }
+}
+
+/// Encodes the checkpoints that prune `pruned` under the retention policy of `epoch`.
+pub(crate) fn encode_checkpoints(epoch: u64, pruned: &Pruned) -> Vec<Vec<u8>> {
+    let ranges = Vec::from_iter(pruned.ranges());
+    let checkpoint = |ranges: &[_]| {
+        Statement::Checkpoint {
+            epoch,
+            ranges: ranges.to_vec(),
+        }
+        .encode()
+    };
+    ranges.chunks(STATEMENT_ITEMS_MAX).map(checkpoint).collect()
+}
+
+impl PruneScan {
+    /// Returns whether the last change of `alert`, or of a response to it, is old enough for pruning.
+    ///
+    /// A change was made before it arrived here, so an author whose clock is ahead cannot postpone pruning. A recent
+    /// arrival postpones it, so that a stolen key can be revoked before this node acts on a backdated ending.
+    fn is_settled(&self, snapshot: &Snapshot, alert: &AlertView) -> Result<bool, CoreError> {
+        let responded = alert
+            .responses
+            .values()
+            .map(|response| response.modified_at);
+        let authored = responded.fold(alert.modified_at.to_ms(), WallMs::max);
+        let latest = snapshot
+            .id(alert.id)?
+            .map(|id| snapshot.stream_row(id.latest))
+            .transpose()?
+            .flatten();
+        let received = latest.map(|row| row.received);
+        let tombstone = match alert.end_reason {
+            Some(_) => self
+                .views
+                .tombstone_arrival(snapshot, alert.id, alert.owner)?,
+            None => None,
+        };
+        let is_recent = [received, tombstone]
+            .iter()
+            .flatten()
+            .any(|at| self.recent.contains(at));
+        Ok(!is_recent && received.map_or(authored, |at| authored.min(at)) < self.cutoff)
+    }
+
+    fn scan_next_change(&mut self, snapshot: &Snapshot) {
+        let Some((log, seq, index)) = self.remaining.pop() else {
+            return;
+        };
+        let seq = self.pruned.next_kept(log, seq);
+        if seq >= self.replicated_heights[&log] {
+            return;
+        }
+        // Keep entries that cannot be read or decrypted.
+        let Ok(entry) = self.views.entry(snapshot, log, Seq(seq)) else {
+            return self.remaining.push((log, seq + 1, 0));
+        };
+        // HLC timestamps increase along a log, so all later entries are also too recent.
+        if entry.entry.header.hlc.wall() >= self.cutoff {
+            return;
+        }
+        if entry.entry.header.is_announcement() {
+            self.old_keys.entry(log).or_default().push(Seq(seq));
+            return self.remaining.push((log, seq + 1, 0));
+        }
+        let group = self
+            .prune_group(snapshot, &entry, index)
+            .unwrap_or_default();
+        // Once a quarter of the range limit is used, only prune changes that extend an existing range.
+        let has_capacity =
+            self.pruned.ranges().len() < RANGES_MAX / 4 || self.pruned.has_entry(log, seq - 1);
+        if has_capacity && group.iter().all(|(entry, _)| self.is_replicated(entry)) {
+            group
+                .iter()
+                .for_each(|(entry, index)| self.add(entry, *index));
+        }
+        let is_done =
+            index + 1 >= entry.entry.header.change_count || self.pruned.has_entry(log, seq);
+        self.remaining.push(if is_done {
+            (log, seq + 1, 0)
+        } else {
+            (log, seq, index + 1)
+        });
+    }
+
+    /// Returns this member's changes that must be pruned together with the given change, including that change. Returns
+    /// an empty list if the change must be kept.
+    fn prune_group(
+        &mut self,
+        snapshot: &Snapshot,
+        entry: &Arc<DecodedEntry>,
+        index: u16,
+    ) -> Result<Vec<(Arc<DecodedEntry>, u16)>, CoreError> {
+        let (views, header, mut group) = (
+            &self.views,
+            &entry.entry.header,
+            vec![(entry.clone(), index)],
+        );
+        if self.pruned.has_change(header.log, header.seq, index) {
+            // The change is already pruned, but its header may have been kept because it was the last in the log.
+            return Ok(group);
+        }
+        if let Some(Statement::DeleteNow { .. }) = entry.statement(index) {
+            return Ok(group);
+        }
+        if let Some(Statement::Erase { changes, .. }) = entry.statement(index) {
+            // Pruning repeats the erasure, so it must be valid and due.
+            let is_deleted = |change| self.deleted.contains(change);
+            if !changes.iter().all(|(change, _)| is_deleted(change)) {
+                return Ok(Vec::new());
+            }
+            // Keep the statement while recent changes remain: a member that receives it late needs it to erase its
+            // responses.
+            for record in BTreeSet::from_iter(
+                changes
+                    .iter()
+                    .map(|(change, record)| views.origins.masked_record(change, *record)),
+            ) {
+                if views
+                    .changes_of(snapshot, record)?
+                    .iter()
+                    .any(|(left, _)| left.entry.header.hlc.wall() >= self.cutoff)
+                {
+                    return Ok(Vec::new());
+                }
+            }
+            let own = changes
+                .iter()
+                .map(|(change, _)| change)
+                .filter(|change| self.logs.contains_key(&change.log));
+            for change in
+                own.filter(|change| !self.pruned.has_change(change.log, change.seq, change.index))
+            {
+                let Some(erased) = views.valid_entry(snapshot, change) else {
+                    return Ok(Vec::new());
+                };
+                group.push((erased, change.index));
+            }
+            return Ok(group);
+        }
+        // A sealed record may only appear to be gone if this node lacks one of its member's keys.
+        let can_decrypt = !entry.is_sealed() || self.has_all_keys;
+        let sees_all = can_decrypt && self.behind.is_empty();
+        let is_gone = |record| -> Result<bool, CoreError> {
+            Ok(sees_all
+                && !has_position(snapshot, record)?
+                && !is_in_grace_period(snapshot, record)?)
+        };
+        let record = match entry.change(index)? {
+            Change::Create(create) => record_id(self.member, &create),
+            Change::Edit(edit) if is_gone(edit.record)? => {
+                self.selected.insert(edit.record);
+                return Ok(group);
+            }
+            _ => return Ok(Vec::new()),
+        };
+        let parts = match views.view(snapshot, record)? {
+            Some(View::Alert(alert)) => {
+                let has_ended = alert.status != AlertStatus::Active && !alert.cancel_disputed;
+                let is_old = (has_ended || alert.expired_at(self.cutoff))
+                    && self.is_settled(snapshot, &alert)?;
+                let may_lack_edit = alert
+                    .writers
+                    .iter()
+                    .any(|writer| self.behind.contains(writer))
+                    || !(can_decrypt || has_ended);
+                if !is_old || may_lack_edit {
+                    return Ok(Vec::new());
+                }
+                if let Some(tombstone) = crate::tombstones::for_pruning(&alert) {
+                    let mut stored = views.tombstones(snapshot, record, self.member)?;
+                    // An alert that a writer has ended needs its own tombstone, even if it was erased and restored.
+                    stored.retain(|(stored, _)| {
+                        stored.erased.is_none() || alert.end_reason.is_some()
+                    });
+                    if !stored.iter().any(|(_, entry)| self.is_replicated(entry)) {
+                        if stored.is_empty() && self.tombstones.len() < SCAN_TOMBSTONES_MAX {
+                            self.tombstones.insert(record, tombstone);
+                        }
+                        return Ok(Vec::new());
+                    }
+                }
+                Vec::from_iter(
+                    alert
+                        .all_parts()
+                        .into_iter()
+                        .map(|part| part.id)
+                        .chain(alert.file_parts(self.member)),
+                )
+            }
+            Some(View::Part(part)) if is_gone(part.alert)? => Vec::new(),
+            _ => return Ok(Vec::new()),
+        };
+        for record in parts.into_iter().chain([record]) {
+            group.extend(
+                views
+                    .changes_of(snapshot, record)?
+                    .into_iter()
+                    .filter(|(entry, _)| entry.origin.member == self.member),
+            );
+        }
+        self.selected.insert(record);
+        Ok(group)
+    }
+
+    /// Returns whether every member has replicated `entry`, or a revocation has cut it off.
+    ///
+    /// Heights do not cover entries past a fork, so those are never pruned.
+    fn is_replicated(&self, entry: &DecodedEntry) -> bool {
+        self.views.is_past_end(entry)
+            || self
+                .replicated_heights
+                .get(&entry.stored)
+                .is_some_and(|height| entry.entry.header.seq.0 < *height)
+    }
+
+    fn add(&mut self, entry: &DecodedEntry, index: u16) {
+        let header = &entry.entry.header;
+        let Some(log) = self
+            .logs
+            .get(&entry.stored)
+            .filter(|log| header.seq.0 < log.height && index < header.change_count)
+        else {
+            return;
+        };
+        self.pruned
+            .add_change(header.log, header.seq, index, header.change_count);
+        // Keep the last header, because it is the log's head in every frontier.
+        if header.seq.0 + 1 < log.height {
+            self.pruned.add_header(header.log, header.seq);
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! The storage quota in the core: reports stored bytes to the replica, and classifies local writes (ADR 0068).
+
+use vatra_model::change::Value;
+use vatra_model::charter::QuotaTier;
+use vatra_model::schema::enums::AlertStatus;
+use vatra_model::{Change, Class, Op, SectionId};
+use vatra_projection::{ProjectionError, usage};
+
+use crate::NodeCore;
+use crate::local::Writes;
+
+impl Writes {
+    /// Returns how much of the quota's reserve the write may use. A member at its quota can still publish flash alerts,
+    /// respond to the alerts of others, and end its own.
+    pub(crate) fn quota_tier(&self) -> QuotaTier {
+        let is_ending = |op: &Op| match op {
+            Op::Set {
+                field,
+                value: Value::Text(status),
+            } => field == "status" && status != AlertStatus::Active.as_str(),
+            _ => false,
+        };
+        match self.own.first() {
+            _ if self.is_upload() => QuotaTier::Write,
+            Some(Change::Edit(edit)) if edit.section != SectionId::Core => QuotaTier::WriteUrgent,
+            Some(Change::Edit(edit)) if edit.ops.iter().any(is_ending) => QuotaTier::WriteEnding,
+            _ if self.class == Class::Flash => QuotaTier::WriteUrgent,
+            _ => QuotaTier::Write,
+        }
+    }
+}
+
+impl NodeCore {
+    /// Reads the stored bytes of all logs and reports them to the replica.
+    pub(crate) fn load_usage(&mut self) -> Result<(), ProjectionError> {
+        let views = &self.projector.views;
+        self.replica
+            .set_stored_bytes(usage::load(&views.reader.snapshot()?, &views.origins)?);
+        self.is_usage_stale = false;
+        Ok(())
+    }
+
+    /// Reloads the stored bytes if a new charter or a failed commit may have changed them.
+    pub(crate) fn refresh_usage(&mut self) {
+        // A read error is reported by the commit path. The previous numbers apply until the store is readable.
+        if self.is_usage_stale && self.disk.lost_batch.is_none() {
+            let _ = self.load_usage();
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Readdressing: replaces an alert with a copy for a different audience or with a different label.
+//!
+//! This is the only way to widen disclosure, that is, to lower a label or add readers (ADR 0062).
+
+mod authorship;
+mod endings;
+
+use vatra_model::change::{Create, Source, TLP};
+use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, DraftError, SetPatch};
+use vatra_model::schema::alert_elements::TimelineEntry;
+use vatra_model::schema::enums::{AlertStatus, Tlp};
+use vatra_model::view::AlertView;
+use vatra_model::{Audience, Change, MemberCode, Position, record_id};
+use vatra_projection::ProjectionError;
+use vatra_record::Record;
+use vatra_replica::Now;
+use vatra_store::Snapshot;
+
+use self::authorship::CoWriterText;
+use crate::NodeCore;
+use crate::calls::Outcome;
+use crate::local::{CallOptions, LocalError, Writes, check_open, patch_writes};
+
+/// Timeline text for the previous audience of a readdressed alert. It omits the reason, which may concern those
+/// members.
+const REPLACED: &str = "Replaced by a version for other readers. If you do not have it, no newer version is shared with you.";
+
+/// Prefix of the timeline entry that records why an alert was readdressed.
+const REASON_PREFIX: &str = "Readdressed: ";
+
+/// A request to readdress an alert to a different audience.
+#[derive(Clone, Debug)]
+pub struct ReaddressParams {
+    /// The new audience, or `None` for the whole federation.
+    pub audience: Option<Audience>,
+    /// The new TLP label, or `None` to keep the current one.
+    pub tlp: Option<Tlp>,
+    /// The reason, which is shown only to the new audience.
+    pub reason: Option<TimelineEntry>,
+}
+
+impl ReaddressParams {
+    /// Returns the field with which the request widens the disclosure of `alert`, if any.
+    fn widening_field(&self, alert: &AlertView) -> Option<&'static str> {
+        let adds_readers = alert.audience.as_ref().is_some_and(|old| {
+            self.audience
+                .as_ref()
+                .is_none_or(|new| new.members().iter().any(|member| !old.contains(*member)))
+        });
+        if self.tlp.is_some_and(|tlp| tlp < alert.tlp) {
+            Some(TLP)
+        } else {
+            adds_readers.then_some("audience")
+        }
+    }
+
+    /// Checks that a client of `member` may make this request.
+    fn authorise(
+        &self,
+        member: MemberCode,
+        alert: &AlertView,
+        options: &CallOptions,
+    ) -> Result<(), LocalError> {
+        let (owner, widening) = (alert.owner, self.widening_field(alert));
+        // A co-writer may not even narrow the audience: it would own the copy, and could then widen that.
+        let (problem, remedy) = if member != owner {
+            (
+                format!("can be changed only by {owner}, which owns the alert"),
+                format!("ask {owner} to readdress it"),
+            )
+        } else if widening.is_some() && !options.may_widen {
+            let problem = "would disclose the alert more widely, which requires the operator role";
+            (
+                problem.to_owned(),
+                "use a token created with --role operator".to_owned(),
+            )
+        } else {
+            return Ok(());
+        };
+        Err(LocalError::Forbidden(DraftError::new(
+            widening.unwrap_or("audience"),
+            problem,
+            remedy,
+        )))
+    }
+}
+
+fn unreadable(error: ProjectionError) -> LocalError {
+    LocalError::Unreadable(format!("{error:#}"))
+}
+
+impl NodeCore {
+    /// Builds a copy of `alert` for the new audience, and the edit that marks the original as superseded.
+    pub(crate) fn readdress(
+        &self,
+        now: Now,
+        snapshot: &Snapshot,
+        record: &Record,
+        alert: &AlertView,
+        request: ReaddressParams,
+        options: &CallOptions,
+    ) -> Result<Outcome, LocalError> {
+        let member = self.me.member;
+        request.authorise(member, alert, options)?;
+        if alert.exercise.is_some() {
+            return Err(LocalError::Invalid(DraftError::new(
+                "audience",
+                "cannot be changed for an alert in an exercise",
+                "publish a new alert",
+            )));
+        }
+        let views = &self.projector.views;
+        let parts = views.part_views(snapshot, alert).map_err(unreadable)?;
+        if parts.len() < alert.active_parts().len() {
+            return Err(LocalError::Invalid(DraftError::new(
+                "indicators",
+                "have not all been replicated to this node yet",
+                "retry once this node has caught up",
+            )));
+        }
+        let mut whole = alert.clone();
+        whole.inline_parts(parts);
+        let mut draft = AlertDraft::from_view(whole);
+        let left_out = match request.widening_field(alert) {
+            Some(_) => CoWriterText::read(views, snapshot, alert)?.remove_from(&mut draft)?,
+            None => Vec::new(),
+        };
+        draft.writers.retain(|writer| {
+            request
+                .audience
+                .as_ref()
+                .is_none_or(|audience| audience.contains(*writer))
+        });
+        draft.audience = request.audience.as_ref().map(Audience::codes);
+        draft.tlp = request.tlp.unwrap_or(alert.tlp);
+        draft.supersedes = vec![alert.id];
+        // Drop the reasons for earlier readdressing, which were meant for the audience at that time.
+        draft
+            .timeline
+            .retain(|entry| entry.text != REPLACED && !entry.text.starts_with(REASON_PREFIX));
+        draft
+            .timeline
+            .extend(request.reason.map(|entry| TimelineEntry {
+                text: format!("{REASON_PREFIX}{}", entry.text),
+                ..entry
+            }));
+        draft.check().map_err(LocalError::Invalid)?;
+        let (class, tlp) = (draft.class(), draft.tlp);
+        // Derive the new ID from the old one, so that a retried call finds the same record.
+        let AlertCreates {
+            alert: mut create,
+            mut parts,
+        } = draft
+            .into_creates(member, alert.id.0)
+            .map_err(LocalError::Invalid)?;
+        // The copy of an imported alert includes people's edits.
+        parts
+            .iter_mut()
+            .chain([&mut create])
+            .for_each(|create| create.source = Source::Person);
+        let new = record_id(member, &create);
+        if alert.status == AlertStatus::Superseded
+            && let Some(id) = snapshot.id(new)?.filter(|id| id.created > Position(0))
+        {
+            // A request for another label is not a retry, and must not be reported as done.
+            if views
+                .view(snapshot, new)
+                .map_err(unreadable)?
+                .is_none_or(|copy| copy.summary().tlp != tlp)
+            {
+                return Err(LocalError::Ended(alert.status));
+            }
+            let receipt = self.existing_receipt(snapshot, new, id.created)?;
+            let is_lost = |part: &Create| matches!(snapshot.id(record_id(member, part)), Ok(None));
+            return Ok(Outcome::repeated(
+                receipt,
+                class,
+                parts
+                    .into_iter()
+                    .filter(is_lost)
+                    .map(Change::Create)
+                    .collect(),
+            ));
+        }
+        check_open(alert)?;
+        let add = vec![TimelineEntry {
+            at: now.wall,
+            author: None,
+            text: REPLACED.to_owned(),
+        }];
+        let ending = AlertPatch {
+            timeline: SetPatch::Change {
+                add,
+                remove: Vec::new(),
+            },
+            ..AlertPatch::status(AlertStatus::Superseded)
+        };
+        Ok(Outcome::Writes(Writes {
+            parts: parts.into_iter().map(Change::Create).collect(),
+            kept_fields: left_out,
+            superseded: patch_writes(ending, class, self.editor(), record, alert, &[])?
+                .and_then(|mut writes| writes.own.pop())
+                .map(Box::new),
+            ..Writes::one(class, Change::Create(self.with_serial(now, new, create)))
+        }))
+    }
+}

@@ -1,0 +1,125 @@
+//! Sealed writes: selects the keys that a change is encrypted to.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use vatra_model::charter::Charter;
+use vatra_model::draft::DraftError;
+use vatra_model::{Audience, Change, MemberCode};
+use vatra_projection::ProjectionError;
+use vatra_seal::{Readers, SealingKeys};
+
+use crate::NodeCore;
+use crate::local::LocalError;
+
+/// Number of audiences at which the cache of recipient keys is cleared.
+const CACHED_AUDIENCES_MAX: usize = 1024;
+
+/// The keys and settings with which a node seals and decrypts entries.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SealingConfig {
+    /// The member's sealing keys. Empty on a relay-only node.
+    pub keys: SealingKeys,
+    /// Members for which no content key is wrapped, because their sealing key may be compromised.
+    pub hold: Vec<MemberCode>,
+}
+
+/// Cache of the recipient keys of each audience, because validating a key costs more than sealing an alert. An entry is
+/// replaced when the charter lists different keys.
+#[derive(Default)]
+pub(crate) struct ReadersCache {
+    hold: Vec<MemberCode>,
+    cache: BTreeMap<Audience, (CharterKeys, Arc<Readers>)>,
+}
+
+type CharterKeys = Vec<Option<[u8; 32]>>;
+
+impl ReadersCache {
+    fn get(&mut self, audience: &Audience, charter: &Charter) -> Arc<Readers> {
+        let keys: CharterKeys = audience
+            .members()
+            .iter()
+            .map(|member| charter.sealing_key(*member))
+            .collect();
+        if let Some((_, readers)) = self
+            .cache
+            .get(audience)
+            .filter(|(cached_keys, _)| *cached_keys == keys)
+        {
+            return readers.clone();
+        }
+        if self.cache.len() >= CACHED_AUDIENCES_MAX {
+            self.cache.clear();
+        }
+        let readers = Arc::new(Readers::from_charter(audience, charter, &self.hold));
+        self.cache.insert(audience.clone(), (keys, readers.clone()));
+        readers
+    }
+}
+
+impl NodeCore {
+    /// Replaces the sealing keys and settings. Returns whether previously stored records have become readable again.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn set_sealing(&mut self, sealing: SealingConfig) -> Result<bool, ProjectionError> {
+        self.calls.readers = ReadersCache {
+            hold: sealing.hold,
+            cache: BTreeMap::new(),
+        };
+        let has_reopened = self.projector.set_keys(sealing.keys)?;
+        if has_reopened {
+            // Apply the revocations that took effect while the key was unavailable.
+            self.projector.apply_charter(
+                self.replica.trust().charter(),
+                &self.projector.views.reader.snapshot()?,
+            )?;
+        }
+        Ok(has_reopened)
+    }
+
+    /// Returns the recipients to which `change` must be sealed, or `None` if it is for the whole federation.
+    pub(crate) fn readers_of(
+        &mut self,
+        change: &Change,
+    ) -> Result<Option<Arc<Readers>>, LocalError> {
+        let Some(audience) = change.audience() else {
+            return Ok(None);
+        };
+        let readers = self
+            .calls
+            .readers
+            .get(audience, self.replica.trust().charter());
+        self.check_readers(&readers, matches!(change, Change::Create(_)))?;
+        Ok(Some(readers))
+    }
+
+    /// Checks that this node can write for `readers`. If a new record names other members, at least one of them must be
+    /// able to decrypt it.
+    pub fn check_readers(&self, readers: &Readers, is_new: bool) -> Result<(), LocalError> {
+        if readers
+            .key_of(self.me.member)
+            .is_none_or(|key| !self.projector.keys().contains(key))
+        {
+            return Err(LocalError::NoSealingKey);
+        }
+        let members = readers.audience().members();
+        if is_new
+            && members.len() > 1
+            && members
+                .iter()
+                .filter_map(|member| readers.key_of(*member))
+                .count()
+                == 1
+        {
+            let problem = "includes no other member that can decrypt the record: they are listed in sealing.hold, or their \
+                 sealing keys are unusable";
+            return Err(LocalError::Invalid(DraftError::new(
+                "audience",
+                problem,
+                "contact them by telephone, or choose other members",
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,275 @@
+//! The serving side of catch-up (anti-entropy): turns a peer's request into response frames, read from the store.
+//!
+//! The caller owns the link. The daemon's egress threads and the simulator both use [`serve`].
+
+use vatra_model::entry::CompressedChanges;
+use vatra_model::pack::Packer;
+use vatra_model::wire::{FRAME_ENTRIES_BYTES, Want, WantClasses};
+use vatra_model::{Class, Entry, EntryHash, EntryHeader, LogId, Seq};
+use vatra_projection::ProjectionError;
+use vatra_projection::entry_codec::{compressed_changes, unpack_entry, unpack_header};
+use vatra_projection::strays::stray_bytes;
+use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader};
+
+use crate::Request;
+
+/// Maximum number of stored entries that one request scans before yielding to other requests.
+const URGENT_SCAN_MAX: usize = 50_000;
+
+/// One frame of the response to a catch-up request.
+#[derive(Clone, Debug)]
+pub enum ResponseFrame {
+    /// Requested entries.
+    Entries {
+        /// ID of the request.
+        request: u32,
+        /// At least one entry. Several together are at most [`FRAME_ENTRIES_BYTES`] large.
+        entries: Vec<Entry>,
+        /// For each entry, its changes as they are stored, if they need not be compressed again.
+        compressed: Vec<Option<CompressedChanges>>,
+    },
+    /// The end of the response.
+    Done {
+        /// ID of the request.
+        request: u32,
+        /// Whether the request's byte budget cut the response short.
+        more: bool,
+    },
+}
+
+impl Request {
+    /// Returns the class whose lane carries the response. A backlog of urgent entries overtakes other backlogs, but
+    /// never newly written urgent entries.
+    #[must_use]
+    pub fn response_lane(&self) -> Class {
+        match self {
+            // Key announcements and statements, which other entries depend on, are requested with these classes.
+            Request::Range(want) if want.classes == WantClasses::Urgent => Class::Priority,
+            Request::Range(want) if want.classes.is_urgent() => Class::Routine,
+            Request::Range(_) | Request::Strays { .. } => Class::Bulk,
+        }
+    }
+}
+
+/// Reads the response to `request` and passes its frames to `send`, which returns `false` if it has no capacity for one.
+///
+/// Missing and corrupt entries are omitted; the store notes the corrupt ones, so that the core fetches them again.
+/// Returns `None` once the response is complete. Otherwise, returns the remainder of the request, which the caller must
+/// serve later: either `send` declined a frame, or a long scan yields to other requests.
+///
+/// # Errors
+/// Fails if the store cannot be read, a stored entry cannot be decoded, or `send` fails.
+pub fn serve<E>(
+    reader: &Reader,
+    packer: &mut Packer,
+    request: Request,
+    send: impl FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>,
+) -> Result<Option<Request>, ServeError<E>> {
+    let mut response = Response {
+        reader,
+        packer,
+        send,
+    };
+    Ok(match request {
+        Request::Range(want) => response.range(want)?.map(Request::Range),
+        Request::Strays {
+            request,
+            log,
+            items,
+        } => response
+            .strays(request, log, items)?
+            .map(|items| Request::Strays {
+                request,
+                log,
+                items,
+            }),
+    })
+}
+
+/// Returns the approximate uncompressed size of an entry in a frame, in bytes.
+#[must_use]
+pub fn estimated_size(header: &EntryHeader) -> usize {
+    header.changes_len as usize + 200
+}
+
+/// The reason why a response was abandoned. `E` is the error of the link.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError<E> {
+    /// The store cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// A stored entry cannot be decoded.
+    #[error(transparent)]
+    Decode(#[from] ProjectionError),
+    /// The link to the peer failed.
+    #[error(transparent)]
+    Send(E),
+}
+
+/// A response in progress.
+struct Response<'a, F> {
+    reader: &'a Reader,
+    packer: &'a mut Packer,
+    send: F,
+}
+
+impl<E, F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, E>> Response<'_, F> {
+    fn send(&mut self, frame: ResponseFrame) -> Result<bool, ServeError<E>> {
+        (self.send)(self.packer, frame).map_err(ServeError::Send)
+    }
+
+    /// Sends the requested strays, followed by `Done`.
+    ///
+    /// Returns the unsent items if a frame is declined. An empty list means that only `Done` remains to be sent.
+    fn strays(
+        &mut self,
+        request: u32,
+        log: LogId,
+        mut items: Vec<(u64, EntryHash)>,
+    ) -> Result<Option<Vec<(u64, EntryHash)>>, ServeError<E>> {
+        while !items.is_empty() {
+            let mut frame = PendingFrame::default();
+            let mut taken = 0;
+            for (seq, hash) in &items {
+                if let Some(bytes) = stray_bytes(self.reader, log, Seq(*seq), *hash)? {
+                    let entry = unpack_entry(self.packer, &bytes)?;
+                    if frame.is_full_with(&entry, FRAME_ENTRIES_BYTES) {
+                        break;
+                    }
+                    frame.add(entry, &bytes);
+                }
+                taken += 1;
+            }
+            let PendingFrame {
+                entries,
+                compressed,
+                ..
+            } = frame;
+            if !entries.is_empty()
+                && !self.send(ResponseFrame::Entries {
+                    request,
+                    entries,
+                    compressed,
+                })?
+            {
+                return Ok(Some(items));
+            }
+            items.drain(..taken);
+        }
+        Ok((!self.send(ResponseFrame::Done {
+            request,
+            more: false,
+        })?)
+        .then_some(items))
+    }
+
+    /// Sends the requested range within its byte budget, followed by `Done`. Returns the unsent part, if any.
+    fn range(&mut self, want: Want) -> Result<Option<Want>, ServeError<E>> {
+        let mut frame = PendingFrame::default();
+        let mut remaining = want;
+        let mut scanned = 0;
+        let mut next = Seq(want.from);
+        let mut more = false;
+        'pages: while next.0 < want.to {
+            let limits = PageLimits {
+                rows_max: PAGE_ROWS_MAX.min(1024),
+                bytes_max: 2 * FRAME_ENTRIES_BYTES,
+            };
+            let page = self
+                .reader
+                .entries(want.log, next, Seq(want.to - 1), limits)?;
+            for row in &page.rows {
+                scanned += 1;
+                if want.classes != WantClasses::All
+                    && !want.classes.include(unpack_header(&row.bytes)?.0.class)
+                {
+                    continue;
+                }
+                let entry = unpack_entry(self.packer, &row.bytes)?;
+                // A peer on a low-bandwidth link sets a small budget, so that a new alert does not queue behind a large
+                // response.
+                if frame.is_full_with(&entry, FRAME_ENTRIES_BYTES.min(remaining.budget as usize)) {
+                    if !self.flush(&mut remaining, &mut frame)? {
+                        return Ok(Some(remaining));
+                    }
+                    if (remaining.budget as usize) < estimated_size(&entry.header) {
+                        more = true;
+                        break 'pages;
+                    }
+                }
+                frame.add(entry, &row.bytes);
+            }
+            match page.last.and_then(Seq::next) {
+                Some(after) if page.has_more && scanned < URGENT_SCAN_MAX => next = after,
+                Some(after) if page.has_more => {
+                    // Yield to other requests and continue from here later.
+                    if self.flush(&mut remaining, &mut frame)? {
+                        remaining.from = after.0;
+                    }
+                    return Ok(Some(remaining));
+                }
+                _ => break,
+            }
+        }
+        if !self.flush(&mut remaining, &mut frame)? {
+            return Ok(Some(remaining));
+        }
+        // If only `Done` is declined, the remainder is an empty range, so that `Done` is retried.
+        let is_done = self.send(ResponseFrame::Done {
+            request: want.request,
+            more,
+        })?;
+        Ok((!is_done).then_some(Want {
+            from: want.to,
+            ..remaining
+        }))
+    }
+
+    /// Sends and empties `frame`, and advances `remaining` past it. Returns `false` if the frame is declined.
+    fn flush(
+        &mut self,
+        remaining: &mut Want,
+        frame: &mut PendingFrame,
+    ) -> Result<bool, ServeError<E>> {
+        let PendingFrame {
+            entries,
+            compressed,
+            bytes,
+        } = std::mem::take(frame);
+        let Some(last) = entries.last().map(|entry| entry.header.seq.0) else {
+            return Ok(true);
+        };
+        let is_sent = self.send(ResponseFrame::Entries {
+            request: remaining.request,
+            entries,
+            compressed,
+        })?;
+        if is_sent {
+            remaining.budget = remaining
+                .budget
+                .saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
+            remaining.from = last + 1;
+        }
+        Ok(is_sent)
+    }
+}
+
+/// The entries collected for the next frame of a response.
+#[derive(Default)]
+struct PendingFrame {
+    entries: Vec<Entry>,
+    compressed: Vec<Option<CompressedChanges>>,
+    bytes: usize,
+}
+
+impl PendingFrame {
+    fn is_full_with(&self, entry: &Entry, bytes_max: usize) -> bool {
+        !self.entries.is_empty() && self.bytes + estimated_size(&entry.header) > bytes_max
+    }
+
+    fn add(&mut self, entry: Entry, row: &[u8]) {
+        self.compressed.push(compressed_changes(row));
+        self.bytes += estimated_size(&entry.header);
+        self.entries.push(entry);
+    }
+}

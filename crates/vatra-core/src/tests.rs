@@ -1,0 +1,313 @@
+use vatra_model::Head;
+use vatra_model::certificate::SignedCertificate;
+use vatra_model::draft::{AlertDraft, AlertPatch};
+use vatra_model::pack::Packer;
+use vatra_model::schema::enums::Tlp;
+use vatra_projection::testing::{self, UA};
+use vatra_store::{Fence, FenceMark, FenceState, OpenOptions, Store};
+
+use super::boot::CoreConfig;
+use super::local::{LocalError, Receipt};
+use super::*;
+
+/// A core that the test drives round by round with a simulated clock.
+struct Fixture {
+    core: NodeCore,
+    ms: u64,
+    calls: u64,
+    results: BTreeMap<u64, Vec<LocalResult>>,
+    dir: tempfile::TempDir,
+}
+
+/// Starts the core of UA's node on the store in `dir`.
+fn open(dir: &tempfile::TempDir, now: Now) -> NodeCore {
+    let store =
+        Store::open(&dir.path().join("store"), OpenOptions::default()).expect("store opens");
+    let fence = Fence::load(&dir.path().join("fence")).expect("fence loads");
+
+    let descriptor = testing::log_row(UA, Head::EMPTY).descriptor;
+    let config = CoreConfig {
+        secret: testing::secret(UA),
+        certificate: SignedCertificate::decode(&descriptor.certificate)
+            .expect("certificate is valid"),
+        charter: testing::founding_charter(),
+        certificates: Vec::new(),
+        software: "test".to_owned(),
+        seed: [7; 32],
+        sealing: SealingConfig::default(),
+        crash_marker: Box::default(),
+        disk_observer: Arc::new(()),
+        metrics: Arc::default(),
+    };
+    let (core, _) = NodeCore::start(store, fence, config, now).expect("core starts");
+    core
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let dir = tempfile::tempdir().expect("temporary directory is created");
+        let now = Now {
+            mono: MonoMs(0),
+            wall: WallMs(1_764_000_000_000),
+        };
+        Fixture {
+            core: open(&dir, now),
+            ms: 0,
+            calls: 0,
+            results: BTreeMap::new(),
+            dir,
+        }
+    }
+
+    fn now(&self) -> Now {
+        Now {
+            mono: MonoMs(self.ms),
+            wall: WallMs(1_764_000_000_000 + self.ms),
+        }
+    }
+
+    /// Runs one round with a call and returns the call's identifier.
+    fn submit(&mut self, ops: Vec<LocalOp>) -> u64 {
+        (self.ms, self.calls) = (self.ms + 10, self.calls + 1);
+        let call = CoreInput::Call {
+            call: self.calls,
+            ops,
+            options: CallOptions::with_clearance(Tlp::Red),
+        };
+        for output in self.core.round(self.now(), [call]) {
+            if let Output::CallCompleted { call, results } = output {
+                self.results.insert(call, results);
+            }
+        }
+        self.calls
+    }
+
+    /// Runs one round with a call and returns its results, if the call completed in that round.
+    fn round(&mut self, ops: Vec<LocalOp>) -> Option<Vec<LocalResult>> {
+        let call = self.submit(ops);
+        self.results.remove(&call)
+    }
+}
+
+fn draft(title: &str) -> LocalOp {
+    let json = format!(
+        r#"{{"kind":"outage","title":"{title}","severity":"moderate","sectors":["energy"],"tlp":"green"}}"#
+    );
+    let draft = AlertDraft::from_json(json.as_bytes()).expect("draft is valid");
+    let class = draft.class();
+    let mut nonce = [0; 16];
+    let bytes = title.as_bytes();
+    nonce[..bytes.len().min(16)].copy_from_slice(&bytes[..bytes.len().min(16)]);
+    let create = draft
+        .into_create("UA".parse().expect("member code is valid"), nonce)
+        .expect("draft fits in one change");
+    LocalOp::Create {
+        create: Box::new(create),
+        parts: Vec::new(),
+        class,
+    }
+}
+
+fn patch(record: RecordId, title: &str) -> LocalOp {
+    let patch = AlertPatch::from_json(format!(r#"{{"title":"{title}"}}"#).as_bytes())
+        .expect("patch is valid");
+    LocalOp::PatchAlert {
+        record,
+        patch: Box::new(patch),
+    }
+}
+
+#[test]
+fn rejected_publication_does_not_block_later_ones() {
+    let mut fixture = Fixture::new();
+    let set_writable =
+        |fixture: &mut Fixture, writable| fixture.core.replica.set_writable(writable);
+    set_writable(&mut fixture, false);
+    let rejected = fixture.round(vec![draft("one")]).expect("call completes");
+    assert!(
+        matches!(rejected[..], [Err(LocalError::NotStored)]),
+        "{rejected:?}"
+    );
+    set_writable(&mut fixture, true);
+    let accepted = fixture
+        .round(vec![draft("one")])
+        .expect("call completes in the next round");
+    assert!(
+        matches!(accepted[..], [Ok(Receipt { created: true, .. })]),
+        "{accepted:?}"
+    );
+}
+
+#[test]
+fn signing_stops_when_fence_cannot_be_raised() {
+    let mut fixture = Fixture::new();
+    // Simulate a full disk with a fence that cannot be written and does not cover the pending change.
+    let unwritable = Fence::load(&fixture.dir.path().join("no such directory/fence"))
+        .expect("a missing fence file loads as absent");
+    let good = std::mem::replace(&mut fixture.core.disk.fence, unwritable);
+    let rejected = fixture.round(vec![draft("one")]).expect("call completes");
+    assert!(rejected[0].is_err(), "{rejected:?}");
+    assert_eq!(
+        fixture.core.replica.next_seq(),
+        Seq(0),
+        "no entry may be signed"
+    );
+    fixture.core.disk.fence = good;
+    let accepted = fixture.round(vec![draft("one")]).expect("call completes");
+    assert!(accepted[0].is_ok(), "{accepted:?}");
+}
+
+#[test]
+fn incarnation_opened_at_runtime_survives_restart_without_writes() {
+    let mut fixture = Fixture::new();
+    fixture.round(vec![draft("one")]).expect("call completes");
+    fixture
+        .core
+        .replica
+        .abandon_own_logs(vatra_replica::IncarnationReason::Corrupt, &mut Vec::new());
+    fixture.round(Vec::new());
+    let (incarnation, now) = (fixture.core.replica.incarnation(), fixture.now());
+    let Fixture { core, dir, .. } = fixture;
+    let mark = FenceMark {
+        incarnation,
+        reserved: Seq(0),
+        starts: 1,
+    };
+    assert_eq!(*core.disk.fence.state(), FenceState::Valid(mark));
+    drop(core);
+    let core = open(&dir, now);
+    assert_eq!(
+        (core.replica.incarnation(), core.projector.incarnation.boot),
+        (incarnation, 2)
+    );
+}
+
+#[test]
+fn operations_on_one_record_are_serialised_in_order() {
+    let mut fixture = Fixture::new();
+    let first = fixture.submit(vec![draft("one"), draft("one"), draft("two"), draft("one")]);
+    assert!(
+        fixture.results.is_empty(),
+        "the duplicate creates must wait for the first"
+    );
+    let empty = fixture.round(Vec::new()).expect("call completes");
+    assert!(empty.is_empty());
+    let same = fixture
+        .results
+        .remove(&first)
+        .expect("call completes in the second round");
+    let created: Vec<bool> = same
+        .iter()
+        .map(|result| result.as_ref().expect("operation succeeds").created)
+        .collect();
+    assert_eq!(created, [true, false, true, false]);
+
+    let record = same[0].as_ref().expect("operation succeeds").record;
+    let patches = fixture.submit(["a", "b", "c"].map(|title| patch(record, title)).to_vec());
+    for _ in 0..2 {
+        assert!(!fixture.results.contains_key(&patches));
+        fixture.round(Vec::new());
+    }
+    let patches = fixture
+        .results
+        .remove(&patches)
+        .expect("call completes in the third round");
+    assert!(
+        patches
+            .iter()
+            .all(|result| result.as_ref().is_ok_and(|receipt| receipt.changed)),
+        "{patches:?}"
+    );
+    let snapshot = fixture
+        .core
+        .projector
+        .views
+        .reader
+        .snapshot()
+        .expect("readable");
+    let view = fixture
+        .core
+        .projector
+        .views
+        .view(&snapshot, record)
+        .expect("readable")
+        .expect("known");
+    let json = String::from_utf8(view.canonical_bytes()).expect("JSON");
+    assert!(
+        json.contains(r#""title":"c""#) && !json.contains(r#""conflicts":{"title""#),
+        "{json}"
+    );
+}
+
+#[test]
+fn entry_quarantined_by_other_version_is_retried() {
+    let mut fixture = Fixture::new();
+    let results = fixture
+        .round(vec![draft("one"), draft("two")])
+        .expect("call completes");
+    let receipt = results[0].as_ref().expect("operation succeeds");
+    // Build a quarantine row as written by an earlier version that crashed on the entry.
+    let quarantine_row = |reason: &str, version: &str| {
+        let (mut row, at) = (vec![u8::try_from(reason.len()).expect("short")], WallMs(1));
+        row.extend_from_slice(reason.as_bytes());
+        row.extend_from_slice(&vatra_model::codec::encode(&at));
+        row.extend_from_slice(&vatra_model::codec::encode(&version.to_owned()));
+        row
+    };
+    let key = vatra_projection::quarantine::key(
+        receipt.log,
+        receipt.seq,
+        vatra_projection::quarantine::WHOLE_ENTRY,
+    );
+    let index = vec![(key.clone(), Some(quarantine_row("crashed", "0.0.0")))];
+    fixture
+        .core
+        .disk
+        .store
+        .commit(&vatra_store::Commit {
+            index,
+            ..vatra_store::Commit::default()
+        })
+        .expect("commit succeeds");
+    let snapshot = fixture
+        .core
+        .projector
+        .views
+        .reader
+        .snapshot()
+        .expect("readable");
+    let quarantine =
+        Quarantine::load(&snapshot, &fixture.core.projector.views.origins).expect("readable");
+    let location = vatra_projection::pending::ChangeLocation {
+        log: receipt.log,
+        seq: receipt.seq,
+        index: u16::MAX,
+    };
+    assert_eq!(quarantine.take_retries(), [location]);
+
+    let before = (
+        fixture.core.projector.state,
+        fixture.core.disk.next_position(),
+    );
+    let mut packer = Packer::new();
+    fixture
+        .core
+        .retry_entry(fixture.now(), &mut packer, location)
+        .expect("the entry is stored");
+    assert_eq!(
+        (
+            fixture.core.projector.state,
+            fixture.core.disk.next_position()
+        ),
+        before,
+        "retrying an applied entry must change nothing"
+    );
+    let snapshot = fixture
+        .core
+        .projector
+        .views
+        .reader
+        .snapshot()
+        .expect("readable");
+    assert_eq!(snapshot.index(&key).expect("readable"), None);
+}

@@ -1,0 +1,210 @@
+//! Tombstones of imported records: writing them, and refusing the imports that they defeat (ADR 0075).
+
+use std::collections::BTreeMap;
+
+use vatra_model::change::{Create, IdSource, Tombstone};
+use vatra_model::schema::enums::AlertStatus;
+use vatra_model::view::{AlertView, EndReason, View};
+use vatra_model::{Change, Class, RecordId};
+use vatra_projection::ProjectionError;
+use vatra_projection::views::tombstones::defeating;
+use vatra_replica::{Effect, Now};
+use vatra_store::Snapshot;
+
+use crate::NodeCore;
+use crate::calls::Outcome;
+use crate::follow_up::Progress;
+use crate::local::LocalError;
+
+/// Number of tombstones in one publication. It fits the reserve that local writes leave of the smallest quota.
+const PUBLICATION_CHANGES: usize = 32;
+
+fn unreadable(error: ProjectionError) -> LocalError {
+    LocalError::Unreadable(format!("{error:#}"))
+}
+
+fn is_defeated(view: &View) -> bool {
+    view.as_alert()
+        .is_some_and(|alert| alert.end_reason == Some(EndReason::Tombstone))
+}
+
+/// Returns the tombstone that must outlive `alert`, if it is an imported alert that has ended outside an exercise.
+pub(crate) fn for_pruning(alert: &AlertView) -> Option<Tombstone> {
+    let is_needed =
+        alert.external_id.is_some() && alert.exercise.is_none() && alert.status.is_terminal();
+    is_needed.then(|| Tombstone {
+        record: alert.id,
+        status: alert.status,
+        erased: None,
+        audience: alert.audience.clone(),
+    })
+}
+
+impl NodeCore {
+    /// Checks that no tombstone forbids `create`. `view` is the existing record, if it is visible.
+    ///
+    /// Returns whether a person publishes the record again, so that `create` must be written even if it exists.
+    pub(crate) fn check_tombstones(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        create: &Create,
+        view: Option<&View>,
+    ) -> Result<bool, LocalError> {
+        if matches!(create.id_source, IdSource::Nonce(_)) {
+            return Ok(false);
+        }
+        if let Some(view) = view.filter(|view| !is_defeated(view)) {
+            let status = view.summary().status;
+            return if create.is_republished() && status.is_terminal() {
+                Err(LocalError::Ended(status))
+            } else {
+                Ok(false)
+            };
+        }
+        let tombstones = self
+            .views()
+            .tombstones(snapshot, record, self.me.member)
+            .map_err(unreadable)?;
+        match defeating(tombstones.iter().map(|(tombstone, _)| tombstone), None) {
+            None => Ok(false),
+            Some(Tombstone {
+                erased: Some(_), ..
+            }) => Err(LocalError::Erased(record)),
+            Some(_) if create.is_republished() => Ok(true),
+            Some(tombstone) => Err(LocalError::Tombstoned(tombstone.status)),
+        }
+    }
+
+    /// Publishes the tombstone for a record that is being erased, if it was imported.
+    ///
+    /// A failure does not stop the erasure, which itself refuses imports until it is pruned.
+    pub(crate) fn publish_erasure_tombstone(
+        &mut self,
+        now: Now,
+        snapshot: &Snapshot,
+        record: RecordId,
+        effects: &mut Vec<Effect>,
+    ) {
+        let publication = self
+            .erasure_tombstone(snapshot, record)
+            .and_then(|tombstone| {
+                self.publication(
+                    now,
+                    Class::Priority,
+                    Vec::from_iter(tombstone.map(Change::Tombstone)),
+                )
+            });
+        match publication {
+            Ok(input) => input
+                .into_iter()
+                .for_each(|input| self.replica.handle(now, input, effects)),
+            Err(error) => {
+                tracing::warn!(%record, %error, "failed to write the tombstone of an erased record")
+            }
+        }
+    }
+
+    fn erasure_tombstone(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<Option<Tombstone>, LocalError> {
+        let views = self.views();
+        let Some(id) = snapshot.id(record)? else {
+            return Ok(None);
+        };
+        let Some(row) = snapshot.stream_row(id.created)? else {
+            return Ok(None);
+        };
+        let entry = views
+            .entry(snapshot, row.log, row.seq)
+            .map_err(unreadable)?;
+        Ok(match entry.change(row.change_index).map_err(unreadable)? {
+            Change::Create(create)
+                if matches!(create.id_source, IdSource::External(_))
+                    && !crate::local::is_exercise(&create) =>
+            {
+                let erased = Some(entry.change_id(row.change_index));
+                Some(Tombstone {
+                    record,
+                    status: AlertStatus::Cancelled,
+                    erased,
+                    audience: create.audience,
+                })
+            }
+            _ => None,
+        })
+    }
+
+    /// Queues tombstones for signing, and returns whether it queued any. The next scan for pruning finds the others again.
+    pub(crate) fn queue_tombstones(
+        &mut self,
+        now: Now,
+        tombstones: impl IntoIterator<Item = Tombstone>,
+    ) -> bool {
+        let mut by_audience = BTreeMap::<_, Vec<Change>>::new();
+        for tombstone in tombstones {
+            by_audience
+                .entry(tombstone.audience.clone())
+                .or_default()
+                .push(Change::Tombstone(tombstone));
+        }
+        let mut has_queued = false;
+        for changes in by_audience.values() {
+            let queued = changes.chunks(PUBLICATION_CHANGES).try_for_each(|changes| {
+                self.queue_changes(now, Class::Bulk, changes.to_vec())
+                    .map(|()| has_queued = true)
+            });
+            if let Err(error) = queued {
+                tracing::warn!(%error, "failed to write tombstones; their alerts are not pruned yet");
+            }
+        }
+        has_queued
+    }
+
+    /// Tells subscribers if a tombstone has changed the status of `record`, and erases it again if it was erased before.
+    ///
+    /// Only the signer of the tombstone erases, because another key's erasure would outlive a revocation of that signer.
+    pub(crate) fn review_tombstone(
+        &mut self,
+        now: Now,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<Progress, LocalError> {
+        let notice = self.projector.project_tombstone_notice(
+            record,
+            self.me.key,
+            self.disk.next_position(),
+            now.wall,
+        );
+        if let Some(projected) = notice.map_err(unreadable)? {
+            self.commit_rows(&projected.commit)
+                .map_err(|_| LocalError::NotStored)?;
+            self.publish(projected);
+        }
+        let views = self.views();
+        let Some(view) = views
+            .view(snapshot, record)
+            .map_err(unreadable)?
+            .filter(is_defeated)
+        else {
+            return Ok(Progress::Obsolete);
+        };
+        let tombstones = views
+            .tombstones(snapshot, record, view.owner())
+            .map_err(unreadable)?;
+        let own = tombstones
+            .iter()
+            .filter(|(_, entry)| entry.origin.node == self.me.key)
+            .map(|(tombstone, _)| tombstone);
+        let loaded = views.record(snapshot, record).map_err(unreadable)?;
+        if defeating(own, loaded.as_ref()).is_none_or(|tombstone| tombstone.erased.is_none()) {
+            return Ok(Progress::Obsolete);
+        }
+        if let Outcome::Statements(_, statements) = self.erase(snapshot, &view, "")? {
+            self.queue_statements(statements);
+        }
+        Ok(Progress::Queued)
+    }
+}

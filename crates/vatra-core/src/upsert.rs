@@ -1,0 +1,238 @@
+//! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
+
+use vatra_formats::import::merge_partial;
+use vatra_model::change::{ISSUED_AT, IdSource, Op, SERIAL, Source, Value, record_id};
+use vatra_model::limits::CHANGE_OPS_MAX;
+use vatra_model::schema::alert_elements::{SourceState, write_element};
+use vatra_model::view::{AlertView, View};
+use vatra_model::{Change, Position, SectionId};
+use vatra_store::{IdRow, Snapshot};
+
+use vatra_projection::ProjectionError;
+use vatra_projection::views::SOURCE_STATES;
+
+use crate::NodeCore;
+use crate::calls::Outcome;
+use crate::indicators::{INDICATOR_SETS, IndicatorChanges, is_indicator_op};
+use crate::local::{CallOptions, LocalError, LocalOp, Writes, check_open, check_writer, edit};
+
+/// Number of source states that an alert keeps, in order to recognise a stale version with the same date.
+const SOURCE_STATES_MAX: usize = 32;
+
+impl NodeCore {
+    /// Evaluates a create or upsert operation whose record already exists.
+    pub(crate) fn create_existing(
+        &self,
+        snapshot: &Snapshot,
+        op: LocalOp,
+        id: IdRow,
+        view: &View,
+        options: &CallOptions,
+    ) -> Result<Outcome, LocalError> {
+        options
+            .check(self.me.member, view)
+            .map_err(|error| match error {
+                LocalError::NotFound(_) => LocalError::ExternalIdTaken,
+                other => other,
+            })?;
+        let record = view.id();
+        match (op, view) {
+            (
+                LocalOp::Upsert {
+                    mut create,
+                    parts,
+                    class,
+                    is_partial,
+                },
+                View::Alert(alert),
+            ) => {
+                let Some(state) =
+                    SourceState::in_ops(&create.ops).filter(|state| is_newer_state(alert, state))
+                else {
+                    return self
+                        .existing_receipt(snapshot, record, id.latest)
+                        .map(Outcome::Unchanged);
+                };
+                check_writer(self.me.member, &alert.writers)?;
+                check_open(alert)?;
+                let unreadable =
+                    |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
+                let views = &self.projector.views;
+                let loaded = views.record(snapshot, record).map_err(unreadable)?;
+                let loaded = loaded.ok_or(LocalError::NotFound(record))?;
+                if is_partial {
+                    merge_partial(&mut create.ops, alert);
+                }
+                let mut changes = loaded.source_changes(&create.ops, is_partial);
+                let indicators = match parts.is_empty() && alert.parts.is_empty() {
+                    true => IndicatorChanges::default(),
+                    false => {
+                        changes.ops.retain(|op| !is_indicator_op(op));
+                        changes
+                            .kept
+                            .retain(|field| !INDICATOR_SETS.contains(&field.as_str()));
+                        let new_ops = create
+                            .ops
+                            .iter()
+                            .chain(parts.iter().flat_map(|part| &part.ops));
+                        self.merge_indicators(snapshot, alert, new_ops, is_partial)?
+                    }
+                };
+                changes.kept.extend(indicators.kept_field);
+                if changes.ops.is_empty() && changes.kept.is_empty() && indicators.core.is_empty() {
+                    return self
+                        .existing_receipt(snapshot, record, id.latest)
+                        .map(Outcome::Unchanged);
+                }
+                let state = source_state_op(alert, state);
+                // Leave room in the change for the new state, the label and the wall-clock time.
+                let spare_ops = CHANGE_OPS_MAX.saturating_sub(changes.ops.len() + 3);
+                changes
+                    .ops
+                    .extend(old_source_state_removals(alert).take(spare_ops));
+                changes.ops.push(state.clone());
+                let mut own = vec![changes.ops];
+                own.extend(indicators.core);
+                let own = own.into_iter().map(|ops| {
+                    edit(&loaded, self.editor(), SectionId::Core, ops).map(Change::Edit)
+                });
+                let own = own.map(|edit| edit.map(|edit| edit.with_source(Source::Import)));
+                let parts = indicators
+                    .parts
+                    .into_iter()
+                    .map(|change| with_op(change, &state).with_source(Source::Import))
+                    .collect();
+                let kept = changes.kept.into_iter().collect();
+                Ok(Outcome::Writes(Writes {
+                    class,
+                    own: own.collect::<Result<_, _>>()?,
+                    parts,
+                    kept_fields: kept,
+                    superseded: None,
+                }))
+            }
+            (
+                LocalOp::Create {
+                    create,
+                    parts,
+                    class,
+                },
+                _,
+            ) => {
+                let is_idempotent = matches!(create.id_source, IdSource::Nonce(_));
+                // An idempotency key must always be used with the same content.
+                if is_idempotent && !self.was_created_with(snapshot, id, &create.ops)? {
+                    return Err(LocalError::KeyReused);
+                }
+                let named = view
+                    .as_alert()
+                    .map(AlertView::active_parts)
+                    .unwrap_or_default();
+                let mut missing_parts = Vec::new();
+                for part in parts {
+                    let part_id = record_id(self.me.member, &part);
+                    match snapshot.id(part_id)?.filter(|id| id.created > Position(0)) {
+                        Some(id)
+                            if is_idempotent
+                                && !self.was_created_with(snapshot, id, &part.ops)? =>
+                        {
+                            return Err(LocalError::KeyReused);
+                        }
+                        Some(_) => {}
+                        // The node stopped after storing the alert but before storing this part, so the client got no
+                        // response.
+                        None if named.iter().any(|named| named.id == part_id) => {
+                            missing_parts.push(Change::Create(part))
+                        }
+                        None => {}
+                    }
+                }
+                let receipt = self.existing_receipt(snapshot, record, id.created)?;
+                Ok(Outcome::repeated(receipt, class, missing_parts))
+            }
+            _ => Err(LocalError::NotFound(record)),
+        }
+    }
+
+    /// Returns whether the record was created with `ops`, ignoring the issue time and serial number. Also returns
+    /// `true` if the original create cannot be decoded.
+    fn was_created_with(
+        &self,
+        snapshot: &Snapshot,
+        id: IdRow,
+        ops: &[Op],
+    ) -> Result<bool, LocalError> {
+        let Some(row) = snapshot.stream_row(id.created)? else {
+            return Ok(true);
+        };
+        let first = self
+            .projector
+            .views
+            .entry(snapshot, row.log, row.seq)
+            .and_then(|entry| entry.change(row.change_index));
+        let Ok(Change::Create(first)) = first else {
+            return Ok(true);
+        };
+        let original_ops = first.ops.iter().filter(
+            |op| !matches!(op, Op::Set { field, .. } if field == ISSUED_AT || field == SERIAL),
+        );
+        Ok(original_ops.eq(ops))
+    }
+}
+
+/// Returns whether `state` is newer than every state that the alert has received from its source.
+///
+/// Without timestamps, any state that differs from the latest one is newer. With equal timestamps, a state is newer
+/// unless it has been seen before.
+fn is_newer_state(alert: &AlertView, state: &SourceState) -> bool {
+    let Some(newest) = alert.newest_source_state() else {
+        return true;
+    };
+    let was_seen = alert
+        .source_states
+        .iter()
+        .any(|known| known.hash == state.hash);
+    match (newest.modified_at, state.modified_at) {
+        _ if newest.hash == state.hash => false,
+        (Some(newest), Some(this)) => this > newest || (this == newest && !was_seen),
+        (Some(_), None) | (None, _) => true,
+    }
+}
+
+/// Returns the op that records `state` as the alert's newest source state.
+fn source_state_op(alert: &AlertView, state: SourceState) -> Op {
+    let number = alert
+        .source_states
+        .iter()
+        .map(|known| known.number)
+        .max()
+        .unwrap_or(0)
+        .saturating_add(1);
+    let state = SourceState { number, ..state };
+    Op::Add {
+        set: SOURCE_STATES.to_owned(),
+        key: state.hash.clone(),
+        value: Value::Text(write_element(&state)),
+    }
+}
+
+/// Returns the ops that remove the alert's oldest source states, so that there is room for one more.
+fn old_source_state_removals(alert: &AlertView) -> impl Iterator<Item = Op> {
+    let mut states: Vec<&SourceState> = alert.source_states.iter().collect();
+    states.sort_by_key(|state| std::cmp::Reverse(state.number));
+    let old = states.into_iter().skip(SOURCE_STATES_MAX - 1);
+    old.map(|state| Op::Remove {
+        set: SOURCE_STATES.to_owned(),
+        key: state.hash.clone(),
+    })
+}
+
+/// Appends `op` to a create or edit. Other changes are returned unmodified.
+fn with_op(mut change: Change, op: &Op) -> Change {
+    match &mut change {
+        Change::Create(create) => create.ops.push(op.clone()),
+        Change::Edit(edit) => edit.ops.push(op.clone()),
+        Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => {}
+    }
+    change
+}
