@@ -12,7 +12,7 @@ DESTDIR ?=
 PROFILE ?= release
 # Workspace features enabled for tests and checks: the sled storage engine, and bug injection for simulated nodes.
 # The installed binary has neither.
-FEATURES := --features vatra/sled,chaos-tests/planted
+FEATURES := --features vatra/sled,chaos-tests/injected-bugs
 # The shell programs behind the longer targets. Those for packaging are in deploy/.
 SCRIPTS := chaos-tests/scripts
 # Cargo's target directory.
@@ -58,7 +58,7 @@ SEEDS_COMPARED := 25
 # that tests enable, so that nothing is compiled twice.
 SIMULATOR := --locked --workspace $(FEATURES) --bin vatra-chaos --example mesh_scale
 
-.PHONY: book reference bench-forgetting help setup demo test chaos sim sim-years sim-builds sim-planted bench bench-compare bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools console-check console-tools python-check python-tools
+.PHONY: book reference bench-forgetting help setup demo test chaos sim sim-years sim-builds sim-injected-bugs bench bench-compare bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools console-check console-tools python-check python-tools
 
 help: ## Show this help.
 	@$(SCRIPTS)/help.sh demo setup check fix test sim reference book install clean
@@ -121,8 +121,8 @@ sim-builds: setup ## Check that an optimised build produces identical histories,
 	@mv $(OUT)/debug/vatra-chaos $(OUT)/sim-builds/vatra-chaos-optimised
 	@$(SCRIPTS)/compare-histories.sh $(OUT)/sim-builds $(SEEDS_COMPARED) $(SIM_SEEDS) $(SIM_SEEDS_OPTIMISED)
 
-sim-planted: setup ## Check that the simulator detects every injected bug.
-	$(CARGO) test --locked --workspace $(FEATURES) --test planted
+sim-injected-bugs: setup ## Check that the simulator detects every injected bug.
+	$(CARGO) test --locked --workspace $(FEATURES) --test injected_bugs
 
 bench: setup client-tools ## Benchmark latency, throughput, many clients, search, partition recovery and restart. PROFILE=dist, BENCH_ARGS="--runs 3".
 	$(CARGO) build --release --locked -p vatra -p chaos-tests
@@ -145,9 +145,6 @@ watch-check: setup ## Test the alerting rules and dashboard queries in deploy/ a
 	$(CARGO) build --locked -p vatra
 	@python3 -B chaos-tests/clients/watching.py --vatra $(OUT)/debug/vatra
 
-fuzz: setup ## Fuzz the decoders. SECONDS_EACH=60 (per target), TARGET=all.
-	$(CARGO) run --locked -p chaos-tests --bin vatra-fuzz -- $(or $(TARGET),all) --seconds $(or $(SECONDS_EACH),60)
-
 # Installs the Cargo subcommand $(1) in version $(2) into TOOLS, unless it is already available.
 cargo_tool = $(CARGO) $(1) --version >/dev/null 2>&1 || { \
   echo "installing cargo-$(1) $(2) into $(TOOLS)"; \
@@ -157,8 +154,8 @@ cargo_tool = $(CARGO) $(1) --version >/dev/null 2>&1 || { \
 FUZZ_BUILD := --sanitizer none --release
 FUZZ_LIMITS = -max_total_time=$(or $(SECONDS_EACH),60) -timeout=10 -rss_limit_mb=2048 -print_final_stats=1
 
-.PHONY: fuzz-guided fuzz-build
-fuzz-guided: fuzz-build ## Fuzz the decoders with cargo-fuzz (coverage-guided). SECONDS_EACH=60, TARGET=all.
+.PHONY: fuzz-build
+fuzz: fuzz-build ## Fuzz the decoders with cargo-fuzz (coverage-guided). SECONDS_EACH=60, TARGET=all.
 	@code=0; for target in $(or $(filter-out all,$(TARGET)),$$($(CARGO) fuzz list)); do \
 	  $(CARGO) fuzz run $(FUZZ_BUILD) "$$target" -- $(FUZZ_LIMITS) || code=1; \
 	done; exit $$code
@@ -171,7 +168,7 @@ fuzz-build:
 	$(CARGO) fuzz build $(FUZZ_BUILD)
 
 # The process tests need the `vatra` binary, so their package is selected with a filter on the whole workspace.
-COVERAGE_CRATE = $(filter-out chaos-tests,$(PACKAGE))
+COVERAGE_CRATE = $(filter-out chaos-tests vatra-sim,$(PACKAGE))
 COVERAGE_BUILD = $(if $(COVERAGE_CRATE),-p $(PACKAGE) --all-features,--workspace $(FEATURES))
 COVERAGE_TESTS = $(if $(PACKAGE),package(=$(PACKAGE)) and )($(or $(FILTER),all()))
 

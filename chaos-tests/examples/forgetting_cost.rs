@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chaos_tests::lab::{Lab, LabConfig};
-use chaos_tests::sim::{Setup, World};
 use serde_json::{Value, json};
 use vatra_model::charter::Retention;
 use vatra_model::{WallMs, codec};
+use vatra_sim::{Setup, World};
 
 const DAY_MS: u64 = 86_400_000;
 
 fn alert(number: u64, severity: &str, expires: Option<WallMs>) -> Value {
-    let body = hex::encode(chaos_tests::sim::rng::derive_bytes(number, "body")).repeat(4);
+    let body = hex::encode(vatra_sim::rng::derive_bytes(number, "body")).repeat(4);
     json!({"kind": "outage", "title": format!("Substation {number} tripped"), "body": body, "severity": severity,
         "sectors": ["energy"], "tlp": "green", "expires": expires})
 }

@@ -4,11 +4,11 @@
 
 use std::time::Instant;
 
-use chaos_tests::sim::link_delays::LinkDelays;
-use chaos_tests::sim::signatures::Fidelity;
-use chaos_tests::sim::{Setup, Shape, Topology, World};
 use vatra_model::Class;
 use vatra_replica::Cost;
+use vatra_sim::link_delays::LinkDelays;
+use vatra_sim::signatures::Fidelity;
+use vatra_sim::{Setup, Shape, Topology, World};
 
 /// Alerts per second in the whole mesh during the busy phase, which lasts `BUSY_S` seconds.
 const ALERTS_PER_S: u64 = 20;

@@ -5,13 +5,13 @@
 use std::time::Instant;
 
 use chaos_tests::corpus::Corpus;
-use chaos_tests::sim::{Setup, Topology, World};
 use vatra_core::local::LocalOp;
 use vatra_model::draft::AlertDraft;
 use vatra_model::pack::Packer;
 use vatra_model::{Audience, Change, Class, LogId, Seq};
 use vatra_replica::Cost;
 use vatra_seal::{ContentKey, Readers};
+use vatra_sim::{Setup, Topology, World};
 
 const NODES: usize = 10;
 /// Number of alerts per minute. Each has its own audience, or all have the same.

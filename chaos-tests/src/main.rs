@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use chaos_tests::scenario::command as simulator;
-use chaos_tests::scenario::verdict::HARNESS_EXIT_CODE;
+use chaos_tests::command as simulator;
 use chaos_tests::{bench, demo};
 use clap::{Parser, Subcommand};
+use vatra_sim::scenario::verdict::HARNESS_EXIT_CODE;
 
 /// Run chaos scenarios, the demo and benchmarks against a simulated mesh or local `vatra` processes.
 #[derive(Debug, Parser)]

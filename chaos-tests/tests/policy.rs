@@ -293,6 +293,7 @@ fn members() -> Vec<String> {
         })
         .collect();
     members.push("chaos-tests/Cargo.toml".to_owned());
+    members.push("chaos-tests/sim/Cargo.toml".to_owned());
     members
 }
 

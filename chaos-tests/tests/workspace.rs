@@ -6,8 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use chaos_tests::scenario::verdict::INVARIANTS;
 use serde_json::Value;
+use vatra_sim::scenario::verdict::INVARIANTS;
 
 /// The workspace crates that each crate may depend on, as described in `docs/internals/architecture.md`. No crate may
 /// depend on `chaos-tests`.
@@ -124,7 +124,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "chaos-tests",
+        "vatra-sim",
         &[
             "vatra-model",
             "vatra-seal",
@@ -136,9 +136,24 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-formats",
             "vatra-store",
             "vatra-stream",
+        ],
+    ),
+    (
+        "chaos-tests",
+        &[
+            "vatra-model",
+            "vatra-seal",
+            "vatra-record",
+            "vatra-replica",
+            "vatra-projection",
+            "vatra-core",
+            "vatra-bundle",
+            "vatra-store",
+            "vatra-stream",
             "vatra-node",
             "vatra-client",
             "vatra-search",
+            "vatra-sim",
         ],
     ),
 ];
@@ -258,6 +273,34 @@ fn heavy_dependency_is_used_by_one_crate() {
         assert!(
             used.contains(library),
             "no crate uses {library}; check that this test reads the right manifests"
+        );
+    }
+}
+
+/// Someone who works on the protocol should not have to compile the daemon to run the simulator.
+#[test]
+fn simulator_compiles_without_daemon_dependencies() {
+    let tree = cargo(&[
+        "tree",
+        "--package",
+        "vatra-sim",
+        "--all-features",
+        "--prefix",
+        "none",
+    ]);
+    let compiled: BTreeSet<&str> = tree
+        .lines()
+        .filter_map(|line| line.split(' ').next())
+        .collect();
+
+    assert!(
+        compiled.contains("vatra-core"),
+        "unexpected output:\n{tree}"
+    );
+    for library in ["axum", "tantivy", "quinn", "openraft"] {
+        assert!(
+            !compiled.contains(library),
+            "vatra-sim depends on {library}"
         );
     }
 }
@@ -391,28 +434,27 @@ fn io_scan_skips_comments_and_test_modules() {
     );
 }
 
-/// Returns the dependencies in the manifest of each workspace crate, including development dependencies.
-fn declared_dependencies() -> BTreeMap<String, BTreeSet<String>> {
+/// Runs cargo on the workspace, without network access, and returns its output.
+fn cargo(arguments: &[&str]) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
-        .args([
-            "metadata",
-            "--no-deps",
-            "--format-version",
-            "1",
-            "--offline",
-            "--manifest-path",
-        ])
+        .args(arguments)
+        .args(["--offline", "--manifest-path"])
         .arg(root().join("Cargo.toml"))
         .output()
         .expect("cargo runs");
     assert!(
         output.status.success(),
-        "cargo metadata: {}",
+        "cargo {arguments:?}: {}",
         String::from_utf8_lossy(&output.stderr)
     );
-    let metadata: Value =
-        serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON");
+    String::from_utf8(output.stdout).expect("cargo prints UTF-8")
+}
+
+/// Returns the dependencies in the manifest of each workspace crate, including development dependencies.
+fn declared_dependencies() -> BTreeMap<String, BTreeSet<String>> {
+    let metadata = cargo(&["metadata", "--no-deps", "--format-version", "1"]);
+    let metadata: Value = serde_json::from_str(&metadata).expect("cargo metadata prints JSON");
     let packages = metadata["packages"].as_array().expect("packages is a list");
     packages
         .iter()

@@ -1,11 +1,11 @@
-//! Coverage-guided fuzzing with libFuzzer. Run it with `make fuzz-guided`; see `docs/internals/testing.md`.
+//! Coverage-guided fuzzing with libFuzzer. Run it with `make fuzz`; see `docs/internals/testing.md`.
 //!
-//! The targets and their seeds are the source files of `chaos-tests`. They are included by path, because a dependency
-//! on that crate would compile and instrument the whole node.
+//! The targets and their seeds are the source files of `vatra-sim`. They are included by path, because a dependency
+//! on that crate would compile and instrument the whole simulator.
 
-#[path = "../../chaos-tests/src/fuzz/seeds.rs"]
+#[path = "../../chaos-tests/sim/src/fuzz/seeds.rs"]
 mod seeds;
-#[path = "../../chaos-tests/src/fuzz/targets.rs"]
+#[path = "../../chaos-tests/sim/src/fuzz/targets.rs"]
 mod targets;
 
 use std::path::Path;
@@ -27,15 +27,13 @@ pub fn prepare(target: Target) {
         fs::write(corpus.join(format!("seed-{index}")), seed)
             .expect("the corpus directory is writable");
     }
-    for kind in ["corpus", "crashes"] {
-        let saved = manifest_dir
-            .join("../chaos-tests/fuzz")
-            .join(kind)
-            .join(target.name());
-        for file in fs::read_dir(saved).into_iter().flatten() {
-            let file = file.expect("the directory entry is readable");
-            fs::copy(file.path(), corpus.join(file.file_name()))
-                .expect("the corpus directory is writable");
-        }
+
+    let regressions = manifest_dir
+        .join("../chaos-tests/fuzz/corpus")
+        .join(target.name());
+    for file in fs::read_dir(regressions).into_iter().flatten() {
+        let file = file.expect("the directory entry is readable");
+        fs::copy(file.path(), corpus.join(file.file_name()))
+            .expect("the corpus directory is writable");
     }
 }

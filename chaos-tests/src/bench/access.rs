@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use vatra_sim::scenario::network::Network as _;
 
 use super::latency::milliseconds;
 use super::{ALL_MEMBERS, Figure};
 use crate::lab::{Lab, LabConfig, Topology, text};
-use crate::scenario::network::Network as _;
 
 /// Number of requests with each kind of credential.
 const REQUESTS: usize = 2_000;

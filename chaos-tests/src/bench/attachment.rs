@@ -7,12 +7,12 @@ use anyhow::ensure;
 use serde_json::json;
 use vatra_client::reqwest::Method;
 use vatra_model::file::FILE_BYTES_MAX;
+use vatra_sim::rng::SimRng;
+use vatra_sim::scenario::network::Network as _;
 
 use super::Figure;
 use super::latency::milliseconds;
 use crate::lab::{Lab, LabConfig, Topology};
-use crate::scenario::network::Network as _;
-use crate::sim::rng::SimRng;
 
 /// Number of flash alerts that are sent during the transfer.
 const ALERTS: usize = 10;

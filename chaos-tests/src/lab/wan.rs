@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use parking_lot::{Condvar, Mutex};
 use tappers::{Interface, Tun};
+use vatra_sim::rng::SimRng;
+use vatra_sim::scenario::format::line::{Block, LineChange, Rate};
+use vatra_sim::scenario::format::quantity::Share;
+use vatra_sim::scenario::network::{Direction, Network};
 
 use super::system::{command, execute};
-use crate::scenario::format::line::{Block, LineChange, Rate};
-use crate::scenario::format::quantity::Share;
-use crate::scenario::network::{Direction, Network};
-use crate::sim::rng::SimRng;
 
 /// Interval at which an idle thread checks whether the emulator has been dropped.
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(200);

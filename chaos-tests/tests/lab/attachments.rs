@@ -7,13 +7,13 @@ use std::net::{Shutdown, TcpStream};
 use anyhow::Result;
 use chaos_tests::lab::client::{Client, HttpResponse};
 use chaos_tests::lab::{Lab, LabConfig, Topology, text};
-use chaos_tests::scenario::network::Network as _;
-use chaos_tests::sim::rng::SimRng;
 use serde_json::{Value, json};
 use vatra_client::blocking::wait;
 use vatra_client::reqwest::Method;
 use vatra_client::routes::DownloadAttachment;
 use vatra_model::file::FILE_BYTES_MAX;
+use vatra_sim::rng::SimRng;
+use vatra_sim::scenario::network::Network as _;
 
 use crate::erasure::vatra;
 use crate::search::with;

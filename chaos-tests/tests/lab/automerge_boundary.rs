@@ -82,6 +82,7 @@ fn all_sources() -> Vec<(PathBuf, String)> {
         );
     }
     collect_sources(&root().join("chaos-tests/src"), &mut files);
+    collect_sources(&root().join("chaos-tests/sim/src"), &mut files);
     assert!(files.len() > 100, "only {} sources were found", files.len());
     files
 }
@@ -138,7 +139,7 @@ fn only_locally_saved_records_are_loaded() {
         loading,
         [
             Path::new("crates/vatra-projection/src/views/documents.rs"),
-            Path::new("chaos-tests/src/fuzz/targets.rs")
+            Path::new("chaos-tests/sim/src/fuzz/targets.rs")
         ],
         "a new caller of `Record::load` must justify the source of its bytes here"
     );

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use chaos_tests::netns::Injector;
 use chaos_tests::prerequisites::{has_programs, libfaketime, skip};
-use chaos_tests::scenario::netns::Injector;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Writes a scenario with three members, a workload and `steps`, and returns the command that runs it.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, Topology, Wan};
-use chaos_tests::scenario::network::{Direction, Network};
+use vatra_sim::scenario::network::{Direction, Network};
 
 use crate::partitions::{check_everywhere, publish};
 

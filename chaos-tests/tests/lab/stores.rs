@@ -168,10 +168,10 @@ fn second_process_cannot_open_locked_store() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs only with the features of `make test`, which enables `vatra/sled` together with `planted`.
+/// Runs only with the features of `make test`, which enables `vatra/sled` together with `injected-bugs`.
 #[test]
 #[cfg_attr(
-    not(feature = "planted"),
+    not(feature = "injected-bugs"),
     ignore = "needs a binary with the feature `sled`; run `make test`"
 )]
 fn sled_nodes_converge_after_partition_kill_and_restart() -> anyhow::Result<()> {

@@ -1,0 +1,174 @@
+//! L2: connected nodes converge on the same entries.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use vatra_model::{ChangeId, EntryHash, Frontier, Head, LogId};
+
+use crate::checks::o1_corruption;
+use crate::checks::stored::{running, stored_set};
+use crate::node::Node;
+use crate::world::World;
+
+/// Returns whether all running honest nodes store the same entries, advertise the same frontier and have no pending
+/// writes.
+///
+/// A gap may remain if every disk that stored the missing entries was lost or restored from a backup.
+#[must_use]
+pub fn all_converged(world: &World) -> bool {
+    subset_converged(world, |_| true)
+}
+
+/// Returns whether the running honest nodes selected by `chosen` have converged, as defined by [`all_converged`].
+///
+/// A restored node still applies the erasures in its erasure list, but cannot replicate one whose log entry is missing from
+/// the restored store. The record then stays visible at the other nodes until they reach a node outside the subset, or
+/// permanently if the signing member has also lost the entry.
+#[must_use]
+pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
+    let is_subset = (0..world.nodes.len()).any(|index| !chosen(index));
+    let is_known_to = |member, change: &ChangeId| {
+        running(world).any(|(_, node)| {
+            node.site.member == member && node.disk.durable().hidden_changes().contains(change)
+        })
+    };
+    let lost = running(world).filter(|(index, _)| chosen(*index));
+    let lost = lost.flat_map(|(_, node)| node.disk.durable().hidden_by_lost_statements());
+    let lost = lost.filter(|(member, change)| is_subset || !is_known_to(*member, change));
+    let excused = BTreeSet::from_iter(lost.map(|(_, change)| change));
+    let stored_set = |disk| {
+        let (entries, forks, hidden) = stored_set(disk);
+        (entries, forks, &hidden - &excused)
+    };
+    let mut first: Option<&Node> = None;
+    for (_, node) in running(world).filter(|(index, _)| chosen(*index)) {
+        let disk = node.disk.durable();
+        if !node.pending.is_empty() || !o1_corruption::is_intact(node) {
+            return false;
+        }
+        match first {
+            None => first = Some(node),
+            Some(first) => {
+                let theirs = first.disk.durable();
+                let advertised = |node: &Node| {
+                    node.replica()
+                        .map(|replica| comparable(node, replica.frontier()))
+                };
+                if comparable(first, theirs.frontier()) != comparable(node, disk.frontier())
+                    || advertised(first) != advertised(node)
+                    || stored_set(theirs) != stored_set(disk)
+                {
+                    return false;
+                }
+            }
+        }
+    }
+    true
+}
+
+/// Moves the head of each log that has a gap to the first missing entry that is not pruned.
+///
+/// A height covers the pruned entries before a gap only at a node that received them before they were pruned.
+fn comparable(node: &Node, mut frontier: Frontier) -> Frontier {
+    let disk = node.disk.durable();
+    for (log, head) in &mut frontier.0 {
+        let missing = disk.next_kept(log, head.height);
+        let has_gap = disk
+            .entries
+            .range((*log, missing)..=(*log, u64::MAX))
+            .next()
+            .is_some();
+        if has_gap
+            && missing
+                .checked_sub(1)
+                .is_some_and(|last| disk.is_pruned(log, last))
+        {
+            *head = Head {
+                height: missing,
+                head: EntryHash::ZERO,
+            };
+        }
+    }
+    frontier
+}
+
+/// Returns whether all running honest nodes store the same entries and forks for the logs of honest origins.
+#[must_use]
+pub fn honest_logs_agree(world: &World) -> bool {
+    let honest: Vec<_> = running(world).map(|(_, node)| node.key()).collect();
+    let honest_part = |node: &Node| -> (BTreeSet<_>, Vec<_>) {
+        let disk = node.disk.durable();
+        let is_honest = |log: &LogId| {
+            disk.origin(log)
+                .is_some_and(|(_, origin)| honest.contains(&origin))
+        };
+        let (entries, forks, _) = stored_set(disk);
+        let entries = entries
+            .into_iter()
+            .filter(|(log, _, _)| is_honest(log))
+            .collect();
+        (
+            entries,
+            forks
+                .into_iter()
+                .filter(|(log, _)| is_honest(log))
+                .collect(),
+        )
+    };
+    let mut all = running(world).map(|(_, node)| honest_part(node));
+    let Some(first) = all.next() else { return true };
+    all.all(|other| other == first)
+}
+
+/// Describes the logs and links of each node, one line per node, for the report of a convergence failure.
+#[must_use]
+pub fn describe(world: &World) -> String {
+    let mut text = String::new();
+    for (index, node) in world.nodes.iter().enumerate() {
+        let disk = node.disk.durable();
+        let state = if node.core.is_some() {
+            "is running"
+        } else {
+            "is down"
+        };
+        let (count, strays) = (disk.entries.len(), disk.strays.len());
+        let _ = write!(
+            text,
+            "  node {index} {state}, {count} entries, {strays} strays, {} pending:",
+            node.pending.len()
+        );
+        if !disk.hidden_changes().is_empty() {
+            let _ = write!(text, " {} changes hidden", disk.hidden_changes().len());
+        }
+        if let Some((log, seq)) = node.disk.corrupt.first() {
+            let _ = write!(
+                text,
+                " {} corrupt starting at {}/{seq}",
+                node.disk.corrupt.len(),
+                log.short()
+            );
+        }
+        for (log, row) in &disk.logs {
+            let beyond = disk
+                .entries
+                .range((*log, row.head.height)..=(*log, u64::MAX))
+                .count();
+            let _ = write!(text, " {}={}+{beyond}", log.short(), row.head.height);
+            let core = node.replica().map(|replica| replica.head(log).height);
+            if core.is_some_and(|height| height != disk.height(log)) {
+                let _ = write!(text, "(core reports {})", core.unwrap_or(0));
+            }
+            if let Some(fork) = disk.forks.get(log) {
+                let _ = write!(text, "(forked at {})", fork.seq);
+            }
+        }
+        let up: Vec<String> = world
+            .peers_of(index)
+            .iter()
+            .filter(|p| world.is_up(index, **p))
+            .map(usize::to_string)
+            .collect();
+        let _ = writeln!(text, "; connected to {}", up.join(","));
+    }
+    text
+}

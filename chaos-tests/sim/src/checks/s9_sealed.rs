@@ -1,0 +1,215 @@
+//! S9: sealed records stay confidential.
+//!
+//! A node shows a sealed record if and only if its keys decrypt it. The view matches the entries regardless of their
+//! arrival order, and the disk contains no plaintext of the record.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use vatra_model::pack::Packer;
+use vatra_model::view::{Summary, View};
+use vatra_model::{Change, Position, RecordId, record_id};
+use vatra_projection::listing::Listing;
+use vatra_projection::origins::Origins;
+use vatra_projection::views::{DocumentRow, Views};
+use vatra_record::Record;
+use vatra_seal::ContentKey;
+
+use crate::changes::DecodedChange;
+use crate::node::Node;
+use crate::world::World;
+
+/// Reports running nodes that show the wrong sealed records or store one in plaintext.
+#[must_use]
+pub fn check(world: &World) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (index, node) in world.nodes.iter().enumerate() {
+        let is_idle = node.outputs.is_none()
+            && node.disk.unreadable.is_empty()
+            && !node.disk.has_corrupt_index;
+        let Some(core) = node
+            .core
+            .as_ref()
+            .filter(|core| is_idle && core.is_caught_up())
+        else {
+            continue;
+        };
+        if !has_sealed_entries(core.views()) {
+            continue;
+        }
+        let listed = sealed_records(core.views());
+        match listed.and_then(|listed| Ok((has_plaintext_on_disk(core.views(), &listed)?, listed)))
+        {
+            Err(error) => violations.push(format!(
+                "node {index} cannot read its sealed records: {error:#} (S9)"
+            )),
+            Ok((true, _)) => violations.push(format!(
+                "node {index} stores a sealed record in plaintext (S9)"
+            )),
+            Ok((_, listed)) if listed != with_derived_endings(core.views(), expected(node)) => {
+                violations.push(format!(
+                    "the sealed records of node {index} do not match its entries and keys (S9)"
+                ));
+            }
+            Ok(_) => {}
+        }
+    }
+    violations
+}
+
+/// Adds the endings that a node derives from a tombstone or from the charter. S13 and S4 check those.
+fn with_derived_endings(
+    views: &Views,
+    records: BTreeMap<RecordId, View>,
+) -> BTreeMap<RecordId, View> {
+    let snapshot = views
+        .reader
+        .snapshot()
+        .expect("the caller has just read the store");
+    let derive = |view: View| {
+        let view = views
+            .with_tombstone(&snapshot, view.clone())
+            .unwrap_or(view);
+        views.with_charter(&snapshot, view)
+    };
+    records
+        .into_iter()
+        .map(|(id, view)| (id, derive(view)))
+        .collect()
+}
+
+/// Returns whether a node has an index row for a key announcement or a sealed entry.
+fn has_sealed_entries(views: &Views) -> bool {
+    let has_rows = |prefix: &&str| {
+        views
+            .reader
+            .index_with_prefix(prefix.as_bytes(), None, 1)
+            .is_ok_and(|page| page.last.is_some())
+    };
+    ["key/", "untried/", "tried/", "closed/"]
+        .iter()
+        .any(has_rows)
+}
+
+/// Returns the sealed records that a node lists.
+///
+/// # Errors
+///
+/// Fails if the store cannot be read.
+pub fn sealed_records(views: &Views) -> anyhow::Result<BTreeMap<RecordId, View>> {
+    let (snapshot, mut records) = (views.reader.snapshot()?, BTreeMap::new());
+    for row in Listing::load(views)?
+        .oldest_first(None)
+        .filter(|row| row.summary.is_sealed)
+    {
+        records.extend(
+            views
+                .view(&snapshot, row.record)?
+                .map(|view| (row.record, view)),
+        );
+    }
+    Ok(records)
+}
+
+/// Returns whether an attacker who has the store but no keys can read a view, document or summary of any of `records`.
+fn has_plaintext_on_disk(
+    views: &Views,
+    records: &BTreeMap<RecordId, View>,
+) -> anyhow::Result<bool> {
+    let snapshot = views.reader.snapshot()?;
+    let keyless = Views::new(views.reader.clone(), Arc::new(Origins::load(&snapshot)?));
+    let mut is_exposed = false;
+    for record in records.keys() {
+        is_exposed |= keyless
+            .view(&snapshot, *record)
+            .is_ok_and(|view| view.is_some());
+        is_exposed |= snapshot
+            .document(*record)?
+            .is_some_and(|row| DocumentRow::decode(&row).is_ok_and(|row| row.record.is_ok()));
+    }
+    for position in 1..=snapshot.last_position()?.0 {
+        let row = snapshot
+            .stream_row(Position(position))?
+            .filter(|row| records.contains_key(&row.record));
+        is_exposed |= row.is_some_and(|row| {
+            row.before
+                .iter()
+                .chain([&row.summary])
+                .any(|bytes| Summary::from_bytes(bytes).is_some())
+        });
+    }
+    Ok(is_exposed)
+}
+
+/// Computes the expected sealed records from all of a node's entries at once, independently of the projector.
+fn expected(node: &Node) -> BTreeMap<RecordId, View> {
+    let (disk, keys, mut packer) = (node.disk.durable(), node.site.sealing_keys(), Packer::new());
+    let mut entries = disk.all();
+    // A key announcement has a lower sequence number than the entries that are sealed with its key.
+    entries.sort_by_key(|entry| entry.header().seq);
+    let mut unwrapped = BTreeMap::new();
+    let mut records: BTreeMap<RecordId, Vec<DecodedChange>> = BTreeMap::new();
+    for entry in &entries {
+        let header = entry.header();
+        let (Some(reference), Some((author, origin))) = (header.key, disk.origin(&header.log))
+        else {
+            continue;
+        };
+        let name = (header.log, header.realm, reference);
+        if header.is_announcement() {
+            unwrapped.extend(
+                ContentKey::unwrap(&keys, entry.entry(), author)
+                    .ok()
+                    .map(|key| (name, key)),
+            );
+        }
+        if header.is_announcement() || !disk.covers(&header.log, header.seq.0, entry.hash()) {
+            continue;
+        }
+        for (id, bytes) in entry
+            .changes()
+            .filter_map(|(id, _, bytes)| Some((id, bytes?)))
+        {
+            let open = |key: &ContentKey| {
+                Some(
+                    Change::decode(&key.open(&mut packer, bytes).ok()?)
+                        .ok()?
+                        .with_audience(key.readers().audience()),
+                )
+            };
+            let Some(change) = unwrapped.get(&name).and_then(open) else {
+                continue;
+            };
+            if disk.hidden_changes().contains(&id) {
+                continue;
+            }
+            let record = match &change {
+                Change::Create(create) => record_id(author, create),
+                Change::Edit(edit) => edit.record,
+                Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => continue,
+            };
+            records.entry(record).or_default().push(DecodedChange {
+                id,
+                record,
+                author,
+                origin,
+                hlc: header.hlc,
+                change,
+                unedited: None,
+            });
+        }
+    }
+    let view = |(id, changes): (&RecordId, &Vec<DecodedChange>)| {
+        Some((
+            *id,
+            Record::from_changes(
+                *id,
+                changes
+                    .iter()
+                    .map(|decoded| decoded.authored(&decoded.change)),
+            )
+            .view()?,
+        ))
+    };
+    records.iter().filter_map(view).collect()
+}

@@ -1,0 +1,97 @@
+//! The built-in scenarios, and loading of scenarios by name or path.
+
+use std::path::Path;
+
+use crate::scenario::format::Scenario;
+use crate::scenario::format::error::FileError;
+
+macro_rules! library {
+    ($($name:literal),+ $(,)?) => {
+        /// Names and TOML texts of the built-in scenarios.
+        pub const LIBRARY: &[(&str, &str)] =
+            &[$(($name, include_str!(concat!("../../../scenarios/", $name, ".toml")))),+];
+    };
+}
+
+library!(
+    "cable-cut",
+    "full-partition",
+    "ring-never-healed",
+    "line",
+    "bridge",
+    "one-way",
+    "flapping",
+    "swizzle",
+    "satellite",
+    "urgent-first",
+    "lossy",
+    "kill-storm",
+    "power-loss",
+    "full-disks",
+    "rollback",
+    "clone",
+    "wiped-disk",
+    "clock-chaos",
+    "cold-start",
+    "newcomer",
+    "revoked-key",
+    "stolen-key",
+    "hostile-hollow",
+    "hostile-claims",
+    "hostile-claims-heights",
+    "hostile-lies",
+    "hostile-equivocates",
+    "hostile-flood",
+    "sneakernet",
+    "slow-disks",
+    "bit-rot",
+    "index-rot",
+    "frozen",
+    "swarm",
+    "backup-restore",
+    "cnw-replay",
+    "deletion",
+    "key-changes",
+    "rolling-upgrade",
+    "root-key-lost",
+    "bad-readers",
+    "limits",
+    "power-cuts",
+    "big-heal",
+    "udp-blocked",
+    "tcp-backlog",
+);
+
+/// A parsed scenario together with its source.
+#[derive(Clone, Debug)]
+pub struct LoadedScenario {
+    /// The path or built-in name that it was loaded by.
+    pub name: String,
+    /// The TOML text.
+    pub text: String,
+    /// The parsed scenario.
+    pub scenario: Scenario,
+}
+
+/// Loads the scenario file `name`, or the built-in scenario of that name if no such file exists.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read or is not a valid scenario.
+pub fn load(name: &str) -> Result<LoadedScenario, FileError> {
+    let plain = name.strip_suffix(".toml").unwrap_or(name);
+    let builtin = LIBRARY.iter().find(|(builtin, _)| *builtin == plain);
+    let text = match (Path::new(name).is_file(), builtin) {
+        (false, Some((_, text))) => (*text).to_owned(),
+        _ => std::fs::read_to_string(name).map_err(|error| FileError {
+            file: name.to_owned(),
+            ..FileError::at("", format!("failed to read the file: {error}"))
+        })?,
+    };
+    let scenario = Scenario::read(name, &text)?;
+    Ok(LoadedScenario {
+        name: name.to_owned(),
+        text,
+        scenario,
+    })
+}

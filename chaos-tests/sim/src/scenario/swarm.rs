@@ -1,0 +1,495 @@
+//! Swarm testing: random faults for `[swarm]`, and generation of complete scenarios from a seed.
+
+use crate::hostile::Act;
+use crate::rng::SimRng;
+use crate::scenario::format::line::{LineChange, Profile};
+use crate::scenario::format::mesh::{Mesh, SizeDistribution, Topology, Workload};
+use crate::scenario::format::quantity::{Between, Bytes, Offset, Pace, Share, Span};
+use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
+use crate::scenario::format::step::{Step, When};
+use crate::scenario::format::text::Count;
+use crate::scenario::format::verbs::{Action, DiskFault, Rows, Unsynced};
+use crate::scenario::format::{Backend, Core, Expect, SCHEMA, Scenario, Swarm, SwarmKind};
+use crate::scenario::plan::{sample_span, share_of};
+
+const MS: u64 = 1_000;
+const SECOND: u64 = 1_000 * MS;
+/// Probability, in thousandths, that a power loss tears the write in progress.
+const TORN_PERMILLE: u32 = 300;
+
+/// Probability, in thousandths, that bit rot affects index rows instead of entries.
+const INDEX_ROT_PERMILLE: u32 = 300;
+
+/// Probability, in thousandths, that a generated scenario includes operations as well as faults.
+const OPERATIONS_PERMILLE: u32 = 500;
+
+/// The operations on records and keys that recur. They have their own schedule, so that they do not displace faults.
+const OPERATIONS: [SwarmKind; 4] = [
+    SwarmKind::Import,
+    SwarmKind::Erase,
+    SwarmKind::Rekey,
+    SwarmKind::RotateKey,
+];
+
+/// The kinds that occur only once per run, so that the federation does not run out of members.
+const ONCE: [SwarmKind; 4] = [
+    SwarmKind::Revoke,
+    SwarmKind::Retention,
+    SwarmKind::ReplaceRoot,
+    SwarmKind::Leave,
+];
+
+/// The kinds of fault that recur. Their order determines which scenario a seed generates.
+const KINDS: [SwarmKind; 15] = [
+    SwarmKind::Partition,
+    SwarmKind::OneWay,
+    SwarmKind::Flap,
+    SwarmKind::Swizzle,
+    SwarmKind::Lines,
+    SwarmKind::Kill,
+    SwarmKind::Pause,
+    SwarmKind::Power,
+    SwarmKind::Clock,
+    SwarmKind::Disk,
+    SwarmKind::Wipe,
+    SwarmKind::Bundle,
+    SwarmKind::Rot,
+    SwarmKind::Rollback,
+    SwarmKind::Byz,
+];
+
+fn spans(low: u64, high: u64) -> Between<Span> {
+    Between {
+        low: Span(low),
+        high: Span(high),
+    }
+}
+
+/// Generates the steps of a swarm.
+#[must_use]
+pub fn steps(swarm: &Swarm, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
+    let quiet = share_of(scenario.duration, swarm.quiet);
+    let end = Span(scenario.duration.0.saturating_sub(quiet.0));
+    let mut steps = Vec::new();
+    for group in [&KINDS[..], &OPERATIONS] {
+        let kinds: Vec<SwarmKind> = swarm
+            .kinds
+            .iter()
+            .copied()
+            .filter(|kind| group.contains(kind))
+            .collect();
+        let mut at = sample_span(rng, swarm.period);
+        while let Some(kind) = rng.pick(&kinds).copied().filter(|_| at < end) {
+            steps.extend(fault(kind, at, scenario, rng));
+            at = Span(at.0 + sample_span(rng, swarm.period).0);
+        }
+    }
+    for kind in ONCE.into_iter().filter(|kind| swarm.kinds.contains(kind)) {
+        // Retention starts early, so that there is time to prune.
+        let (first, last) = if kind == SwarmKind::Retention {
+            (0, 1)
+        } else {
+            (1, 4)
+        };
+        let at = Span(rng.between(
+            scenario.duration.0 * first / 5,
+            scenario.duration.0 * last / 5,
+        ));
+        steps.extend(fault(kind, at, scenario, rng));
+    }
+    steps
+}
+
+fn step(at: Span, duration: Option<Between<Span>>, action: Action) -> Step {
+    Step {
+        when: When::At(Between::just(at)),
+        duration,
+        action,
+    }
+}
+
+/// Generates one random fault of `kind`, which may consist of several steps.
+fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
+    let node = Nodes::Random(1);
+    let restart_after = Some(spans(100 * MS, 8 * SECOND));
+    let typical_duration = Some(spans(200 * MS, 10 * SECOND));
+    let later = |ms: u64| Span(at.0 + ms * MS);
+    let (duration, action) = match kind {
+        SwarmKind::Partition => (typical_duration, random_partition(rng)),
+        SwarmKind::OneWay => {
+            let verbs = [Action::Deaf { node: node.clone() }, Action::Mute { node }];
+            (
+                typical_duration,
+                rng.pick(&verbs).unwrap_or(&verbs[0]).clone(),
+            )
+        }
+        SwarmKind::Flap => {
+            let flap = Action::Flap {
+                link: Links::Random,
+                period: spans(100 * MS, SECOND),
+            };
+            (Some(spans(SECOND, 8 * SECOND)), flap)
+        }
+        SwarmKind::Swizzle => (
+            Some(spans(2 * SECOND, 8 * SECOND)),
+            Action::Swizzle {
+                node: Some(Nodes::Minority),
+            },
+        ),
+        SwarmKind::Lines => {
+            let line = rng
+                .pick(&Profile::ALL)
+                .map(|profile| profile.line())
+                .unwrap_or_default();
+            (
+                typical_duration,
+                Action::Set {
+                    link: Links::Random,
+                    line,
+                },
+            )
+        }
+        SwarmKind::Kill => (
+            None,
+            Action::Kill {
+                node,
+                restart_after,
+            },
+        ),
+        SwarmKind::Pause => (Some(spans(100 * MS, 6 * SECOND)), Action::Pause { node }),
+        SwarmKind::Power => {
+            let node = if rng.permille(150) { Nodes::All } else { node };
+            // Use a separate random stream, so that this choice does not change the rest of the scenario for existing
+            // seeds.
+            let tears =
+                SimRng::new(scenario.seed, &format!("torn at {at}")).permille(TORN_PERMILLE);
+            (
+                None,
+                Action::PowerLoss {
+                    keep: tears.then_some(Unsynced::Torn),
+                    node,
+                    restart_after,
+                },
+            )
+        }
+        SwarmKind::Clock => {
+            let skews = [60 * 1_000, 3_600 * 1_000, 400 * 86_400 * 1_000].map(|ms: i64| ms * 1_000);
+            let size = *rng.pick(&skews).unwrap_or(&0);
+            let jump = Some(Offset(if rng.permille(500) { size } else { -size }));
+            (
+                typical_duration,
+                Action::Clock {
+                    drift: None,
+                    jump,
+                    node,
+                    offset: None,
+                },
+            )
+        }
+        SwarmKind::Disk => {
+            let (fault, delay, share) = match rng.below(3) {
+                0 => (DiskFault::Full, None, None),
+                1 => (DiskFault::Eio, None, Some(Share(200_000))),
+                _ => (DiskFault::Slow, Some(spans(20 * MS, 2 * SECOND)), None),
+            };
+            (
+                typical_duration,
+                Action::Disk {
+                    delay,
+                    fault,
+                    node,
+                    share,
+                },
+            )
+        }
+        SwarmKind::Rollback => return rollback(at, later(1_000 + rng.below(9_000)), scenario, rng),
+        SwarmKind::Wipe => (
+            None,
+            Action::WipeDisk {
+                node,
+                restart_after,
+            },
+        ),
+        SwarmKind::Byz => (
+            typical_duration,
+            Action::Byz {
+                act: *rng.pick(&Act::ALL).unwrap_or(&Act::ALL[0]),
+                node,
+            },
+        ),
+        SwarmKind::Rot => {
+            let count = Some(Count(rng.between(1, 30)));
+            let is_index =
+                SimRng::new(scenario.seed, &format!("rot at {at}")).permille(INDEX_ROT_PERMILLE);
+            (
+                None,
+                Action::Bitflip {
+                    count,
+                    node,
+                    rows: is_index.then_some(Rows::Index),
+                },
+            )
+        }
+        SwarmKind::Revoke => (
+            None,
+            Action::Revoke {
+                key: suspect(scenario, rng),
+            },
+        ),
+        SwarmKind::ReplaceRoot => (
+            None,
+            Action::ReplaceRoot {
+                node: suspect(scenario, rng),
+            },
+        ),
+        SwarmKind::Leave => (
+            None,
+            Action::Leave {
+                node: suspect(scenario, rng),
+            },
+        ),
+        SwarmKind::Retention => {
+            let grace = rng.permille(700).then_some(spans(SECOND, 10 * SECOND));
+            (
+                None,
+                Action::Retention {
+                    grace,
+                    period: spans(2 * SECOND, 15 * SECOND),
+                },
+            )
+        }
+        SwarmKind::Rekey => (None, Action::Rekey { node }),
+        SwarmKind::RotateKey => (None, Action::RotateKey { node }),
+        SwarmKind::Erase => (
+            None,
+            Action::Erase {
+                alerts: Some(Count(rng.between(1, 4))),
+                node,
+            },
+        ),
+        SwarmKind::Import => {
+            let import = Action::ImportSource {
+                items: None,
+                node: Nodes::Random(2),
+            };
+            return vec![
+                step(at, None, import),
+                step(
+                    later(rng.below(2_000)),
+                    None,
+                    Action::Cancel { alerts: None, node },
+                ),
+            ];
+        }
+        SwarmKind::Bundle => {
+            let import = Action::Import {
+                damage: None,
+                name: None,
+                node: node.clone(),
+                times: None,
+            };
+            return vec![
+                step(at, None, Action::Bundle { name: None, node }),
+                step(later(500), None, import),
+            ];
+        }
+    };
+    vec![step(at, duration, action)]
+}
+
+/// Selects the node whose right to write ends: usually a Byzantine one, if there is any.
+fn suspect(scenario: &Scenario, rng: &mut SimRng) -> Nodes {
+    let hostile = rng
+        .pick(&scenario.mesh.byzantine)
+        .cloned()
+        .filter(|_| rng.permille(700));
+    hostile.map_or(Nodes::Random(1), |name| Nodes::one(&name))
+}
+
+fn random_partition(rng: &mut SimRng) -> Action {
+    match rng.below(8) {
+        0 => Action::Isolate {
+            node: Nodes::Random(1),
+        },
+        1 => Action::Ring { node: None },
+        2 => Action::Line { node: None },
+        3 => Action::Star { node: None },
+        4 => Action::Cut {
+            link: Links::Random,
+        },
+        5 => Action::Cut { link: Links::All },
+        _ => Action::Partition {
+            groups: Groups(vec![Nodes::Minority, Nodes::All]),
+        },
+    }
+}
+
+/// Generates a snapshot of a random node's store at `at` and its restoration at `back`.
+fn rollback(at: Span, back: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
+    let names: Vec<&str> = scenario.node_names().collect();
+    let Some(node) = rng.pick(&names).map(|name| Nodes::one(name)) else {
+        return Vec::new();
+    };
+    if back >= scenario.duration {
+        return Vec::new();
+    }
+    // Label the snapshot with its time, because several rollbacks can overlap.
+    let name = Some(Label(format!("copy-{}", at.ms())));
+    let copy = Action::SnapshotDisk {
+        name: name.clone(),
+        node: node.clone(),
+    };
+    let restore = Action::RestoreDisk {
+        name,
+        node,
+        restart_after: Some(spans(100 * MS, 3 * SECOND)),
+    };
+    vec![step(at, None, copy), step(back, None, restore)]
+}
+
+/// Generates a complete scenario from `seed`: the mesh, the network conditions, the workload and the faults.
+///
+/// Each kind of fault is omitted at random, because the absence of one fault often lets another take effect.
+#[must_use]
+pub fn scenario(seed: u64) -> Scenario {
+    let mut rng = SimRng::new(seed, "scenario");
+    let count = if rng.permille(100) {
+        rng.between(8, 13)
+    } else {
+        rng.between(2, 6)
+    };
+    let nodes: Vec<String> = (1..=count).map(|number| format!("n{number}")).collect();
+    let topologies = [
+        Topology::Full,
+        Topology::Full,
+        Topology::Ring,
+        Topology::Line,
+        Topology::Star,
+    ];
+    let topology = rng.pick(&topologies).copied().unwrap_or_default();
+    let mut kinds: Vec<SwarmKind> = KINDS.into_iter().filter(|_| rng.permille(500)).collect();
+    if kinds.is_empty() {
+        kinds.extend(rng.pick(&KINDS));
+    }
+    // Require a full mesh: a Byzantine node that is the only path between others could withhold anything.
+    let hostile = kinds.contains(&SwarmKind::Byz) && count >= 4 && topology == Topology::Full;
+    if !hostile {
+        kinds.retain(|kind| *kind != SwarmKind::Byz);
+    }
+    if kinds.is_empty() {
+        kinds.push(SwarmKind::Partition);
+    }
+    let period = rng.between(500, 4_000) * MS;
+    let duration = Span(rng.between(15, 40) * SECOND);
+    let paces = [2, 5, 10];
+    let alerts = Pace {
+        count: rng.pick(&paces).copied().unwrap_or(5),
+        per_us: SECOND,
+    };
+    // Require a full mesh: the revoked node must not be the only path between others.
+    let revokes = topology == Topology::Full && count >= 3;
+    let mut generated = Scenario {
+        schema: SCHEMA,
+        name: format!("seed-{seed}"),
+        why: "generated from the seed".to_owned(),
+        seed,
+        backends: vec![Backend::Sim, Backend::Netns],
+        duration,
+        settle: Span(60 * SECOND),
+        links: rules(&mut rng, &nodes),
+        mesh: Mesh {
+            byzantine: if hostile {
+                nodes.iter().take(1 + nodes.len() / 4).cloned().collect()
+            } else {
+                Vec::new()
+            },
+            nodes,
+            observers: Vec::new(),
+            version: std::collections::BTreeMap::new(),
+            topology,
+            links: None,
+        },
+        workload: Workload {
+            alerts,
+            updates: Share(rng.below(40) * 10_000),
+            retracts: Share(rng.below(10) * 10_000),
+            size: SizeDistribution::Zipf(Between {
+                low: Bytes(0),
+                high: Bytes(2_000),
+            }),
+            sealed: Share(if seed % 4 == 3 { 200_000 } else { 0 }),
+            ..Workload::default()
+        },
+        steps: Vec::new(),
+        swarm: Some(Swarm {
+            kinds,
+            period: spans(period / 2, period * 3 / 2),
+            quiet: Share(rng.below(4) * 100_000),
+        }),
+        core: Core::default(),
+        expect: Expect::default(),
+        must_bite: Vec::new(),
+    };
+    if let Some(swarm) = generated
+        .swarm
+        .as_mut()
+        .filter(|_| revokes && rng.permille(300))
+    {
+        swarm.kinds.push(SwarmKind::Revoke);
+    }
+    if let Some(swarm) = generated
+        .swarm
+        .as_mut()
+        .filter(|_| rng.permille(OPERATIONS_PERMILLE))
+    {
+        // Each rotation restarts a node, which is expensive, so fewer scenarios have them.
+        let share = |kind: &SwarmKind| {
+            if matches!(kind, SwarmKind::Rekey | SwarmKind::RotateKey) {
+                300
+            } else {
+                600
+            }
+        };
+        let kinds = OPERATIONS.into_iter().chain([SwarmKind::Retention]);
+        swarm
+            .kinds
+            .extend(kinds.filter(|kind| rng.permille(share(kind))));
+        // At least two members must remain, even after a revocation.
+        let ends_membership = rng
+            .pick(&[SwarmKind::ReplaceRoot, SwarmKind::Leave])
+            .copied();
+        swarm
+            .kinds
+            .extend(ends_membership.filter(|_| revokes && count >= 4 && rng.permille(600)));
+    }
+    generated
+}
+
+fn rules(rng: &mut SimRng, nodes: &[String]) -> Vec<(Links, LineChange)> {
+    let profiles = [
+        Profile::Local,
+        Profile::Near,
+        Profile::Near,
+        Profile::Far,
+        Profile::Rough,
+    ];
+    let mut lines = vec![(
+        Links::All,
+        rng.pick(&profiles).unwrap_or(&Profile::Near).line(),
+    )];
+    if rng.permille(250) {
+        let slow_profile = *rng
+            .pick(&[Profile::Satellite, Profile::Narrow])
+            .unwrap_or(&Profile::Satellite);
+        let end = rng.pick(nodes).cloned();
+        lines.push((
+            Links::Matching {
+                from: end,
+                to: None,
+                both: true,
+            },
+            slow_profile.line(),
+        ));
+    }
+    lines
+}

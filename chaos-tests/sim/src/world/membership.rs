@@ -1,0 +1,286 @@
+//! Charter operations: retention, sealing key and node key rotation, revocation, root key replacement and the removal of
+//! a member.
+//!
+//! An operation that ends a right to write takes its cut from the disk of the node `via`, as an operator does with that
+//! node's directory, and installs the new charter there. The charter replicates from that node.
+
+use vatra_core::CoreInput;
+use vatra_model::charter::{CharterEpoch, Cut, MemberCut, Retention, Revocation};
+use vatra_model::erasure::Statement;
+use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Seq};
+use vatra_replica::Input;
+
+use crate::checks::s11_revocation::IntendedCut;
+use crate::disk::Keep;
+use crate::world::World;
+
+impl World {
+    /// Appends an epoch, edited by `change` and signed by all members, and installs it on `via`.
+    pub fn amend_charter(&mut self, via: usize, change: impl FnOnce(&mut CharterEpoch)) {
+        self.federation.next_epoch(change);
+        self.install_charter(via);
+    }
+
+    /// Sets or removes the federation's retention policy.
+    pub fn set_retention(&mut self, via: usize, retention: Option<Retention>) {
+        self.amend_charter(via, |epoch| epoch.retention = retention);
+    }
+
+    /// Rotates the sealing key of the member of `node`, and restarts its running nodes with the additional key.
+    pub fn rekey(&mut self, node: usize) {
+        let secret = self
+            .federation
+            .rekey(self.federation.index_of(self.nodes[node].site.member));
+        self.tally.count_fault("rekeys");
+        for sibling in self.nodes_of_member(node) {
+            self.nodes[sibling].site.sealing.push(secret);
+            self.reconfigure(sibling);
+        }
+    }
+
+    /// Replaces the key of `node`, revokes the old key after its last entry, and restarts the node.
+    ///
+    /// Like `vatra node rotate-key`, this requires that a peer has confirmed that the node has all its own entries.
+    /// Returns `false` and changes nothing otherwise.
+    pub fn rotate_key(&mut self, node: usize) -> bool {
+        let state = &self.nodes[node];
+        let is_complete = state
+            .replica()
+            .is_some_and(vatra_replica::Replica::has_complete_own_logs);
+        if !is_complete || !state.is_running() || state.disk.is_full {
+            return false;
+        }
+        self.crash(node, Keep::Unsynced);
+        let (member, key) = (self.nodes[node].site.member, self.nodes[node].key());
+        let disk = self.nodes[node].disk.durable();
+        // Include entries beyond gaps and forks, so that everything that the node wrote stays valid.
+        let mut last_valid = std::collections::BTreeMap::new();
+        for (log, seq, hash) in disk
+            .entry_keys()
+            .into_iter()
+            .filter(|(log, ..)| disk.origin(log) == Some((member, key)))
+        {
+            last_valid.insert(log, (log, Seq(seq), hash));
+        }
+        self.federation.revoke_key_of(
+            member,
+            key,
+            self.with_statements(node, last_valid.into_values()),
+        );
+        self.replace_node_key(node);
+        self.start(node);
+        self.tally.count_fault("rotated_keys");
+        true
+    }
+
+    /// Revokes the key of `node` after the entries that `via` stores. An honest node stops for good; a Byzantine node
+    /// keeps running.
+    ///
+    /// With an odd seed, the node's own member revokes the key without a new epoch.
+    pub fn revoke_key(&mut self, node: usize, via: usize) {
+        let (member, key) = (self.nodes[node].site.member, self.nodes[node].key());
+        let cut = self.cut_of(via, |_, origin| origin == key);
+        if self.setup.seed % 2 == 1 {
+            self.federation.revoke_key_of(member, key, cut);
+        } else {
+            self.federation.next_epoch(|epoch| {
+                epoch.revocations.push(Revocation {
+                    name: String::new(),
+                    only_of: None,
+                    key,
+                    cut,
+                });
+                epoch.revocations.sort_by_key(|revocation| revocation.key);
+            });
+        }
+        self.expel(&[node], via);
+    }
+
+    /// Replaces the root key and the sealing key of the member of `node`. The keys of its honest nodes remain trusted, and
+    /// its other logs are cut.
+    ///
+    /// The honest nodes restart with the new charter. With an odd seed, they also get new keys under the new root key.
+    pub fn replace_root(&mut self, node: usize, via: usize) {
+        let member = self.nodes[node].site.member;
+        let honest = self
+            .nodes_of_member(node)
+            .into_iter()
+            .filter(|sibling| self.is_honest(*sibling));
+        let mut trusted =
+            Vec::from_iter(honest.map(|sibling| self.nodes[sibling].site.certificate.clone()));
+        trusted.retain(|certificate| self.federation.charter().admit(certificate).is_ok());
+        let is_trusted = |key| {
+            trusted
+                .iter()
+                .any(|certificate| certificate.certificate().key == key)
+        };
+        let cut = self.cut_of(via, |owner, key| owner == member && !is_trusted(key));
+        let cut = MemberCut {
+            member,
+            trusted,
+            cut,
+        };
+        self.intend_cut(node, &cut);
+        let sealing = self.federation.replace_root(cut);
+        self.tally.count_fault("replaced_roots");
+        for sibling in self.nodes_of_member(node) {
+            if !self.is_honest(sibling) || self.nodes[sibling].is_retired {
+                continue;
+            }
+            let was_started = self.nodes[sibling].core.is_some();
+            self.crash(sibling, Keep::Unsynced);
+            self.nodes[sibling].site.sealing.push(sealing);
+            self.reconfigure(sibling);
+            if self.setup.seed % 2 == 1 {
+                self.replace_node_key(sibling);
+            }
+            if was_started {
+                self.start(sibling);
+            }
+        }
+        self.expel(&[], via);
+    }
+
+    /// Removes the member of `node` from the charter. Its honest nodes stop for good; Byzantine nodes keep running.
+    pub fn remove_member(&mut self, node: usize, via: usize) {
+        let member = self.nodes[node].site.member;
+        let cut = MemberCut {
+            member,
+            trusted: Vec::new(),
+            cut: self.cut_of(via, |owner, _| owner == member),
+        };
+        self.intend_cut(node, &cut);
+        self.federation.next_epoch(|epoch| {
+            epoch.members.retain(|listed| listed.code != member);
+            epoch.cuts = vec![cut];
+        });
+        self.expel(&self.nodes_of_member(node), via);
+    }
+
+    /// Tells the S11 checker that the next epoch states `cut` for the member of `node`.
+    fn intend_cut(&mut self, node: usize, cut: &MemberCut) {
+        let heights = cut
+            .cut
+            .logs
+            .iter()
+            .map(|(log, (last, _))| (*log, last.0 + 1))
+            .collect();
+        let keys = self
+            .nodes_of_member(node)
+            .into_iter()
+            .map(|node| self.nodes[node].key());
+        let keys = keys
+            .filter(|key| {
+                cut.trusted
+                    .iter()
+                    .all(|trusted| trusted.certificate().key != *key)
+            })
+            .collect();
+        let epoch = self.federation.charter().current().epoch + 1;
+        self.monitor.cuts.push(IntendedCut {
+            epoch,
+            member: cut.member,
+            keys,
+            heights,
+        });
+    }
+
+    /// Retires the honest nodes among `nodes`, and installs the charter that ends their right to write on `via`.
+    fn expel(&mut self, nodes: &[usize], via: usize) {
+        for &node in nodes {
+            if self.is_honest(node) {
+                self.retire(node);
+            }
+        }
+        self.install_charter(via);
+        self.drop_unrecoverable();
+    }
+
+    /// Returns a cut after the last contiguous entry that `via` stores of each log whose origin is selected.
+    fn cut_of(&self, via: usize, is_selected: impl Fn(MemberCode, NodeKey) -> bool) -> Cut {
+        let disk = self.nodes[via].disk.durable();
+        let logs = disk.logs.keys().filter(|log| {
+            disk.origin(log)
+                .is_some_and(|(member, key)| is_selected(member, key))
+        });
+        let heads = logs
+            .map(|log| (*log, disk.trunk(log)))
+            .filter(|(_, head)| head.height > 0);
+        self.with_statements(
+            via,
+            heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)),
+        )
+    }
+
+    /// Returns a cut that keeps the logs up to `ends`, and the statements that `via` stores in them.
+    ///
+    /// The signers review the list and void all statements of Byzantine keys.
+    fn with_statements(
+        &self,
+        via: usize,
+        ends: impl Iterator<Item = (LogId, Seq, EntryHash)>,
+    ) -> Cut {
+        let (mut cut, disk) = (Cut::from_iter(ends), self.nodes[via].disk.durable());
+        let hostile = self.hostile_logs();
+        for (log, seq, hash) in disk
+            .entry_keys()
+            .into_iter()
+            .filter(|(log, ..)| !hostile.contains(log))
+        {
+            let is_kept = cut.logs.get(&log).is_some_and(|(last, _)| seq <= last.0);
+            let Some(entry) = disk.entry(log, seq, hash).filter(|_| is_kept) else {
+                continue;
+            };
+            let statements = entry
+                .changes()
+                .filter(|(_, _, bytes)| bytes.and_then(Statement::decode).is_some());
+            cut.statements.extend(statements.map(|(id, ..)| id));
+        }
+        cut
+    }
+
+    /// Returns all nodes of the member of `node`, including that node.
+    fn nodes_of_member(&self, node: usize) -> Vec<usize> {
+        (0..self.nodes.len())
+            .filter(|other| self.nodes[*other].site.member == self.nodes[node].site.member)
+            .collect()
+    }
+
+    /// Puts the newest charter in the configuration of `node`, and restarts the node if its process is alive.
+    fn reconfigure(&mut self, node: usize) {
+        self.nodes[node].site.charter = self.federation.charter().clone();
+        if self.nodes[node].core.is_some() {
+            self.restart(node);
+        }
+    }
+
+    /// Gives a stopped node a new key, a certificate from its member's current root key, and the newest charter.
+    fn replace_node_key(&mut self, node: usize) {
+        // Links are identified by node index, so peers must see the old key's link close before the key changes.
+        for peer in self.peers_of(node) {
+            if self.is_up(peer, node) {
+                self.close_connection(peer, node);
+                if self.nodes[peer].is_paused {
+                    let link_down = Input::LinkDown {
+                        peer: self.nodes[node].key(),
+                    };
+                    self.nodes[peer].inputs.push(CoreInput::Replica(link_down));
+                }
+            }
+        }
+        self.drain();
+        let state = &mut self.nodes[node];
+        let old_key = state.key();
+        state.site = self.federation.with_new_key(&state.site, state.run);
+        state.disk.request_incarnation();
+        self.index.insert(state.key(), node);
+        match self.twins.get_mut(&old_key) {
+            Some(twins) => {
+                twins.retain(|twin| *twin != node);
+                self.index
+                    .extend(twins.first().map(|twin| (old_key, *twin)));
+            }
+            None => drop(self.index.remove(&old_key)),
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The receive path: decodes and verifies incoming frames, both intact and corrupt.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use vatra_model::codec;
+use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
+use vatra_model::wire::Message;
+use vatra_replica::{Input, Reject, UNSOLICITED};
+
+use crate::checks::o4_no_panic;
+use crate::injected_bugs::Bug;
+use crate::network::{Frame, InFlight};
+use crate::world::World;
+use crate::world::driver::kind;
+
+/// Maximum number of bytes corrupted in one frame.
+const CORRUPT_BYTES_MAX: u64 = 8;
+
+impl World {
+    pub(crate) fn receive(&mut self, from: usize, to: usize, in_flight: InFlight) {
+        match self.open(from, to, in_flight) {
+            Ok(Some(input)) => {
+                self.inbox.push_back((to, input));
+                self.drain();
+            }
+            Ok(None) => {}
+            Err(reject) => {
+                *self
+                    .tally
+                    .rejected_frames
+                    .entry(reject.to_string())
+                    .or_insert(0) += 1
+            }
+        }
+    }
+
+    fn open(
+        &mut self,
+        from: usize,
+        to: usize,
+        in_flight: InFlight,
+    ) -> Result<Option<Input>, Reject> {
+        let bytes = in_flight.frame.bytes();
+        let message = match in_flight.frame {
+            Frame::Plain(message, _) => Arc::unwrap_or_clone(message),
+            Frame::Packed(bytes) => self.unpack(&bytes)?,
+        };
+        self.history
+            .record(self.now_us, to, kind(&message).as_bytes());
+        self.history.record(bytes as u64, in_flight.lane, &[]);
+        let peer = self.nodes[from].key();
+        let node = &mut self.nodes[to];
+        let Some(core) = &node.core else {
+            return Ok(None);
+        };
+        let replica = core.replica();
+        Ok(match message {
+            Message::Entries(frame) => {
+                let descriptors = node
+                    .received_descriptors
+                    .entry((from, in_flight.lane))
+                    .or_default();
+                let received = descriptors.verify(replica.trust(), frame)?;
+                self.tally.copies += received.entries.len() as u64;
+                if let Some(request) = received.request {
+                    self.monitor
+                        .requests
+                        .entry((to, from))
+                        .or_default()
+                        .on_entries(request);
+                    self.tally.fetched += received.entries.len() as u64;
+                    self.tally.unsolicited += if request == UNSOLICITED {
+                        received.entries.len() as u64
+                    } else {
+                        0
+                    };
+                }
+                if let Some(log) = &mut self.history.log {
+                    let hashes = received.entries.iter().map(|entry| entry.hash());
+                    log.record_arrivals(self.now_us, to, from, received.request.is_some(), hashes);
+                }
+                let (request, entries) = (received.request, received.entries);
+                Some(Input::Entries {
+                    peer: Some(peer),
+                    request,
+                    logs: descriptors.logs_of(&entries),
+                    entries,
+                })
+            }
+            Message::Beacon(signed) => {
+                let beacon = replica.trust().check_beacon(signed)?;
+                beacon.map(|beacon| Input::Beacon {
+                    peer,
+                    beacon: Box::new(beacon),
+                })
+            }
+            Message::Done { request, more } => {
+                self.monitor
+                    .requests
+                    .entry((to, from))
+                    .or_default()
+                    .on_done(request);
+                Some(Input::Message {
+                    peer,
+                    message: Box::new(Message::Done { request, more }),
+                })
+            }
+            message => Some(Input::Message {
+                peer,
+                message: Box::new(message),
+            }),
+        })
+    }
+
+    fn unpack(&mut self, bytes: &[u8]) -> Result<Message, Reject> {
+        let malformed = |detail: String| Reject::Malformed {
+            what: "frame",
+            detail,
+        };
+        let plain = self
+            .packer
+            .unpack(bytes, FRAME_INFLATED_BYTES_MAX)
+            .map_err(|e| malformed(e.to_string()))?;
+        codec::decode(&plain, "a message").map_err(|e| malformed(e.to_string()))
+    }
+
+    /// Decodes a corrupted copy of a frame, and checks that the decoder neither panics nor yields an entry that was
+    /// never signed.
+    ///
+    /// The caller then delivers the intact frame, as a retransmission would.
+    pub(crate) fn decode_corrupted(&mut self, from: usize, to: usize, in_flight: &InFlight) {
+        let mut bytes = match &in_flight.frame {
+            Frame::Packed(bytes) => bytes.to_vec(),
+            Frame::Plain(message, _) => self.pack(message).to_vec(),
+        };
+        for _ in 0..self.fault_rng.between(1, CORRUPT_BYTES_MAX) {
+            let offset = self.fault_rng.below(bytes.len() as u64) as usize;
+            let flips = self.fault_rng.between(1, 255) as u8;
+            if let Some(byte) = bytes.get_mut(offset) {
+                *byte ^= flips;
+            }
+        }
+        let has_bug = self.has_bug(Bug::DecoderPanics);
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            let opened = self.open_copy(from, to, in_flight.lane, &bytes);
+            assert!(
+                !(has_bug && opened.is_err()),
+                "injected panic on a corrupt frame"
+            );
+            opened
+        }));
+        match outcome {
+            Ok(Ok(forged)) => forged
+                .into_iter()
+                .for_each(|violation| self.violation(violation)),
+            Ok(Err(_)) => self.tally.count_fault("refused_damage"),
+            Err(panic) => {
+                self.violation(o4_no_panic::describe(to, "a corrupt frame", panic.as_ref()))
+            }
+        }
+    }
+
+    /// Decodes a frame without delivering it. Returns a violation for each entry that verifies but is not in the
+    /// ledger.
+    fn open_copy(
+        &mut self,
+        from: usize,
+        to: usize,
+        lane: usize,
+        bytes: &[u8],
+    ) -> Result<Vec<String>, Reject> {
+        let message = self.unpack(bytes)?;
+        let node = &self.nodes[to];
+        let Some(replica) = node.replica() else {
+            return Ok(Vec::new());
+        };
+        match message {
+            Message::Entries(frame) => {
+                let mut descriptors = node
+                    .received_descriptors
+                    .get(&(from, lane))
+                    .cloned()
+                    .unwrap_or_default();
+                let received = descriptors.verify(replica.trust(), frame)?;
+                let unsigned = received.entries.iter().filter(|entry| {
+                    let slot = (entry.header().log, entry.header().seq.0);
+                    !self
+                        .ledger
+                        .get(&slot)
+                        .is_some_and(|signed| signed.contains(&entry.hash()))
+                });
+                let forged = |header: &vatra_model::EntryHeader| {
+                    format!(
+                        "node {to} accepted the corrupt entry {}/{} (S3)",
+                        header.log, header.seq
+                    )
+                };
+                Ok(unsigned.map(|entry| forged(entry.header())).collect())
+            }
+            Message::Beacon(signed) => replica.trust().check_beacon(signed).map(|_| Vec::new()),
+            _ => Ok(Vec::new()),
+        }
+    }
+}

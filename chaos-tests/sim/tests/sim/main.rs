@@ -1,0 +1,25 @@
+//! Simulator tests of the node core: topologies, faults, Byzantine members, and the invariant checkers themselves.
+
+mod catch_up;
+mod checks;
+mod deletion;
+mod endings;
+mod erasure;
+mod faults;
+mod forks;
+mod fuzz;
+mod hostile;
+mod key_announcements;
+mod library;
+mod lifecycle;
+mod merging;
+mod meshes;
+mod nodes;
+mod parts;
+mod push_tree;
+mod quota;
+mod sealing;
+mod thin;
+mod trust;
+mod verdicts;
+mod years;

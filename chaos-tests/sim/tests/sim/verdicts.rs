@@ -1,0 +1,321 @@
+//! The evidence behind a verdict: only faults that the steps caused and that took effect are counted, and only
+//! exercised invariants count as tested.
+
+use vatra_sim::scenario::format::Scenario;
+use vatra_sim::scenario::format::mesh::Topology;
+use vatra_sim::scenario::format::quantity::Share;
+use vatra_sim::scenario::format::selector::Nodes;
+use vatra_sim::scenario::format::verbs::Action;
+use vatra_sim::scenario::library::LIBRARY;
+use vatra_sim::scenario::plan::Plan;
+use vatra_sim::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict};
+use vatra_sim::scenario::{report, simulated};
+
+/// A scenario with five members, two of which the harness keeps faulty in the phase after the steps.
+const FIVE: &str = r#"
+schema = 1
+name = "five"
+seed = 7
+duration = "15s"
+settle = "20s"
+
+[mesh]
+nodes = ["a", "b", "c", "d", "e"]
+byzantine = ["e"]
+
+[workload]
+alerts = "5/s"
+updates = "20%"
+
+[core]
+keep_broken = ["a", "b"]
+"#;
+
+fn scenario(more: &str) -> Scenario {
+    let scenario =
+        Scenario::read("five", &format!("{FIVE}{more}")).unwrap_or_else(|error| panic!("{error}"));
+    simulated::check(&scenario).unwrap_or_else(|error| panic!("{error}"));
+    scenario
+}
+
+fn run(scenario: &Scenario) -> Outcome {
+    simulated::run(scenario, scenario.seed).expect("the harness does not panic")
+}
+
+/// Runs the scenario with the extra steps in `more`, and returns the value of each of the fault `counters`.
+fn fault_counts(more: &str, counters: &[&str]) -> Vec<u64> {
+    let wanted: String = counters
+        .iter()
+        .map(|counter| format!("{counter} = \">= 0\"\n"))
+        .collect();
+    let outcome = run(&scenario(&format!("{more}[must_bite]\n{wanted}")));
+    assert_eq!(outcome.verdict, Verdict::Pass, "{:?}", outcome.violations);
+    outcome
+        .effects
+        .iter()
+        .map(|required| required.was)
+        .collect()
+}
+
+fn step(at: &str, text: &str) -> String {
+    format!("[[step]]\nat = \"{at}\"\n{text}\n\n")
+}
+
+#[test]
+fn harness_faults_are_not_counted() {
+    let counters = [
+        "dropped_by_cut",
+        "dropped_by_kill",
+        "cuts",
+        "kills",
+        "restarts",
+    ];
+    assert_eq!(fault_counts("", &counters), [0; 5]);
+    let cut = step("3s", "do = \"isolate\"\nnode = \"c\"\nfor = \"4s\"");
+    let cut = fault_counts(&cut, &counters);
+    assert!(cut[0] > 0 && cut[2] == 8, "{cut:?}");
+    let kill = step("3s", "do = \"kill\"\nnode = \"c\"\nrestart_after = \"1s\"");
+    let kill = fault_counts(&kill, &counters);
+    assert!(
+        kill[0] == 0 && kill[1] > 0 && kill[2..] == [0, 1, 1],
+        "{kill:?}"
+    );
+}
+
+#[test]
+fn cable_cut_without_partition_is_void() {
+    let (_, text) = LIBRARY
+        .iter()
+        .find(|(name, _)| *name == "cable-cut")
+        .expect("the scenario is in the library");
+    let mut whole = Scenario::read("cable-cut", text).unwrap_or_else(|error| panic!("{error}"));
+    whole
+        .steps
+        .retain(|step| !matches!(step.action, Action::Partition { .. }));
+    let outcome = run(&whole);
+    assert_eq!(outcome.verdict, Verdict::Void, "{:?}", outcome.effects);
+    assert_eq!(
+        (outcome.effects[0].was, outcome.effects[1].holds),
+        (0, true),
+        "{:?}",
+        outcome.effects
+    );
+}
+
+#[test]
+fn bundle_import_counter_increments_only_when_entries_are_ingested() {
+    let counters = ["imports", "imports_again"];
+    let isolate = step("1s", "do = \"isolate\"\nnode = \"c\"\nfor = \"14s\"");
+    let pack = step("8s", "do = \"bundle\"\nnode = \"d\"");
+    let read = |at: &str, node: &str, more: &str| {
+        step(at, &format!("do = \"import\"\nnode = \"{node}\"\n{more}"))
+    };
+    let carried = format!(
+        "{isolate}{pack}{}{}",
+        read("9s", "c", "times = 3"),
+        read("10s", "c", "")
+    );
+    assert_eq!(
+        fault_counts(&carried, &counters),
+        [1, 3],
+        "only the first of four identical imports adds entries"
+    );
+    assert_eq!(
+        fault_counts(&format!("{pack}{}", read("9s", "d", "")), &counters),
+        [0, 1],
+        "the exporter already has all entries"
+    );
+    let kill = step("8500ms", "do = \"kill\"\nnode = \"c\"");
+    let dead = format!("{isolate}{pack}{kill}{}", read("9s", "c", ""));
+    assert_eq!(
+        fault_counts(&dead, &counters),
+        [0, 0],
+        "a stopped node imports nothing"
+    );
+}
+
+#[test]
+fn no_op_step_is_not_counted() {
+    let one = |text: &str, counter: &str| fault_counts(&step("5s", text), &[counter])[0];
+    for (text, counter, count) in [
+        (
+            "do = \"clock\"\nnode = \"c\"\noffset = \"0s\"",
+            "clock_changes",
+            0,
+        ),
+        (
+            "do = \"clock\"\nnode = \"c\"\noffset = \"+1h\"",
+            "clock_changes",
+            1,
+        ),
+        (
+            "do = \"clock\"\nnode = \"c\"\njump = \"0s\"",
+            "clock_changes",
+            0,
+        ),
+        (
+            "do = \"clock\"\nnode = \"c\"\ndrift = \"0s\"",
+            "clock_changes",
+            0,
+        ),
+        (
+            "do = \"clock\"\nnode = [\"c\", \"d\"]\ndrift = \"+1m\"",
+            "clock_changes",
+            2,
+        ),
+        ("do = \"wipe_disk\"\nnode = \"c\"", "wiped_disks", 1),
+    ] {
+        assert_eq!(one(text, counter), count, "{text}");
+    }
+    let wipe = |at: &str| step(at, "do = \"wipe_disk\"\nnode = \"c\"");
+    assert_eq!(
+        fault_counts(&format!("{}{}", wipe("5s"), wipe("6s")), &["wiped_disks"]),
+        [1],
+        "the disk was already empty"
+    );
+    let isolate = |at: &str| step(at, "do = \"isolate\"\nnode = \"c\"\nfor = \"5s\"");
+    assert_eq!(
+        fault_counts(&format!("{}{}", isolate("5s"), isolate("6s")), &["cuts"]),
+        [8],
+        "the links were already cut"
+    );
+    let lie = |at: &str| step(at, "do = \"disk\"\nnode = \"c\"\nfault = \"lie\"");
+    assert_eq!(
+        fault_counts(&format!("{}{}", lie("5s"), lie("6s")), &["lies"]),
+        [1],
+        "the disk was already lying"
+    );
+}
+
+#[test]
+fn hostile_member_counts_only_once_able_to_act() {
+    let counters = ["hostile_acts", "malformed"];
+    let act = step("6s", "do = \"byz\"\nnode = \"e\"\nact = \"malformed\"");
+    let acts = fault_counts(&act, &counters);
+    assert!(acts[0] == 1 && acts[1] > 5, "{acts:?}");
+    let kill = step("5s", "do = \"kill\"\nnode = \"e\"");
+    assert_eq!(
+        fault_counts(&format!("{kill}{act}"), &counters),
+        [0, 0],
+        "the node is down"
+    );
+    let revoke = step("5s", "do = \"revoke\"\nkey = \"e\"");
+    assert_eq!(
+        fault_counts(&format!("{revoke}{act}"), &counters),
+        [0, 0],
+        "the node stopped when its key was revoked"
+    );
+    let start = step("8s", "do = \"start\"\nnode = \"e\"");
+    let late = fault_counts(&format!("{kill}{act}{start}"), &counters);
+    assert!(
+        late[0] == 1 && late[1] > 5,
+        "the node attacks once it is started: {late:?}"
+    );
+    // An attacker with a stolen key keeps running, but no node is connected to it any more.
+    let early = step("4s", "do = \"byz\"\nnode = \"e\"\nact = \"write_on\"");
+    let thief = format!("{early}{revoke}{}", act.replace("6s", "11s"));
+    assert_eq!(fault_counts(&thief, &counters), [1, 0]);
+}
+
+#[test]
+fn unexercised_invariants_are_reported_as_not_tested() {
+    let untested = |more: &str| {
+        let text = format!("{FIVE}{more}").replace("[\"a\", \"b\"]", "[]");
+        let scenario = Scenario::read("five", &text).unwrap_or_else(|error| panic!("{error}"));
+        let outcome = run(&scenario);
+        assert_eq!(outcome.verdict, Verdict::Pass, "{:?}", outcome.violations);
+        for invariant in INVARIANTS
+            .iter()
+            .filter(|invariant| outcome.untested.contains_key(invariant.id))
+        {
+            assert_eq!(outcome.status(invariant), InvariantStatus::NotTested);
+        }
+        outcome.untested
+    };
+    let quiet = untested("");
+    // R2 and R4 are never checked if a member may be hostile.
+    let never = [
+        "L4", "O1", "R2", "R4", "S11", "S12", "S13", "S5", "S6", "S9",
+    ];
+    assert_eq!(quiet.keys().map(String::as_str).collect::<Vec<_>>(), never);
+    assert_eq!(quiet["S5"], "no log was forked");
+    let byz =
+        |at: &str, act: &str| step(at, &format!("do = \"byz\"\nnode = \"e\"\nact = \"{act}\""));
+    let revoke = step("6s", "do = \"revoke\"\nkey = \"e\"");
+    let isolate = step("5s", "do = \"isolate\"\nnode = \"a\"\nfor = \"5s\"");
+    for (steps, tried) in [
+        (
+            step("5s", "do = \"kill\"\nnode = \"c\"\nrestart_after = \"1s\""),
+            &["L4", "S6"][..],
+        ),
+        (step("5s", "do = \"bitflip\"\nnode = \"c\""), &["O1"]),
+        (
+            step("5s", "do = \"clock\"\nnode = \"c\"\njump = \"-1h\""),
+            &["S12"],
+        ),
+        (byz("5s", "clock_lies"), &["S12"]),
+        (step("5s", "do = \"erase\"\nnode = \"*\""), &["S13"]),
+        (byz("5s", "equivocate"), &["S5"]),
+        (
+            format!("{}{isolate}{revoke}", byz("4s", "write_on")),
+            &["S11"],
+        ),
+    ] {
+        let left = untested(&steps);
+        let tried_now: Vec<&str> = never
+            .into_iter()
+            .filter(|id| !left.contains_key(*id))
+            .collect();
+        assert!(
+            tried.iter().all(|id| tried_now.contains(id)),
+            "{steps}tried {tried_now:?}"
+        );
+    }
+    let revoked = untested(&step("6s", "do = \"revoke\"\nkey = \"e\""));
+    assert_eq!(
+        revoked["S11"],
+        "no node stored an entry that a key wrote after its revocation"
+    );
+    let mut plain = scenario("");
+    (plain.workload.updates, plain.workload.retracts) = (Share(0), Share(0));
+    assert_eq!(run(&plain).untested["S7"], "no record was edited");
+    let mut alone = scenario("");
+    alone.mesh.links = Some(Vec::new());
+    assert_eq!(
+        run(&alone).untested["L2"],
+        "fewer than two linked nodes were healed"
+    );
+}
+
+#[test]
+fn report_lists_role_of_every_node() {
+    let mut scenario = scenario(&step("5s", "do = \"leave\"\nnode = \"d\""));
+    scenario.mesh.nodes.push("f".to_owned());
+    scenario.core.keep_broken = Some(Nodes::Named(vec!["c".to_owned()]));
+    let links = ["a<->b", "a<->c", "a<->d", "a<->e"];
+    scenario.mesh.links = Some(
+        links
+            .map(|link| link.parse().expect("the link is valid"))
+            .to_vec(),
+    );
+    let text = report::text(&run(&scenario), false);
+    let line = "  healed       a, b; kept broken: c; hostile: e; no members: d; unlinked: f\n";
+    assert!(text.contains(line), "{text}");
+}
+
+#[test]
+fn random_fault_selection_leaves_connected_core() {
+    let mut scenario = scenario("");
+    scenario.core.keep_broken = None;
+    scenario.mesh.topology = Topology::Line;
+    scenario.mesh.byzantine = vec!["b".to_owned(), "d".to_owned()];
+    scenario.mesh.nodes.push("f".to_owned());
+    // Only e and f are linked without a hostile node between them.
+    for seed in 0..50 {
+        let generated = Plan::new(&scenario, seed)
+            .fixed(&scenario, seed)
+            .to_string();
+        Scenario::read("drawn", &generated)
+            .unwrap_or_else(|error| panic!("seed {seed}: {error}\n{generated}"));
+    }
+}

@@ -1,0 +1,700 @@
+//! History checker: evaluates the invariants on a recorded history.
+//!
+//! It does not access any node, so a history can be checked again later or on another host.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, bail};
+use vatra_sim::scenario::format::quantity::Span;
+use vatra_sim::scenario::format::{Backend, Scenario};
+use vatra_sim::scenario::timings::Sample;
+use vatra_sim::scenario::verdict::{EffectCheck, INVARIANTS, Outcome, Violation};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::history::{Alert, Event, Reader, Record, Verb, Write};
+use super::machine::METRICS;
+
+/// The invariants whose violation clients can observe, each with the symptom that the checker detects.
+pub const CHECKED: &[(&str, &str)] = &[
+    (
+        "S1",
+        "an acknowledged write that is on no node at the end, unless every store known to contain it was destroyed",
+    ),
+    ("S2", "equal frontiers with different digests"),
+    ("S3", "an alert or edit that no client wrote"),
+    ("S6", "a node whose view of an alert loses an edit"),
+    ("S7", "a cancelled alert that becomes active again"),
+    (
+        "S8",
+        "an event or alert that a subscriber, webhook or TAXII client never received",
+    ),
+    (
+        "S9",
+        "a sealed alert visible to a third member, or its plaintext in any node's files or log",
+    ),
+    (
+        "S11",
+        "a write made after the revocation of its key that is visible at the end",
+    ),
+    (
+        "S12",
+        "equal frontiers with different digests after clock faults",
+    ),
+    (
+        "L1",
+        "a write to an undisturbed node that fails or takes more than 1 s",
+    ),
+    (
+        "L2",
+        "healed nodes that do not converge, and writes that fail to propagate or miss a deadline",
+    ),
+    (
+        "L3",
+        "more than 20 connection attempts per second by one node, averaged over 5 s",
+    ),
+    ("L4", "a startup that takes more than 5 s"),
+    ("O1", "rows that are still corrupt at the end"),
+    ("R1", "more than 256 MiB of memory"),
+    ("R3", "more than 256 open files"),
+    ("O4", "a panic or an unexpected process exit"),
+];
+/// Scenario counters that the harness maintains. Nodes provide those in `METRICS`; all others exist only in the
+/// simulator.
+const COUNTED: &str = "cuts kills restarts pauses power_losses clock_changes hostile_acts limited bad_readers lies upgrades joined \
+    left revoked replaced_roots clones restored_disks wiped_disks flips index_flips index_repairs imports imports_again checks \
+    writes acknowledged refused_writes full_disks sealed replayed polls lost_sectors lost_batches torn_writes write_errors \
+    slow_syncs dropped_by_cut dropped_by_filter dropped_by_queue black_holes lost_packets burst_losses corrupt_packets \
+    reordered duplicates flips_found flips_mended";
+const LIMITATIONS: [&str; 4] = [
+    "determinism: the seed fixes the steps and the network's random choices, but not thread timing",
+    "separate hosts: all nodes share one kernel and its CPUs with the clients and the network emulator",
+    "Byzantine members, and state that the API does not expose: the simulator covers both",
+    "sites with several nodes",
+];
+const SECOND: u64 = 1_000_000;
+/// Maximum number of violations recorded per invariant.
+const VIOLATIONS_MAX: usize = 20;
+
+/// The observations about one node.
+#[derive(Default)]
+struct NodeObservations<'h> {
+    /// Times at which subscriber 0 first and last received each write, by mark.
+    marks: BTreeMap<u64, (u64, u64)>,
+    /// The latest view of each alert that subscriber 0 received.
+    views: BTreeMap<u64, &'h Alert>,
+    /// Event IDs and marks that each reader received.
+    read: BTreeMap<Reader, (BTreeSet<&'h str>, BTreeSet<u64>)>,
+    /// Time since which the store must retain everything that the node has shown or acknowledged.
+    intact_since: u64,
+    downs: Vec<u64>,
+    dials: Vec<(u64, u64)>,
+    /// If the node was revoked: the witness, and the start and end times of the revocation.
+    revoked: Option<(usize, u64, u64)>,
+    /// Marks that the node shows at the end, or `None` if it is no longer a member.
+    final_marks: Option<BTreeSet<u64>>,
+}
+
+struct Checker<'h> {
+    /// All writes by mark, with their completion times.
+    writes: BTreeMap<u64, (&'h Write, u64)>,
+    /// Marks of the cancellations of each alert.
+    cancels: BTreeMap<u64, Vec<u64>>,
+    nodes: Vec<NodeObservations<'h>>,
+    /// Invariants that the run exercised.
+    exercised: BTreeSet<&'static str>,
+    outcome: Outcome,
+}
+
+/// Checks the text of a history, and returns the outcome and the scenario that was run.
+///
+/// # Errors
+///
+/// Fails if the text is not a valid history or if the run did not finish.
+pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
+    let mut records = serde_json::Deserializer::from_str(history)
+        .into_iter()
+        .collect::<Result<Vec<Record>, _>>()?;
+    records.sort_by_key(|record| record.at);
+    let Some(Record {
+        event:
+            Event::Began {
+                scenario,
+                nodes,
+                reproduce,
+            },
+        ..
+    }) = records.first()
+    else {
+        bail!("the first line is missing")
+    };
+    let ended = records.iter().find_map(|it| {
+        if let Event::Ended {
+            bitten: step_counters,
+            counters,
+        } = &it.event
+        {
+            Some((it.at, step_counters, counters))
+        } else {
+            None
+        }
+    });
+    let (end, step_counters, counters) = ended.context("the run did not finish")?;
+    let mut scenario = Scenario::read("scenario in the history", scenario)?;
+    let mut outcome = Outcome {
+        backend: Backend::Netns,
+        scenario: scenario.name.clone(),
+        seed: scenario.seed,
+        history_hash: format!("{:032x}", xxh3_128(history.as_bytes())),
+        simulated_s: Span(end).seconds(),
+        wall_s: Span(end).seconds(),
+        counters: counters
+            .clone()
+            .into_iter()
+            .filter(|(_, count)| *count > 0)
+            .collect(),
+        nodes: nodes.clone(),
+        reproduce: reproduce.clone(),
+        limitations: LIMITATIONS.map(str::to_owned).into(),
+        ..Outcome::default()
+    };
+    let mut is_counted =
+        |name: &str| {
+            let is_counted = COUNTED
+                .split_whitespace()
+                .chain(METRICS.map(|(counter, _)| counter))
+                .any(|known| known == name);
+            outcome.limitations.extend((!is_counted).then(|| {
+                format!("{name}, which the scenario requires: only the simulator counts it")
+            }));
+            is_counted
+        };
+    scenario.expect.metrics.retain(|(name, _)| is_counted(name));
+    let bites = scenario
+        .must_bite
+        .iter()
+        .filter(|(name, _)| is_counted(name));
+    outcome.effects = bites
+        .map(|(name, wanted)| {
+            EffectCheck::new(name, wanted, step_counters.get(name).copied().unwrap_or(0))
+        })
+        .collect();
+    if let (true, Some((name, wanted))) = (outcome.effects.is_empty(), scenario.must_bite.first()) {
+        outcome.effects.push(EffectCheck {
+            holds: false,
+            ..EffectCheck::new(name, wanted, 0)
+        });
+    }
+
+    let (writes, cancels, exercised) = Default::default();
+    let mut checker = Checker {
+        writes,
+        cancels,
+        nodes: nodes.iter().map(|_| NodeObservations::default()).collect(),
+        exercised,
+        outcome,
+    };
+    for Record { at, event } in &records {
+        if let Some(node) = event.nodes().into_iter().find(|node| *node >= nodes.len()) {
+            bail!(
+                "the history refers to node {node}, but has only {} nodes",
+                nodes.len()
+            );
+        }
+        if let Event::Write(write) = event {
+            checker.writes.insert(write.mark, (write, *at));
+            checker
+                .cancels
+                .entry(write.alert)
+                .or_default()
+                .extend((write.verb == Verb::Cancel).then_some(write.mark));
+        }
+    }
+    records.iter().for_each(|record| checker.observe(record));
+    records
+        .iter()
+        .for_each(|record| checker.check_retrospectively(record, scenario.duration));
+    let panics = checker.count("vatra_panics_total");
+    checker.require("O4", end, panics == 0, || {
+        format!("{panics} panics; see the logs")
+    });
+    for invariant in INVARIANTS
+        .iter()
+        .filter(|invariant| !checker.exercised.contains(invariant.id))
+    {
+        let is_checked = CHECKED.iter().any(|(id, _)| *id == invariant.id);
+        let reason = if is_checked {
+            "not exercised by this run"
+        } else {
+            "not observable by clients"
+        };
+        checker
+            .outcome
+            .untested
+            .insert(invariant.id.to_owned(), reason.to_owned());
+    }
+    Ok((checker.outcome.evaluate(&scenario), scenario))
+}
+
+impl<'h> Checker<'h> {
+    fn require(
+        &mut self,
+        invariant: &'static str,
+        at: u64,
+        holds: bool,
+        message: impl FnOnce() -> String,
+    ) {
+        self.exercised.insert(invariant);
+        let found = &mut self.outcome.violations;
+        if !holds
+            && found
+                .iter()
+                .filter(|other| other.invariant == invariant)
+                .count()
+                < VIOLATIONS_MAX
+        {
+            found.push(Violation::new(invariant, at / 1_000, message()));
+        }
+    }
+
+    fn count(&self, name: &str) -> u64 {
+        self.outcome.counters.get(name).copied().unwrap_or(0)
+    }
+
+    /// Returns the marks of the writes that a view contains.
+    fn marks_of(&self, alert: &Alert) -> Vec<u64> {
+        let cancels = self
+            .cancels
+            .get(&alert.mark)
+            .filter(|_| alert.is_cancelled)
+            .into_iter()
+            .flatten();
+        alert
+            .edits
+            .iter()
+            .chain(cancels)
+            .copied()
+            .chain([alert.mark])
+            .collect()
+    }
+
+    fn may_read(&self, node: usize, alert: u64) -> bool {
+        let member = |node: usize| self.outcome.nodes[node].trim_end_matches("-copy");
+        let pair = self
+            .writes
+            .get(&alert)
+            .and_then(|(write, _)| Some([write.node, write.sealed_for?]));
+        pair.is_none_or(|pair| pair.map(member).contains(&member(node)))
+    }
+
+    /// Checks the invariants that apply to any view: no fabricated data (S3) and confidentiality (S9).
+    fn check_view(&mut self, at: u64, node: usize, alert: &Alert) {
+        let is_sent = |mark: &u64| {
+            self.writes
+                .get(mark)
+                .is_some_and(|(write, _)| write.alert == alert.mark)
+        };
+        let is_cancel_sent = self
+            .cancels
+            .get(&alert.mark)
+            .is_some_and(|cancels| !cancels.is_empty());
+        let is_genuine =
+            self.marks_of(alert).iter().all(is_sent) && (is_cancel_sent || !alert.is_cancelled);
+        self.require("S3", at, is_genuine, || {
+            format!("node {node} shows data that no client wrote: {alert:?}")
+        });
+        if self
+            .writes
+            .get(&alert.mark)
+            .is_some_and(|(write, _)| write.sealed_for.is_some())
+        {
+            self.require("S9", at, self.may_read(node, alert.mark), || {
+                format!("node {node} shows the sealed alert {}", alert.id)
+            });
+        }
+    }
+
+    /// Checks that a node's view of an alert never regresses (S6, S7), except for changes retracted by a revocation.
+    fn check_monotonicity(&mut self, at: u64, node: usize, alert: &'h Alert) {
+        let Some(before) = self.nodes[node].views.insert(alert.mark, alert) else {
+            return;
+        };
+        let is_valid = |mark: &u64| {
+            self.writes
+                .get(mark)
+                .is_some_and(|(write, _)| self.nodes[write.node].revoked.is_none())
+        };
+        let (is_monotonic, has_owner) = (
+            !before.edits.difference(&alert.edits).any(is_valid),
+            is_valid(&alert.mark),
+        );
+        self.require("S6", at, is_monotonic, || {
+            format!("node {node} regressed from {before:?} to {alert:?}")
+        });
+        if before.is_cancelled && has_owner {
+            self.require("S7", at, alert.is_cancelled, || {
+                format!(
+                    "resurrected: alert {} is active again on node {node} after its cancellation",
+                    alert.id
+                )
+            });
+        }
+    }
+
+    /// First pass: checks one record against the records that precede it.
+    fn observe(&mut self, record: &'h Record) {
+        let at = record.at;
+        match &record.event {
+            Event::Note { text } => self
+                .outcome
+                .timeline
+                .push(format!("{:9.3} s  {text}", Span(at).seconds())),
+            Event::Step(band) => self.outcome.timings.steps.push(band.clone()),
+            Event::Write(write) if write.is_fair => {
+                let (latency_us, Write { node, status, .. }) =
+                    (at.saturating_sub(write.began), write);
+                self.outcome.timings.writes.push(Sample {
+                    at_us: write.began,
+                    latency_us,
+                });
+                // These rejections are legitimate: the alert may have ended or been retracted, or the reader may not be
+                // a member.
+                let is_valid_response = write.is_acknowledged()
+                    || matches!((status, write.sealed_for), (404 | 409, _) | (422, Some(_)));
+                self.require("L1", at, is_valid_response && latency_us <= SECOND, || {
+                    format!(
+                        "node {node} responded to {:?} mark-{} with status {status} after {} ms",
+                        write.verb,
+                        write.mark,
+                        latency_us / 1_000
+                    )
+                });
+            }
+            Event::Read {
+                node,
+                reader,
+                id,
+                alert,
+            } => {
+                self.check_view(at, *node, alert);
+                let marks = self.marks_of(alert);
+                let (events, alerts) = self.nodes[*node].read.entry(*reader).or_default();
+                events.insert(id);
+                alerts.extend(marks);
+                if *reader == Reader::Subscriber(0) {
+                    self.marks_of(alert).into_iter().for_each(|mark| {
+                        self.nodes[*node].marks.entry(mark).or_insert((at, at)).1 = at
+                    });
+                    if at >= self.nodes[*node].intact_since {
+                        self.check_monotonicity(at, *node, alert);
+                    }
+                }
+            }
+            Event::Started {
+                node,
+                took: latency_us,
+            } => self.require("L4", at, *latency_us <= 5 * SECOND, || {
+                format!("node {node} took {} ms to start", latency_us / 1_000)
+            }),
+            Event::Down { node } => self.nodes[*node].downs.push(at),
+            Event::Died { node, how } => {
+                self.require("O4", at, false, || format!("node {node}: {how}"))
+            }
+            // Allow 100 ms for earlier events that are still in transit to the subscriber.
+            Event::Destroyed { node } => {
+                (self.nodes[*node].intact_since, self.nodes[*node].views) =
+                    (at + SECOND / 10, BTreeMap::new())
+            }
+            Event::Revoked {
+                node,
+                witness,
+                ended,
+            } => self.nodes[*node].revoked = Some((*witness, at, *ended)),
+            Event::Usage {
+                node,
+                memory,
+                files,
+                dials,
+            } => {
+                self.require("R1", at, *memory <= 256 << 20, || {
+                    format!("node {node} used {} MiB of memory", memory >> 20)
+                });
+                self.require("R3", at, *files <= 256, || {
+                    format!("node {node} has {files} open files")
+                });
+                self.nodes[*node].dials.push((at, *dials));
+                let recent = self.nodes[*node]
+                    .dials
+                    .iter()
+                    .rev()
+                    .take_while(|(then, _)| at - then < 5 * SECOND);
+                let dials: u64 = recent.map(|(_, dials)| dials).sum();
+                self.require("L3", at, dials <= 100, || {
+                    format!("node {node} made {dials} connection attempts in 5 s")
+                });
+            }
+            Event::Agreed {
+                is_core,
+                nodes,
+                took: latency_us,
+                states,
+            } => self.check_convergence(at, *is_core, nodes, *latency_us, states),
+            Event::Holds {
+                node,
+                alerts,
+                readers,
+                damaged,
+            } => {
+                self.check_final_state(at, *node, alerts, readers);
+                if *damaged > 0 || self.count("flips") + self.count("index_flips") > 0 {
+                    self.require("O1", at, *damaged == 0, || {
+                        format!("node {node} still has {damaged} corrupt rows")
+                    });
+                }
+            }
+            Event::Leak { file } => self.require("S9", at, false, || {
+                format!("found the plaintext of a sealed alert in {file}")
+            }),
+            Event::Began { .. }
+            | Event::Write(_)
+            | Event::Deadline { .. }
+            | Event::Ended { .. } => {}
+        }
+    }
+
+    fn check_convergence(
+        &mut self,
+        at: u64,
+        is_core: bool,
+        nodes: &[usize],
+        took: Option<u64>,
+        states: &[(String, String)],
+    ) {
+        let outcome = &mut self.outcome;
+        let (names, took_ms) = (
+            nodes.iter().map(|node| outcome.nodes[*node].clone()),
+            took.map(|took| took / 1_000),
+        );
+        if is_core {
+            (outcome.core, outcome.core_converged_ms) = (names.collect(), took_ms);
+        } else {
+            (outcome.kept_broken, outcome.all_converged_ms) = (
+                names.filter(|name| !outcome.core.contains(name)).collect(),
+                took_ms,
+            );
+        }
+        if nodes.len() < 2 {
+            return;
+        }
+        let lines = nodes.iter().zip(states).map(|(node, (frontier, digest))| {
+            format!("\nnode {node}: frontier {frontier:.8}, digest {digest:.8}")
+        });
+        let lines = String::from_iter(lines);
+        self.require("L2", at, took.is_some(), || {
+            format!("healed nodes did not converge{lines}")
+        });
+        // Nodes may store entries beyond a gap, which the frontier omits. That counts as a failure to converge.
+        let are_alike = took.is_some()
+            || states
+                .iter()
+                .any(|state| state.0.is_empty() || state.0 != states[0].0);
+        for invariant in ["S2", "S12"]
+            .into_iter()
+            .take(1 + usize::from(self.count("clock_changes") > 0))
+        {
+            self.require(invariant, at, are_alike, || {
+                format!("equal frontiers but different digests{lines}")
+            });
+        }
+    }
+
+    fn check_final_state(&mut self, at: u64, node: usize, alerts: &'h [Alert], readers: &[Reader]) {
+        for alert in alerts {
+            self.check_view(at, node, alert);
+            self.check_monotonicity(at, node, alert);
+        }
+        self.nodes[node].final_marks = Some(
+            alerts
+                .iter()
+                .flat_map(|alert| self.marks_of(alert))
+                .collect(),
+        );
+        let (read, empty) = (
+            std::mem::take(&mut self.nodes[node].read),
+            Default::default(),
+        );
+        for reader in readers {
+            let [(events, received), (all_events, _)] =
+                [reader, &Reader::Replay].map(|reader| read.get(reader).unwrap_or(&empty));
+            // TAXII polls read only the alert titles, not the edits.
+            let required = |alert: &Alert| {
+                if *reader == Reader::Taxii {
+                    vec![alert.mark]
+                } else {
+                    self.marks_of(alert)
+                }
+            };
+            let alert = alerts.iter().find(|alert| {
+                reader.must_receive(alert)
+                    && !required(alert).iter().all(|mark| received.contains(mark))
+            });
+            let event = all_events
+                .difference(events)
+                .next()
+                .filter(|_| matches!(reader, Reader::Subscriber(_)));
+            let gap = alert
+                .map(|alert| format!("alert {}", alert.id))
+                .or(event.map(|id| format!("event {id}")));
+            self.require("S8", at, gap.is_none(), || {
+                format!(
+                    "gap: {reader:?} on node {node} never received {}",
+                    gap.unwrap_or_default()
+                )
+            });
+        }
+    }
+
+    /// Returns whether a write must be durable: it is acknowledged, not revoked, and was in a store that survived the
+    /// run.
+    fn must_survive(&self, write: &Write) -> bool {
+        let received = |node: usize| self.nodes[node].marks.get(&write.mark).copied();
+        let has_kept = |node: usize| {
+            let stored_at = received(node)
+                .map(|(_, last)| last)
+                .max((node == write.node).then_some(write.began));
+            self.nodes[node].final_marks.is_some()
+                && stored_at >= Some(self.nodes[node].intact_since)
+        };
+        let is_valid = self.nodes[write.node]
+            .revoked
+            .is_none_or(|(witness, began, _)| {
+                received(witness).is_some_and(|(first, _)| first < began)
+            });
+        write.is_acknowledged() && is_valid && (0..self.nodes.len()).any(has_kept)
+    }
+
+    /// Splits the nodes that may read `alert` into those that show the write `mark` at the end and those that do not.
+    fn holders(&self, alert: u64, mark: u64) -> (Vec<usize>, Vec<usize>) {
+        let readers = (0..self.nodes.len())
+            .filter(|node| self.nodes[*node].final_marks.is_some() && self.may_read(*node, alert));
+        readers.partition(|node| {
+            self.nodes[*node]
+                .final_marks
+                .as_ref()
+                .is_some_and(|holds| holds.contains(&mark))
+        })
+    }
+
+    /// Second pass: checks one record against the complete history.
+    fn check_retrospectively(&mut self, record: &Record, duration: Span) {
+        let describe = |write: &Write| {
+            format!(
+                "{:?} mark-{} on node {}",
+                write.verb, write.mark, write.node
+            )
+        };
+        match &record.event {
+            Event::Write(write) => {
+                let (present, missing) = self.holders(write.alert, write.mark);
+                // If the whole alert is lost, report only its publication and not each of its edits.
+                if self.must_survive(write)
+                    && (write.verb == Verb::Publish
+                        || !self.holders(write.alert, write.alert).0.is_empty())
+                {
+                    self.require("S1", record.at, !present.is_empty(), || {
+                        format!(
+                            "lost: {} was acknowledged, but no node shows it",
+                            describe(write)
+                        )
+                    });
+                }
+                if let (Some(present_on), Some(missing_on)) = (present.first(), missing.first()) {
+                    self.require("L2", record.at, false, || {
+                        format!(
+                            "stuck: {} reached node {present_on} but not node {missing_on}",
+                            describe(write)
+                        )
+                    });
+                }
+                if write.is_acknowledged()
+                    && self.nodes[write.node]
+                        .revoked
+                        .is_some_and(|(_, _, ended)| write.began > ended)
+                {
+                    self.require("S11", record.at, present.is_empty(), || {
+                        format!(
+                            "{} is visible although it was written after the node's revocation",
+                            describe(write)
+                        )
+                    });
+                }
+                let others = self
+                    .nodes
+                    .iter()
+                    .enumerate()
+                    .filter(|(node, _)| *node != write.node && write.began <= duration.0);
+                let times = others.filter_map(|(_, seen)| {
+                    seen.marks.get(&write.mark)?.0.checked_sub(write.began)
+                });
+                self.outcome
+                    .timings
+                    .deliveries
+                    .extend(times.map(|took_us| Sample {
+                        at_us: write.began,
+                        latency_us: took_us,
+                    }));
+            }
+            Event::Deadline {
+                nodes,
+                marks,
+                until,
+            } => {
+                let marks = BTreeSet::from_iter(marks);
+                let is_written = |mark: &&u64| {
+                    self.writes
+                        .get(mark)
+                        .is_some_and(|(write, _)| write.is_acknowledged())
+                };
+                self.require("L1", *until, marks.iter().all(is_written), || {
+                    "a write with a deadline was not acknowledged".to_owned()
+                });
+                let is_due = |write: &Write, at: u64| {
+                    marks.contains(&write.mark)
+                        || (marks.is_empty() && at < record.at && nodes.contains(&write.node))
+                };
+                let due = Vec::from_iter(
+                    self.writes
+                        .values()
+                        .filter(|(write, at)| is_due(write, *at) && self.must_survive(write))
+                        .map(|it| it.0),
+                );
+                for node in nodes {
+                    let seen = &self.nodes[*node];
+                    let is_late = |write: &&&Write| {
+                        self.may_read(*node, write.alert)
+                            && seen
+                                .marks
+                                .get(&write.mark)
+                                .is_none_or(|(first, _)| first > until)
+                    };
+                    if let Some(late) = due.iter().find(is_late).filter(|_| {
+                        !seen
+                            .downs
+                            .iter()
+                            .any(|down| (record.at..*until).contains(down))
+                    }) {
+                        self.require("L2", *until, false, || {
+                            format!(
+                                "late: {} did not reach node {node} by the deadline",
+                                describe(late)
+                            )
+                        });
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

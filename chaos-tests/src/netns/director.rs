@@ -1,0 +1,799 @@
+//! Orchestration of a run on real processes.
+//!
+//! The phases match those of the simulator: faults under load, convergence of a healed core, and convergence of all
+//! nodes.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use parking_lot::Mutex;
+use vatra_model::Class;
+use vatra_sim::rng::SimRng;
+use vatra_sim::scenario::format::Scenario;
+use vatra_sim::scenario::format::compare::Condition;
+use vatra_sim::scenario::format::mesh::Version;
+use vatra_sim::scenario::format::verbs::Action;
+use vatra_sim::scenario::network::{
+    FaultId, Network, NetworkFaults, Switch, largest_component, switches,
+};
+use vatra_sim::scenario::plan::{OCCURRENCES_MAX, Occurrence, Plan, links_of};
+use vatra_sim::scenario::timings::StepInterval;
+use vatra_sim::scenario::trace;
+
+use super::InnerArgs;
+use super::clients::SECRET;
+use super::federation::{Federation, public_ip};
+use super::history::{self, Event, Reader};
+use super::machine::Machine;
+use super::machine::MachineIdentity;
+use super::run::Run;
+use super::support::Injector;
+use crate::lab::client::links_up_in;
+use crate::lab::system::{Namespace, command, execute, poll_until};
+use crate::lab::{Wan, text};
+
+/// Timeout for the nodes to link at the start, and minimum timeout for the final convergence.
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of writes queued for an unresponsive node. Further writes are dropped.
+const WRITES_QUEUED_MAX: usize = 64;
+
+type Job = Box<dyn FnOnce(&Run, &Machine) -> anyhow::Result<()> + Send>;
+
+enum Task {
+    Begin(Occurrence),
+    End(FaultId, Action),
+    Switch(FaultId, Switch),
+    Start(usize),
+    Write(SimRng),
+    Replay(trace::Event),
+    /// Polls the condition of a conditional step.
+    Poll(Condition, Occurrence),
+}
+
+struct Director {
+    run: Arc<Run>,
+    names: Vec<String>,
+    wan: Wan,
+    network_faults: NetworkFaults,
+    /// Scheduled tasks, ordered by time in milliseconds and then by ID.
+    tasks: BTreeMap<(u64, FaultId), Task>,
+    last_id: FaultId,
+    /// One worker per machine that executes its steps in order. Writes have their own workers, and the timeline blocks
+    /// on neither.
+    operators: Vec<SyncSender<Job>>,
+    writers: Vec<SyncSender<Job>>,
+    /// Marks of the replayed alerts, by their number in the trace.
+    replayed: BTreeMap<usize, u64>,
+    /// The latest deadline that a step has set, in microseconds.
+    deadline: u64,
+}
+
+/// Executes a run inside the namespaces that [`run`](super::run()) has created.
+///
+/// # Errors
+///
+/// Fails if the harness or one of the `vatra` commands that it runs fails.
+pub fn run_inner(args: &InnerArgs) -> anyhow::Result<()> {
+    ensure!(
+        std::process::id() == 2,
+        "this command is internal to `vatra-chaos run`, which starts it in new namespaces"
+    );
+    let scenario = Scenario::read(
+        "scenario",
+        &fs::read_to_string(args.work.join("scenario.toml"))?,
+    )?;
+    let plan = Plan::new(&scenario, scenario.seed);
+    let mut director = Director::new(args, scenario, &plan)?;
+    let result = director.execute(plan);
+    let run = &director.run;
+    run.is_over.store(true, Ordering::Relaxed);
+    for machine in &run.machines {
+        machine.kill(run)?;
+        machine.disk.iter().try_for_each(|disk| disk.unmount())?;
+    }
+    let mut history = run.history.lock();
+    history.flush()?;
+    // Never release the lock, so that client threads that are still running cannot append a partial line.
+    std::mem::forget(history);
+    result
+}
+
+impl Director {
+    fn new(args: &InnerArgs, scenario: Scenario, plan: &Plan) -> anyhow::Result<Director> {
+        execute(command("sh -ec").arg(
+            "ip link set lo up; ip address add 10.77.0.254 dev lo; mount -t tmpfs none /dev/shm",
+        ))?;
+        let (logs, joiners, cloned) = (
+            args.report.join("logs"),
+            plan.nodes_of("join"),
+            plan.nodes_of("clone"),
+        );
+        [&logs, &args.work.join("nodes")]
+            .into_iter()
+            .try_for_each(fs::create_dir_all)?;
+        let all_nodes = || scenario.node_names().enumerate();
+        let founders = Vec::from_iter(
+            all_nodes()
+                .filter(|(_, name)| !joiners.contains(*name))
+                .map(|(node, _)| node),
+        );
+        let (federation, fuse_namespace) = (
+            Federation::create(&args.work, &scenario, &founders)?,
+            Arc::new(Namespace::new("mount")?),
+        );
+        let copies = all_nodes()
+            .filter(|(_, name)| cloned.contains(*name))
+            .map(|(node, name)| (node, format!("{name}-copy")));
+        let (originals, names): (Vec<_>, Vec<_>) = all_nodes()
+            .map(|(node, name)| (node, name.to_owned()))
+            .chain(copies)
+            .unzip();
+        let mut machines = Vec::new();
+        for (index, name) in names.iter().enumerate() {
+            let own = plan.actions().filter(|action| {
+                action
+                    .nodes()
+                    .is_some_and(|nodes| nodes.names().contains(name))
+            });
+            let needs = Vec::from_iter(own.map(Injector::of));
+            let identity = MachineIdentity {
+                index,
+                name,
+                original: originals[index],
+            };
+            let machine = Machine::new(
+                identity,
+                &federation,
+                &logs,
+                &needs,
+                &fuse_namespace,
+                scenario.seed,
+            )?;
+            machine.state().is_member = founders.contains(&index);
+            machine.state().runs_previous =
+                scenario.mesh.version.get(name) == Some(&Version::Previous);
+            machines.push(machine);
+        }
+        let (links, all) = (links_of(&scenario), 0..names.len());
+        let is_linked = |a: usize, b: usize| {
+            links.contains(&(names[originals[a]].clone(), names[originals[b]].clone()))
+        };
+        let pairs = all.clone().flat_map(|a| all.clone().map(move |b| (a, b)));
+        let directions =
+            Vec::from_iter(pairs.filter(|(a, b)| is_linked(*a, *b) || is_linked(*b, *a)));
+        let wan = Wan::router(all.map(public_ip).collect(), &directions, scenario.seed)?;
+
+        let history = Mutex::new(BufWriter::new(File::create(
+            args.report.join(history::FILE),
+        )?));
+        let (previous, (began, counts, marks, failure, is_over)) =
+            (args.previous.clone(), Default::default());
+        let run = Arc::new(Run {
+            scenario,
+            federation,
+            machines,
+            previous,
+            began,
+            history,
+            counts,
+            marks,
+            failure,
+            is_over,
+        });
+        run.record(Event::Began {
+            scenario: run.scenario.to_string(),
+            nodes: names.clone(),
+            reproduce: args.reproduce.clone(),
+        });
+        let [operators, writers] = [4 * OCCURRENCES_MAX, WRITES_QUEUED_MAX].map(|capacity| {
+            let worker = |node| {
+                let (sender, jobs) = sync_channel::<Job>(capacity);
+                spawn(&run, node, move |run, machine| {
+                    jobs.into_iter()
+                        .for_each(|job| run.fail_on(job(run, machine)))
+                });
+                sender
+            };
+            (0..names.len()).map(worker).collect()
+        });
+        let (network_faults, tasks, replayed) = Default::default();
+        Ok(Director {
+            run,
+            names,
+            wan,
+            network_faults,
+            tasks,
+            last_id: 0,
+            operators,
+            writers,
+            replayed,
+            deadline: 0,
+        })
+    }
+
+    fn operate(
+        &self,
+        node: usize,
+        job: impl FnOnce(&Run, &Machine) -> anyhow::Result<()> + Send + 'static,
+    ) {
+        self.run.fail_on(
+            self.operators[node]
+                .send(Box::new(job))
+                .map_err(|_| anyhow::anyhow!("a harness thread panicked")),
+        );
+    }
+
+    /// Queues a write on `node`. Returns `false` if its queue is full.
+    fn write(&self, node: usize, write: impl FnOnce(&Run, &Machine) + Send + 'static) -> bool {
+        let job = |run: &Run, machine: &Machine| {
+            write(run, machine);
+            Ok(())
+        };
+        self.writers[node].try_send(Box::new(job)).is_ok()
+    }
+
+    /// Waits until `workers` have finished their queued jobs, then returns the first harness failure, if any.
+    fn wait_for(&self, workers: &[SyncSender<Job>]) -> anyhow::Result<()> {
+        for worker in workers {
+            let (done, is_done) = sync_channel(1);
+            drop(worker.send(Box::new(move |_, _| Ok(done.send(())?))));
+            is_done.recv()?;
+        }
+        self.run.failure.lock().take().map_or(Ok(()), Err)
+    }
+
+    fn schedule(&mut self, at_ms: u64, task: Task) {
+        self.last_id += 1;
+        self.tasks.insert((at_ms, self.last_id), task);
+    }
+
+    fn can_write(&self, node: usize) -> bool {
+        self.run.machines[node].is_running()
+            && self.run.machines[node].original < self.run.scenario.mesh.nodes.len()
+    }
+
+    fn start(&mut self, plan: &Plan) -> anyhow::Result<()> {
+        let (run, count) = (self.run.clone(), self.names.len());
+        self.heal(&Vec::from_iter(0..count), |_, _| true);
+        self.wait_for(&self.operators)?;
+        let is_linked = |machine: &Machine| {
+            let neighbours = self
+                .wan
+                .directions()
+                .into_iter()
+                .filter(|(from, to)| *from == machine.index && run.machines[*to].is_running());
+            // In a large mesh, a node keeps links to only a few peers.
+            let status = machine.client.status().unwrap_or_default();
+            links_up_in(&status).len() >= neighbours.count().min(2)
+                && status["site_group"]["has_quorum"] == true
+        };
+        ensure!(
+            poll_until(CONVERGE_TIMEOUT, || run.members().all(is_linked)),
+            "the nodes failed to link before any fault was injected; see their logs"
+        );
+        let work = &run.scenario.workload;
+        for (node, name) in self.names.iter().enumerate() {
+            let subscribers = (node..work.subscribers.0 as usize).step_by(count).count();
+            let subscribers =
+                subscribers.max(1 + usize::from(plan.nodes_of("subscriber").contains(name)));
+            let hook = plan
+                .nodes_of("webhook")
+                .contains(name)
+                .then_some(Reader::Webhook);
+            let readers = (0..subscribers)
+                .map(Reader::Subscriber)
+                .chain(hook)
+                .chain(work.readers.interval().map(|_| Reader::Taxii));
+            readers.for_each(|reader| self.add_reader(node, reader));
+            spawn(&run, node, |run, machine| run.fail_on(machine.watch(run)));
+            spawn(&run, node, |run, machine| machine.throttle(run));
+        }
+        Ok(())
+    }
+
+    fn add_reader(&self, node: usize, reader: Reader) {
+        self.run.machines[node]
+            .state()
+            .received
+            .entry(reader)
+            .or_default();
+        spawn(&self.run, node, move |run, machine| match reader {
+            Reader::Subscriber(_) | Reader::Replay => machine.subscribe(run, reader),
+            Reader::Webhook => run.fail_on(machine.receive(run)),
+            Reader::Taxii => machine.poll(
+                run,
+                run.scenario
+                    .workload
+                    .readers
+                    .interval()
+                    .unwrap_or_default()
+                    .ms()
+                    * run.machines.len() as u64,
+            ),
+        });
+    }
+
+    fn execute(&mut self, plan: Plan) -> anyhow::Result<()> {
+        self.start(&plan)?;
+        let run = self.run.clone();
+        plan.timed
+            .into_iter()
+            .for_each(|step| self.schedule(step.at.ms(), Task::Begin(step)));
+        plan.conditional
+            .into_iter()
+            .for_each(|(condition, step)| self.schedule(0, Task::Poll(condition, step)));
+        trace::events(&run.scenario)?
+            .into_iter()
+            .for_each(|event| self.schedule(event.at_ms, Task::Replay(event)));
+        self.schedule_write(0, run.rng("people"));
+        run.began.get_or_init(Instant::now);
+        loop {
+            let end = run.scenario.duration.0.max(self.deadline);
+            let next = self
+                .tasks
+                .pop_first()
+                .filter(|((at_ms, _), _)| at_ms * 1_000 <= end);
+            std::thread::sleep(Duration::from_micros(
+                next.as_ref()
+                    .map_or(end, |((at_ms, _), _)| at_ms * 1_000)
+                    .saturating_sub(run.now()),
+            ));
+            let Some(((at_ms, fault_id), task)) = next else {
+                break;
+            };
+            self.act(at_ms, fault_id, task);
+            self.wait_for(&[])?;
+        }
+        self.wait_for(&self.operators)?;
+        let step_counters = self.counters();
+
+        run.machines
+            .iter()
+            .filter(|copy| copy.original != copy.index)
+            .try_for_each(|copy| copy.retire(&run))?;
+        let members = Vec::from_iter(run.members().map(|machine| machine.index));
+        let core = members
+            .iter()
+            .copied()
+            .filter(|node| !plan.keep_broken.contains(&self.names[*node]));
+        let core = largest_component(&self.wan, &Vec::from_iter(core));
+        members
+            .iter()
+            .filter(|node| !core.contains(node))
+            .for_each(|node| self.network_faults.isolate(&mut self.wan, 0, *node));
+        let settle = Duration::from_micros(run.scenario.settle.0);
+        self.await_convergence(&core, true, settle)?;
+        self.await_convergence(&members, false, settle.max(CONVERGE_TIMEOUT))?;
+        self.record_final_state(settle.max(CONVERGE_TIMEOUT))?;
+        run.record(Event::Ended {
+            bitten: step_counters,
+            counters: self.counters(),
+        });
+        self.wait_for(&[])
+    }
+
+    fn schedule_write(&mut self, now_ms: u64, mut rng: SimRng) {
+        if let Some(interval) = self.run.scenario.workload.alerts.interval() {
+            self.schedule(now_ms + rng.below(2 * interval.ms() + 1), Task::Write(rng));
+        }
+    }
+
+    fn act(&mut self, now_ms: u64, fault_id: FaultId, task: Task) {
+        let run = self.run.clone();
+        match task {
+            Task::Poll(condition, step) if !self.condition_holds(&condition) => {
+                self.schedule(now_ms + 100, Task::Poll(condition, step))
+            }
+            Task::Begin(step) | Task::Poll(_, step) => self.begin(now_ms, fault_id, &step),
+            Task::Switch(fault_id, switch) => run.count(
+                "cuts",
+                self.network_faults.switch(&mut self.wan, fault_id, &switch),
+            ),
+            Task::Start(node) => self.operate(node, |run, machine| machine.start(run)),
+            Task::End(fault_id, action) => {
+                run.note(format!("end of {}", action.brief()));
+                self.network_faults.end(&mut self.wan, fault_id);
+                self.network_faults
+                    .reshape(&mut self.wan, &run.scenario, &self.names);
+                let is_clone = matches!(action, Action::Clone { .. });
+                for node in self.nodes_of(&action) {
+                    self.operate(node, move |run, machine| {
+                        match machine.clone_machine(run).filter(|_| is_clone) {
+                            Some(copy) => copy.retire(run),
+                            None => {
+                                machine.change_faults(run, |faults| drop(faults.remove(&fault_id)))
+                            }
+                        }
+                    });
+                }
+            }
+            Task::Write(mut rng) => {
+                let write_rng = SimRng::new(rng.next_u64(), "write");
+                let writable =
+                    Vec::from_iter((0..self.names.len()).filter(|node| self.can_write(*node)));
+                let _is_queued = rng.pick(&writable).is_some_and(|node| {
+                    self.write(*node, |run, machine| machine.random_write(run, write_rng))
+                });
+                self.schedule_write(now_ms, rng);
+            }
+            Task::Replay(event) => {
+                let mark = *self
+                    .replayed
+                    .entry(event.alert)
+                    .or_insert_with(|| run.next_mark());
+                let replay = move |run: &Run, machine: &Machine| {
+                    if event.is_issue {
+                        machine.publish(
+                            run,
+                            mark,
+                            Class::Priority,
+                            &run.rng(&format!("text {mark}")).hex_digits(event.bytes),
+                            None,
+                        );
+                    }
+                    run.count(
+                        "replayed",
+                        (event.is_issue || machine.edit(run, mark, false)).into(),
+                    );
+                };
+                let is_available =
+                    event.is_issue || run.machines[event.node].state().alerts.contains_key(&mark);
+                if !(is_available && self.can_write(event.node) && self.write(event.node, replay)) {
+                    self.schedule(now_ms + 100, Task::Replay(event));
+                }
+            }
+        }
+    }
+
+    fn nodes_of(&self, action: &Action) -> Vec<usize> {
+        let Some(nodes) = action.nodes() else {
+            return (0..self.run.scenario.node_names().count()).collect();
+        };
+        nodes
+            .names()
+            .iter()
+            .filter_map(|name| self.names.iter().position(|other| other == name))
+            .collect()
+    }
+
+    fn begin(&mut self, now_ms: u64, fault_id: FaultId, step: &Occurrence) {
+        let (run, action, nodes) = (self.run.clone(), &step.action, self.nodes_of(&step.action));
+        run.note(step.brief());
+        run.record(Event::Step(StepInterval::of(step, now_ms)));
+        let rng = run.rng(&format!("{} at {now_ms}", action.brief()));
+        match (switches(step, &nodes, &self.names, &self.wan, rng), action) {
+            (Some(cuts), _) => cuts.into_iter().for_each(|switch| {
+                self.schedule(now_ms + switch.after_ms, Task::Switch(fault_id, switch))
+            }),
+            (_, Action::Set { link, line }) => {
+                self.network_faults
+                    .change(&self.wan, fault_id, &self.names, link, *line);
+                self.network_faults
+                    .reshape(&mut self.wan, &run.scenario, &self.names);
+            }
+            (
+                _,
+                Action::Heal {
+                    link: Some(link), ..
+                },
+            ) => self.heal(&[], |a, b| {
+                link.matches(&run.machines[a].name, &run.machines[b].name)
+            }),
+            (_, Action::Heal { .. }) => self.heal(&nodes, |from, to| {
+                nodes.contains(&from) || nodes.contains(&to)
+            }),
+            (_, Action::Check { within, .. }) => {
+                run.count("checks", 1);
+                within.iter().for_each(|within| {
+                    self.set_deadline(nodes.iter().copied(), Vec::new(), within.low.0)
+                });
+            }
+            (
+                _,
+                Action::Write {
+                    alerts,
+                    class,
+                    size,
+                    within,
+                    ..
+                },
+            ) => {
+                for node in Vec::from_iter(nodes.into_iter().filter(|node| self.can_write(*node))) {
+                    let marks = Vec::from_iter(
+                        (0..alerts.map_or(1, |count| count.0)).map(|_| run.next_mark()),
+                    );
+                    within.iter().for_each(|within| {
+                        self.set_deadline(
+                            run.members().map(|machine| machine.index),
+                            marks.clone(),
+                            within.low.0,
+                        )
+                    });
+                    let (class, size) = (
+                        class.unwrap_or(Class::Routine),
+                        size.map_or(300, |size| size.0 as usize),
+                    );
+                    self.write(node, move |run, machine| match marks[..] {
+                        [mark] => machine.publish(
+                            run,
+                            mark,
+                            class,
+                            &run.rng(&format!("text {mark}")).hex_digits(size),
+                            None,
+                        ),
+                        _ => machine.publish_all(run, &marks, class, size),
+                    });
+                }
+            }
+            _ => {
+                for node in nodes {
+                    let action = action.clone();
+                    action
+                        .restart_after()
+                        .into_iter()
+                        .for_each(|after| self.schedule(now_ms + after.ms(), Task::Start(node)));
+                    self.operate(node, move |run, machine| {
+                        machine.perform(run, fault_id, &action)
+                    });
+                }
+            }
+        }
+        step.duration.into_iter().for_each(|duration| {
+            self.schedule(now_ms + duration.ms(), Task::End(fault_id, action.clone()))
+        });
+    }
+
+    fn set_deadline(
+        &mut self,
+        nodes: impl Iterator<Item = usize>,
+        marks: Vec<u64>,
+        within_us: u64,
+    ) {
+        let (nodes, until) = (
+            nodes
+                .filter(|node| self.run.machines[*node].is_running())
+                .collect(),
+            self.run.now() + within_us,
+        );
+        self.deadline = self.deadline.max(until);
+        self.run.record(Event::Deadline {
+            nodes,
+            marks,
+            until,
+        });
+    }
+
+    /// Heals the directions selected by `is_selected`, ends all faults of `nodes`, and starts them.
+    fn heal(&mut self, nodes: &[usize], is_selected: impl FnMut(usize, usize) -> bool) {
+        self.network_faults.clear(&mut self.wan, is_selected);
+        self.network_faults
+            .reshape(&mut self.wan, &self.run.scenario, &self.names);
+        for node in nodes {
+            self.operate(*node, |run, machine| {
+                machine
+                    .change_faults(run, BTreeMap::clear)
+                    .and_then(|()| machine.start(run))
+            });
+        }
+    }
+
+    fn condition_holds(&self, condition: &Condition) -> bool {
+        let Some(machine) = self
+            .run
+            .machines
+            .iter()
+            .find(|machine| condition.node.as_ref() == Some(&machine.name))
+        else {
+            return condition
+                .comparison
+                .holds(self.counters().get(&condition.counter).unwrap_or(&0));
+        };
+        // Do not query a disturbed node: if it is suspended, the request would block the timeline.
+        let is_healthy = machine.state().undisturbed().is_some();
+        let status = || is_healthy.then(|| machine.client.status().ok()).flatten();
+        let value = match condition.counter.as_str() {
+            "runs" => Some(machine.state().starts),
+            "acknowledged" => Some(machine.state().acknowledged),
+            "links" => status().map(|status| links_up_in(&status).len() as u64),
+            "entries" => status().and_then(|status| status["frontier"]["entries"].as_u64()),
+            _ => status().and_then(|status| Some(status["forks"].as_array()?.len() as u64)),
+        };
+        value.is_some_and(|value| condition.comparison.holds(&value))
+    }
+
+    fn counters(&self) -> BTreeMap<String, u64> {
+        let (mut sums, machines) = (BTreeMap::new(), &self.run.machines);
+        let disks = machines
+            .iter()
+            .flat_map(|machine| &machine.disk)
+            .flat_map(|disk| disk.device.lock().counts.clone());
+        let files = machines
+            .iter()
+            .filter_map(|machine| fs::read_dir(&machine.dir).ok())
+            .flatten()
+            .flatten();
+        let repairs = files
+            .filter(|file| {
+                file.file_name()
+                    .to_string_lossy()
+                    .starts_with("store.before-repair")
+            })
+            .count();
+        let own = self.run.counts.lock().clone();
+        let has_rot = own.contains_key("flips");
+        let disks = disks.chain(machines.iter().filter(|_| has_rot).flat_map(Machine::flips));
+        for (name, count) in own
+            .into_iter()
+            .chain(self.wan.counts())
+            .chain(disks)
+            .chain([("index_repairs", repairs as u64)])
+        {
+            *sums.entry(name.to_owned()).or_default() += count;
+        }
+        sums
+    }
+
+    /// Heals `nodes`, publishes an alert on each, and records whether their frontiers and digests converge within
+    /// `time`.
+    fn await_convergence(
+        &mut self,
+        nodes: &[usize],
+        is_core: bool,
+        time: Duration,
+    ) -> anyhow::Result<()> {
+        let (run, began) = (self.run.clone(), self.run.now());
+        run.note(format!(
+            "healed: {}",
+            Vec::from_iter(nodes.iter().map(|node| self.names[*node].as_str())).join(", ")
+        ));
+        self.heal(nodes, |from, to| {
+            !is_core || (nodes.contains(&from) && nodes.contains(&to))
+        });
+        self.wait_for(&self.operators)?;
+        for node in nodes.iter().filter(|node| self.can_write(**node)) {
+            self.write(*node, |run, machine| {
+                machine.publish(run, run.next_mark(), Class::Routine, "healed", None)
+            });
+        }
+        self.wait_for(&Vec::from_iter(
+            nodes.iter().map(|node| self.writers[*node].clone()),
+        ))?;
+        let mut states = Vec::new();
+        let converged = poll_until(time, || {
+            let statuses = nodes
+                .iter()
+                .map(|node| run.machines[*node].client.status().unwrap_or_default());
+            states = statuses
+                .map(|status| (text(&status["frontier"], "hash"), text(&status, "digest")))
+                .collect();
+            states
+                .iter()
+                .all(|state| !state.0.is_empty() && *state == states[0])
+        });
+        run.record(Event::Agreed {
+            is_core,
+            nodes: nodes.to_vec(),
+            took: converged.then(|| run.now() - began),
+            states,
+        });
+        Ok(())
+    }
+
+    /// Waits for the readers to catch up, records the alerts of each node, and searches logs and files for sealed text.
+    fn record_final_state(&self, time: Duration) -> anyhow::Result<()> {
+        let run = &self.run;
+        // A reader that has received this final alert has read the whole stream.
+        let last = run
+            .members()
+            .find(|machine| self.can_write(machine.index))
+            .map(|writer| (writer, run.next_mark()));
+        last.iter()
+            .for_each(|(writer, mark)| writer.publish(run, *mark, Class::Routine, "last", None));
+        for machine in run.members() {
+            let last = last.map(|(_, mark)| mark);
+            self.add_reader(machine.index, Reader::Replay);
+            self.operate(machine.index, move |run, machine| {
+                poll_until(time, || {
+                    last.is_none_or(|mark| machine.state().alerts.contains_key(&mark))
+                });
+                let corrupt_rows = || {
+                    machine.client.status().unwrap_or_default()["store"]["damaged"]
+                        .as_u64()
+                        .unwrap_or(0)
+                };
+                poll_until(time, || corrupt_rows() == 0);
+                // If the list request fails, the node is recorded as having no alerts.
+                let alerts = machine
+                    .list()
+                    .inspect_err(|error| run.note(format!("{}: {error:#}", machine.name)))
+                    .unwrap_or_default();
+                poll_until(time, || {
+                    machine.state().received.iter().all(|(reader, received)| {
+                        alerts
+                            .iter()
+                            .filter(|it| reader.must_receive(it))
+                            .all(|it| {
+                                received.contains(&it.mark)
+                                    && (*reader == Reader::Taxii || it.edits.is_subset(received))
+                            })
+                    })
+                });
+                let readers = machine.state().received.keys().copied().collect();
+                run.record(Event::Holds {
+                    node: machine.index,
+                    alerts,
+                    readers,
+                    damaged: corrupt_rows(),
+                });
+                Ok(())
+            });
+        }
+        self.wait_for(&self.operators)?;
+        let has_rot = ["flips", "index_flips"]
+            .iter()
+            .any(|name| run.counts.lock().contains_key(name));
+        for machine in &run.machines {
+            let (node, log) = (machine.index, machine.node.lock().log()?);
+            if let Some(line) = log
+                .lines()
+                .find(|line| line.contains("panicked at crates/"))
+            {
+                run.record(Event::Died {
+                    node,
+                    how: line.to_owned(),
+                });
+            }
+            if log.contains(SECRET) {
+                run.record(Event::Leak {
+                    file: format!("the log of {}", machine.name),
+                });
+            }
+            // Run fsck, because the node's own count omits corruption that it has not detected.
+            if has_rot
+                && machine.stop(run)?
+                && let Err(error) = run
+                    .federation
+                    .vatra(&format!("fsck --dir nodes/{}", machine.name))
+            {
+                run.record(Event::Died {
+                    node,
+                    how: format!("fsck found corruption at the end of the run: {error:#}"),
+                });
+            }
+        }
+        if run.scenario.workload.sealed.0 > 0 {
+            // The search includes backups and bundles.
+            let found = crate::lab::cli::run(
+                command("grep -rlaF --exclude=*.image")
+                    .arg(SECRET)
+                    .arg(&run.federation.work),
+            )?;
+            ensure!(
+                found
+                    .stderr
+                    .lines()
+                    .all(|line| line.contains("No such file")),
+                "failed to search files: {}",
+                found.stderr
+            );
+            found.stdout.lines().for_each(|file| {
+                run.record(Event::Leak {
+                    file: file.to_owned(),
+                })
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Spawns a detached thread that works on one machine.
+fn spawn(run: &Arc<Run>, node: usize, work: impl FnOnce(&Run, &Machine) + Send + 'static) {
+    let run = run.clone();
+    std::thread::spawn(move || work(&run, &run.machines[node]));
+}

@@ -1,0 +1,228 @@
+//! The history of a run (`history.jsonl`): everything that the clients and the harness observed, as JSON Lines.
+//!
+//! Every write carries a unique number, its *mark*. A new alert has the mark in its title, an update adds it as a
+//! vulnerability, and a response adds it as a sighting. Any view therefore identifies the writes that it contains.
+//! Nodes are identified by index, and times are in microseconds since the start of the run.
+#![expect(
+    missing_docs,
+    reason = "the undocumented fields are described by their names"
+)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use vatra_sim::scenario::timings::StepInterval;
+
+/// File name of the history.
+pub const FILE: &str = "history.jsonl";
+
+/// One line of the history: an event and its time.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Record {
+    pub at: u64,
+    #[serde(flatten)]
+    pub event: Event,
+}
+
+/// An observation during a run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub enum Event {
+    /// The start of the run; always the first line.
+    Began {
+        scenario: String,
+        nodes: Vec<String>,
+        reproduce: String,
+    },
+    /// A human-readable timeline entry.
+    Note { text: String },
+    /// A step started.
+    Step(StepInterval),
+    /// A write completed or timed out.
+    Write(Write),
+    /// A reader received an alert in the event `id`.
+    Read {
+        node: usize,
+        reader: Reader,
+        id: String,
+        alert: Alert,
+    },
+    /// A replication deadline: `nodes` must show the writes whose numeric IDs are in `marks` by `until`. If `marks` is
+    /// empty, this applies to all writes that they had acknowledged.
+    Deadline {
+        nodes: Vec<usize>,
+        marks: Vec<u64>,
+        until: u64,
+    },
+    /// A restarted node became ready after `took` microseconds.
+    Started { node: usize, took: u64 },
+    /// The harness stopped or killed a node.
+    Down { node: usize },
+    /// A process exited unexpectedly or failed to start.
+    Died { node: usize, how: String },
+    /// Data stored only on this node may be lost, because its store was wiped, rolled back, corrupted or not flushed.
+    Destroyed { node: usize },
+    /// The node's key was revoked between now and `ended`. Only the entries that `witness` had stored remain valid.
+    Revoked {
+        node: usize,
+        witness: usize,
+        ended: u64,
+    },
+    /// Resource usage of a process. `dials` counts connection attempts since its previous sample.
+    Usage {
+        node: usize,
+        memory: u64,
+        files: u64,
+        dials: u64,
+    },
+    /// Healed nodes converged after `took` microseconds, or failed to. `states` has the frontier hash and digest of
+    /// each.
+    Agreed {
+        is_core: bool,
+        nodes: Vec<usize>,
+        took: Option<u64>,
+        states: Vec<(String, String)>,
+    },
+    /// The final state of a node: its alerts, its readers and its number of corrupt rows.
+    Holds {
+        node: usize,
+        alerts: Vec<Alert>,
+        readers: Vec<Reader>,
+        damaged: u64,
+    },
+    /// A file contains the plaintext of a sealed alert.
+    Leak { file: String },
+    /// The end of the run, with the counters after the last step (`bitten`) and at the end.
+    Ended {
+        bitten: BTreeMap<String, u64>,
+        counters: BTreeMap<String, u64>,
+    },
+}
+
+impl Event {
+    /// Returns the indices of the nodes that the event refers to.
+    pub(super) fn nodes(&self) -> Vec<usize> {
+        match self {
+            Event::Write(write) => write.sealed_for.into_iter().chain([write.node]).collect(),
+            Event::Revoked { node, witness, .. } => vec![*node, *witness],
+            Event::Deadline { nodes, .. } | Event::Agreed { nodes, .. } => nodes.clone(),
+            Event::Read { node, .. }
+            | Event::Down { node }
+            | Event::Destroyed { node }
+            | Event::Usage { node, .. }
+            | Event::Holds { node, .. }
+            | Event::Started { node, .. }
+            | Event::Died { node, .. } => vec![*node],
+            Event::Began { .. }
+            | Event::Note { .. }
+            | Event::Step(_)
+            | Event::Leak { .. }
+            | Event::Ended { .. } => Vec::new(),
+        }
+    }
+}
+
+/// A write request and its result.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Write {
+    pub node: usize,
+    pub verb: Verb,
+    pub mark: u64,
+    /// Mark of the write that published the alert.
+    pub alert: u64,
+    /// The only other node that may read the alert, if the write publishes a sealed alert.
+    pub sealed_for: Option<usize>,
+    pub began: u64,
+    /// HTTP status, or 0 if there was no response.
+    pub status: u16,
+    /// Whether this was a single request and the node's process and disk were undisturbed throughout.
+    pub is_fair: bool,
+}
+
+impl Write {
+    /// Returns whether the node acknowledged the write as durable.
+    #[must_use]
+    pub fn is_acknowledged(&self) -> bool {
+        matches!(self.status, 200 | 201)
+    }
+}
+
+/// The operation of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verb {
+    Publish,
+    Update,
+    Answer,
+    Cancel,
+}
+
+/// A consumer of alerts on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reader {
+    /// A stream subscriber that resumes from its cursor. Subscriber 0 is never faulty and provides the delivery times.
+    Subscriber(usize),
+    /// A subscriber that reads the whole stream at the end of the run.
+    Replay,
+    Webhook,
+    Taxii,
+}
+
+impl Reader {
+    /// Returns whether this reader must have received `alert` by the end of the run.
+    #[must_use]
+    pub fn must_receive(self, alert: &Alert) -> bool {
+        match self {
+            Reader::Subscriber(_) | Reader::Replay => true,
+            Reader::Webhook => !alert.is_sealed,
+            Reader::Taxii => !alert.is_cancelled,
+        }
+    }
+}
+
+/// The parts of an alert's view that the checker uses.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Alert {
+    pub id: String,
+    /// Mark in the title.
+    pub mark: u64,
+    /// Marks of the alert's updates and responses.
+    pub edits: BTreeSet<u64>,
+    /// Whether the alert is cancelled, including a cancellation that a concurrent update disputes.
+    pub is_cancelled: bool,
+    pub is_sealed: bool,
+}
+
+pub(super) fn mark_in(text: &Value) -> Option<u64> {
+    text.as_str()?.rsplit_once("mark-")?.1.parse().ok()
+}
+
+impl Alert {
+    pub(super) fn of(view: &Value) -> Option<Alert> {
+        let member_responses = view["responses"]
+            .as_object()
+            .into_iter()
+            .flat_map(|responses| responses.values());
+        let sightings = member_responses
+            .filter_map(|response| response["sightings"].as_array())
+            .flatten()
+            .map(|sighting| &sighting["id"]);
+        Some(Alert {
+            id: view["id"].as_str()?.to_owned(),
+            // Mark 0 belongs to no write, so an alert without a mark fails the check.
+            mark: mark_in(view.get("title")?).unwrap_or(0),
+            edits: view["vulnerabilities"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .chain(sightings)
+                .filter_map(mark_in)
+                .collect(),
+            is_cancelled: view["status"] == "cancelled" || view["cancel_disputed"] == true,
+            is_sealed: view["tlp"] != "green",
+        })
+    }
+}

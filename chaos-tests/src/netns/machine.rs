@@ -1,0 +1,613 @@
+//! An emulated machine: a network namespace, a disk, a clock and the node that runs on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use parking_lot::{Mutex, MutexGuard};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
+use vatra_sim::rng::SimRng;
+use vatra_sim::scenario::format::verbs::{Action, DiskFault};
+use vatra_sim::scenario::network::FaultId;
+
+use super::disk::{Disk, Faults};
+use super::federation::{Federation, public_address, public_ip};
+use super::history::{Alert, Event, Reader};
+use super::run::Run;
+use super::support::Injector;
+use crate::lab::system::{Namespace, command, execute, faketime, poll_until};
+use crate::lab::wan::ROUTING_TABLE;
+use crate::lab::wire::metric_sum;
+use crate::lab::{Client, Node, READY_SECONDS_MAX, usage};
+
+/// Request timeout of the clients, in seconds.
+const REQUEST_SECONDS_MAX: u64 = 15;
+/// Grace period after a disk fault. A store retries a failed disk every second, and gets two attempts to recover.
+const DISK_RETRY: Duration = Duration::from_secs(2);
+/// Scenario counters that nodes provide, with the names of their metrics.
+pub(super) const METRICS: [(&str, &str); 7] = [
+    ("fetched", "vatra_entries_served_total"),
+    ("retracted", "vatra_changes_retracted_total"),
+    ("connections", "vatra_mesh_links_up_total"),
+    ("rejected_frames", "vatra_rejects_total"),
+    ("shed", "vatra_pushes_shed_total"),
+    ("forks", "vatra_forks_total"),
+    ("vatra_panics_total", "vatra_panics_total"),
+];
+
+pub(super) struct Machine {
+    pub index: usize,
+    pub name: String,
+    /// Index of the machine that this one is a clone of, or its own index.
+    pub original: usize,
+    pub dir: PathBuf,
+    pub client: Client,
+    pub disk: Option<Disk>,
+    /// File from which libfaketime reads the clock offset.
+    clock: Option<PathBuf>,
+    network: Namespace,
+    /// The node process. Locked while it starts or stops.
+    pub node: Mutex<Node>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub is_member: bool,
+    pub runs_previous: bool,
+    pub is_losing_power: bool,
+    /// Whether the store may legitimately fail to open, because of a fault that it is not required to survive.
+    pub may_not_open: bool,
+    /// ID of the process, while it is serving.
+    pub pid: Option<Pid>,
+    pub starts: u64,
+    pub acknowledged: u64,
+    /// Active steps on this machine, with their start times.
+    pub faults: BTreeMap<FaultId, (u64, Action)>,
+    /// Number of times that the set of active steps has changed.
+    changes: u64,
+    /// Time at which the last disk fault ended.
+    pub(super) disk_healed: Option<Instant>,
+    /// Alerts received by subscriber 0, by mark, each with whether this member owns it.
+    pub alerts: BTreeMap<u64, (Alert, bool)>,
+    /// Marks that each reader has received.
+    pub received: BTreeMap<Reader, BTreeSet<u64>>,
+}
+
+impl State {
+    /// Returns the first `Some` that `select` yields for the active steps, newest first.
+    pub(super) fn fault<T>(&self, select: impl Fn(&Action) -> Option<T>) -> Option<T> {
+        self.faults
+            .values()
+            .rev()
+            .find_map(|(_, action)| select(action))
+    }
+
+    /// Returns a generation number if the node is currently required to respond promptly.
+    ///
+    /// Two equal results show that the node was undisturbed between the calls.
+    pub(super) fn undisturbed(&self) -> Option<u64> {
+        let is_harmless = |action: &Action| {
+            matches!(
+                action,
+                Action::Clock { .. } | Action::Subscriber { .. } | Action::Webhook { .. }
+            )
+        };
+        let serves = self.is_member
+            && self.pid.is_some()
+            && !self.is_losing_power
+            && self.disk_healed.is_none_or(|at| at.elapsed() > DISK_RETRY);
+        (serves && self.faults.values().all(|(_, action)| is_harmless(action)))
+            .then_some(self.starts + self.changes)
+    }
+
+    /// Returns the soft limits on file size and open files that the active steps impose.
+    fn limits(&self) -> [(Resource, &'static str, Option<u64>); 2] {
+        let size = self.fault(|action| {
+            matches!(
+                action,
+                Action::Disk {
+                    fault: DiskFault::Full,
+                    ..
+                }
+            )
+            .then_some(0)
+        });
+        let files = self.fault(|action| {
+            if let Action::Fds { limit, .. } = action {
+                Some(limit.0)
+            } else {
+                None
+            }
+        });
+        [
+            (Resource::Fsize, "fsize", size),
+            (Resource::Nofile, "nofile", files),
+        ]
+    }
+}
+
+/// The place of a machine in the scenario.
+pub(super) struct MachineIdentity<'a> {
+    pub index: usize,
+    pub name: &'a str,
+    /// Index of the node that this one is a clone of, or `index` if it is not a clone.
+    pub original: usize,
+}
+
+impl Machine {
+    /// Creates a network namespace that reaches the others only through the WAN emulator, and installs a node in it
+    /// without starting it.
+    pub(super) fn new(
+        identity: MachineIdentity<'_>,
+        federation: &Federation,
+        logs: &Path,
+        needs: &[Injector],
+        fuse_namespace: &Arc<Namespace>,
+        seed: u64,
+    ) -> anyhow::Result<Machine> {
+        let MachineIdentity {
+            index,
+            name,
+            original,
+        } = identity;
+        let (network, wan_ip) = (Namespace::new("net")?, public_ip(index));
+        let (gateway, own) = (
+            format!("10.78.{index}.1"),
+            Ipv4Addr::new(10, 78, index as u8, 2),
+        );
+        let outside = format!(
+            "ip link add n{index} up type veth peer name eth0 netns {}; ip address add {gateway}/24 dev n{index}
+             ip route add {wan_ip} via {own}; ip rule add iif n{index} to 10.77.0.0/24 table {ROUTING_TABLE}",
+            network.pid()
+        );
+        execute(command("sh -ec").arg(outside))?;
+        let inside = format!(
+            "ip link set lo up; ip link set eth0 up; ip address add {own}/24 dev eth0; ip address add {wan_ip} dev eth0
+             ip route add 10.77.0.0/24 via {gateway} src {wan_ip}"
+        );
+        execute(network.command("sh -ec").arg(inside))?;
+
+        let (dir, public) = (
+            federation.work.join("nodes").join(name),
+            public_address(original),
+        );
+        let (mesh, api) = (
+            SocketAddr::from((Ipv4Addr::UNSPECIFIED, public.port())),
+            SocketAddr::from((own, 4101)),
+        );
+        execute(
+            command("cp -a")
+                .arg(
+                    federation
+                        .work
+                        .join("lab")
+                        .join(federation.node_name(original)),
+                )
+                .arg(&dir),
+        )?;
+        let config = fs::read_to_string(dir.join("node.toml"))?
+            .replace(&public.to_string(), &mesh.to_string());
+        fs::write(
+            dir.join("node.toml"),
+            config.replace(
+                &format!("{}:{}", public.ip(), public.port() + 1),
+                &api.to_string(),
+            ),
+        )?;
+        federation.install_charter(&dir)?;
+        let log = logs.join(format!("{name}.log"));
+        fs::write(&log, "")?;
+        let node = Node::open(
+            name,
+            &federation.codes[original],
+            &dir,
+            mesh,
+            api,
+            log,
+            false,
+        )?;
+        let disk = needs
+            .contains(&Injector::Disks)
+            .then(|| Disk::new(&dir, fuse_namespace.clone(), SimRng::new(seed, name)))
+            .transpose()?;
+        Ok(Machine {
+            index,
+            name: name.to_owned(),
+            original,
+            client: Client::with_timeout(api, node.client().token(), REQUEST_SECONDS_MAX),
+            clock: needs
+                .contains(&Injector::Clocks)
+                .then(|| dir.with_extension("clock")),
+            dir,
+            disk,
+            network,
+            node: Mutex::new(node),
+            state: Mutex::default(),
+        })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.state().pid.is_some()
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        // Ignore errors: the process may have just exited.
+        let _ = self.state().pid.map(|pid| kill_process(pid, signal));
+    }
+
+    /// Mounts the machine's emulated disk, if it has one.
+    pub(super) fn mount(&self) -> anyhow::Result<()> {
+        self.disk.as_ref().map_or(Ok(()), Disk::mount)
+    }
+
+    /// Starts the node and waits until it serves requests. Does nothing if it is already running or is not a member.
+    pub(super) fn start(&self, run: &Run) -> anyhow::Result<()> {
+        if self.is_running() || !self.state().is_member {
+            return Ok(());
+        }
+        self.mount()?;
+        self.set_clock(run.now())?;
+        let mut launch = self.network.command("prlimit");
+        launch
+            .args(
+                self.state()
+                    .limits()
+                    .iter()
+                    .filter_map(|(_, name, limit)| Some(format!("--{name}={}:", (*limit)?))),
+            )
+            .arg("env");
+        if let Some(clock) = &self.clock {
+            launch.args([
+                format!("LD_PRELOAD={}", faketime().display()),
+                format!("FAKETIME_TIMESTAMP_FILE={}", clock.display()),
+            ]);
+            launch.args([
+                "FAKETIME_CACHE_DURATION=1",
+                "FAKETIME_DONT_FAKE_MONOTONIC=1",
+            ]);
+        }
+        launch.env_remove("HTTPS_PROXY").env_remove("https_proxy");
+        launch.arg(
+            run.previous
+                .as_ref()
+                .filter(|_| self.state().runs_previous)
+                .unwrap_or(&run.federation.binary),
+        );
+        let (mut node, began) = (self.node.lock(), run.now());
+        node.start_with(launch)?;
+        let serves = || self.client.get("/livez").is_ok();
+        if poll_until(Duration::from_secs(READY_SECONDS_MAX), || {
+            serves() || node.reap().unwrap_or(true)
+        }) && node.is_running()
+        {
+            let mut state = self.state();
+            run.count("restarts", u64::from(state.starts > 0));
+            state.may_not_open = state
+                .fault(|action| {
+                    matches!(
+                        action,
+                        Action::Disk {
+                            fault: DiskFault::Flip,
+                            ..
+                        }
+                    )
+                    .then_some(())
+                })
+                .is_some();
+            (state.pid, state.starts) = (
+                node.pid().and_then(|pid| Pid::from_raw(pid.cast_signed())),
+                state.starts + 1,
+            );
+            if state.starts > 1 && state.undisturbed().is_some() {
+                run.record(Event::Started {
+                    node: self.index,
+                    took: run.now() - began,
+                });
+            }
+            return Ok(());
+        }
+        node.kill()?;
+        let how = format!(
+            "failed to start: {}",
+            node.log_tail().lines().last().unwrap_or_default()
+        );
+        drop(node);
+        if !std::mem::take(&mut self.state().may_not_open) {
+            self.record_death(run, how);
+            return Ok(());
+        }
+        run.note(format!(
+            "{}: {how}; restarting it with an empty store, as an operator would",
+            self.name
+        ));
+        self.wipe(run)?;
+        self.start(run)
+    }
+
+    /// Records an unexpected exit as a violation, unless an active disk fault or open-file limit excuses it.
+    fn record_death(&self, run: &Run, cause: String) {
+        let is_excused = |action: &Action| {
+            matches!(
+                action,
+                Action::Fds { .. }
+                    | Action::Disk {
+                        fault: DiskFault::Eio | DiskFault::Flip,
+                        ..
+                    }
+            )
+        };
+        match self
+            .state()
+            .fault(|action| is_excused(action).then_some(()))
+        {
+            Some(()) => run.note(format!("{}: {cause}", self.name)),
+            None => run.record(Event::Died {
+                node: self.index,
+                how: cause,
+            }),
+        }
+    }
+
+    /// Ends the process with `shutdown`, then kills it if necessary. Returns whether it was running.
+    pub(super) fn end(
+        &self,
+        run: &Run,
+        shutdown: impl FnOnce(&mut Node) -> anyhow::Result<()>,
+    ) -> anyhow::Result<bool> {
+        let mut node = self.node.lock();
+        if self.state().pid.take().is_none() {
+            return Ok(false);
+        }
+        run.record(Event::Down { node: self.index });
+        match node.exit_status()? {
+            Some(status) => self.record_death(run, format!("exited with {status}")),
+            None => shutdown(&mut node)?,
+        }
+        node.kill().map(|()| true)
+    }
+
+    pub(super) fn kill(&self, run: &Run) -> anyhow::Result<bool> {
+        self.end(run, |_| Ok(()))
+    }
+
+    /// Stops the node gracefully. A node that is suspended or blocked on its disk is killed after a timeout, as a
+    /// service manager would do.
+    pub(super) fn stop(&self, run: &Run) -> anyhow::Result<bool> {
+        let is_healthy = self.state().undisturbed().is_some();
+        self.end(run, |node| {
+            match node.stop() {
+                Ok((status, _)) if status.success() => {}
+                stopped if is_healthy => {
+                    self.record_death(run, format!("graceful shutdown failed: {stopped:?}"))
+                }
+                _ => run.note(format!("{} did not stop and was killed", self.name)),
+            }
+            Ok(())
+        })
+    }
+
+    /// Kills the node and deletes its store and fence. Its keys and configuration remain.
+    pub(super) fn wipe(&self, run: &Run) -> anyhow::Result<()> {
+        self.kill(run)?;
+        self.mount()?;
+        run.record(Event::Destroyed { node: self.index });
+        execute(command("rm -rf store fence").current_dir(&self.dir)).map(drop)
+    }
+
+    /// Applies `change` to the set of active steps, then updates the process, disk and clock to match.
+    pub(super) fn change_faults(
+        &self,
+        run: &Run,
+        change: impl FnOnce(&mut BTreeMap<FaultId, (u64, Action)>),
+    ) -> anyhow::Result<()> {
+        let (mut state, mut faults) = (self.state(), Faults::default());
+        state.disk_healed = state
+            .fault(|action| matches!(action, Action::Disk { .. }).then(Instant::now))
+            .or(state.disk_healed);
+        change(&mut state.faults);
+        state.changes += 1;
+        for (_, action) in state.faults.values() {
+            let Action::Disk {
+                delay,
+                fault,
+                share,
+                ..
+            } = action
+            else {
+                continue;
+            };
+            match fault {
+                DiskFault::Slow | DiskFault::FsyncDelay => {
+                    faults.delay = delay
+                        .context("a slow disk has a delay after validation")?
+                        .low
+                }
+                DiskFault::Eio => faults.errors = share.unwrap_or_default(),
+                DiskFault::Flip => faults.flips = share.unwrap_or_default(),
+                DiskFault::Lie => faults.ignores_flushes = true,
+                DiskFault::Full => {}
+            }
+        }
+        for (resource, _, limit) in state.limits() {
+            let default_limit = getrlimit(resource);
+            // Ignore errors: the process may have just exited.
+            let _ = state.pid.map(|pid| {
+                prlimit(
+                    Some(pid),
+                    resource,
+                    Rlimit {
+                        current: limit.or(default_limit.current),
+                        ..default_limit
+                    },
+                )
+            });
+        }
+        let is_paused = state
+            .fault(|action| matches!(action, Action::Pause { .. }).then_some(()))
+            .is_some();
+        drop(state);
+        self.signal(if is_paused {
+            Signal::STOP
+        } else {
+            Signal::CONT
+        });
+        self.set_clock(run.now())?;
+        let Some(disk) = &self.disk else {
+            return Ok(());
+        };
+        disk.device.lock().faults = faults;
+        // After I/O errors, ext4 stays read-only until it is checked and remounted.
+        if faults.errors.0 == 0 && disk.device.lock().has_failed {
+            let ran = self.kill(run)?;
+            disk.unmount()?;
+            if ran {
+                run.note(format!("rebooting {} after disk errors", self.name));
+                self.start(run)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn set_clock(&self, now: u64) -> anyhow::Result<()> {
+        let Some(file) = &self.clock else {
+            return Ok(());
+        };
+        let (state, mut skew_us) = (self.state(), 0);
+        for (since, action) in state.faults.values() {
+            let Action::Clock {
+                drift,
+                jump,
+                offset,
+                ..
+            } = action
+            else {
+                continue;
+            };
+            let gained = drift.unwrap_or_default().0 / 3_600
+                * (now.saturating_sub(*since) / 1_000_000).cast_signed();
+            skew_us =
+                offset.map_or(skew_us, |offset| offset.0) + jump.unwrap_or_default().0 + gained;
+        }
+        fs::write(
+            file.with_extension("next"),
+            format!("{:+.3}\n", skew_us as f64 / 1e6),
+        )?;
+        Ok(fs::rename(file.with_extension("next"), file)?)
+    }
+
+    /// Enforces `cpu` steps by suspending the process for part of every 100 ms. Unlike a cgroup, this does not require
+    /// root.
+    pub(super) fn throttle(&self, run: &Run) {
+        let mut runs_ms = 0;
+        while run.continues_after(runs_ms) {
+            let share = self.state().fault(|action| {
+                if let Action::Cpu { share, .. } = action {
+                    Some(share.0)
+                } else {
+                    None
+                }
+            });
+            runs_ms = share.map_or(100, |share| share.div_ceil(10_000));
+            if runs_ms < 100 {
+                self.signal(Signal::STOP);
+                run.continues_after(100 - runs_ms);
+                self.signal(Signal::CONT);
+            }
+        }
+    }
+
+    /// Returns the number of corrupt entries reported in the node's log, and how many of them have been repaired.
+    ///
+    /// Uses the log because the metrics omit corruption that is found during startup.
+    pub(super) fn flips(&self) -> [(&'static str, u64); 2] {
+        let log = self.node.lock().log().unwrap_or_default();
+        let rows = log.lines().filter_map(|line| {
+            line.split_once("corruption=row ")?
+                .1
+                .split_once(" of entries")
+        });
+        let found = BTreeSet::from_iter(rows).len() as u64;
+        let left = (found > 0)
+            .then(|| self.client.status().ok()?["store"]["damaged"].as_u64())
+            .flatten();
+        [
+            ("flips_found", found),
+            ("flips_mended", found.saturating_sub(left.unwrap_or(found))),
+        ]
+    }
+
+    /// Samples the process's resource usage and metrics twice per second, enforces memory limits, and detects
+    /// unexpected exits.
+    pub(super) fn watch(&self, run: &Run) -> anyhow::Result<()> {
+        let mut counted = BTreeMap::new();
+        while run.continues_after(500) {
+            self.set_clock(run.now())?;
+            let mut node = self.node.lock();
+            if let Some(status) = node.exit_status()? {
+                node.reap()?;
+                self.state().pid = None;
+                self.record_death(
+                    run,
+                    format!(
+                        "exited with {status}: {}",
+                        node.log_tail().lines().last().unwrap_or_default()
+                    ),
+                );
+            }
+            let Some(pid) = node.pid() else { continue };
+            drop(node);
+            let (Ok(usage), Ok(files)) = (
+                usage::of_process(pid),
+                fs::read_dir(format!("/proc/{pid}/fd")).map(Iterator::count),
+            ) else {
+                continue;
+            };
+            let limit = self.state().fault(|action| {
+                if let Action::Memory { limit, .. } = action {
+                    Some(limit.0)
+                } else {
+                    None
+                }
+            });
+            if limit.is_some_and(|limit| usage.rss_bytes > limit) {
+                run.note(format!(
+                    "{} exceeded its memory limit; killing and restarting it",
+                    self.name
+                ));
+                run.count("kills", self.kill(run)?.into());
+                self.start(run)?;
+                continue;
+            }
+            let Ok(metrics) = self.client.get("/metrics") else {
+                continue;
+            };
+            let mut growth = |name: &'static str| {
+                let Some(now) = metric_sum(&metrics.text, name) else {
+                    return 0;
+                };
+                now.saturating_sub(counted.insert((pid, name), now).unwrap_or(0))
+            };
+            METRICS
+                .iter()
+                .for_each(|(counter, metric)| run.count(counter, growth(metric)));
+            run.count("vatra_panics_total", growth("vatra_api_panics_total"));
+            let dials = growth("vatra_mesh_dials_total");
+            run.record(Event::Usage {
+                node: self.index,
+                memory: usage.rss_peak_bytes,
+                files: files as u64,
+                dials,
+            });
+        }
+        Ok(())
+    }
+}

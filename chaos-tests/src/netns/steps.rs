@@ -1,0 +1,302 @@
+//! Implementation of the verbs that act on a machine.
+
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use rustix::process::Signal;
+use vatra_sim::disk::corruption::INDEX;
+use vatra_sim::scenario::format::mesh::Version;
+use vatra_sim::scenario::format::quantity::Share;
+use vatra_sim::scenario::format::selector::Label;
+use vatra_sim::scenario::format::verbs::{Action, Damage, DiskFault, Rows, Unsynced};
+use vatra_sim::scenario::network::FaultId;
+use vatra_store::engine::{Batch, Direction, KeyRange};
+use vatra_store::{OpenOptions, Space, Store};
+
+use super::history::Event;
+use super::machine::Machine;
+use super::run::Run;
+use crate::lab::system::{command, execute};
+
+fn label(name: &Option<Label>) -> &str {
+    name.as_ref().map_or("", |name| &name.0)
+}
+
+impl Machine {
+    /// Starts a step on this machine.
+    pub(super) fn perform(
+        &self,
+        run: &Run,
+        fault_id: FaultId,
+        action: &Action,
+    ) -> anyhow::Result<()> {
+        let (federation, is_member) = (&run.federation, self.state().is_member);
+        let activate = |counter| {
+            self.change_faults(run, |faults| {
+                drop(faults.insert(fault_id, (run.now(), action.clone())))
+            })
+            .map(|()| (counter, true))
+        };
+        let (counter, took_effect) = match action {
+            Action::Kill { .. } => ("kills", self.kill(run)?),
+            Action::Stop { .. } => ("kills", self.stop(run)?),
+            Action::Start { .. } | Action::PowerOn { .. } => return self.start(run),
+            Action::Pause { .. } => (activate("pauses")?.0, self.is_running()),
+            Action::Clock { .. } => activate("clock_changes")?,
+            Action::Byz { .. } => activate("hostile_acts")?,
+            Action::Cpu { .. } | Action::Memory { .. } | Action::Fds { .. } => activate("limited")?,
+            Action::Subscriber { .. } | Action::Webhook { .. } => activate("bad_readers")?,
+            Action::Disk { fault, .. } => {
+                self.state().may_not_open |= *fault == DiskFault::Flip;
+                (activate("lies")?.0, *fault == DiskFault::Lie)
+            }
+            Action::PowerLoss { keep, .. } => ("power_losses", self.cut_power(run, *keep)?),
+            Action::Upgrade { version, .. } => {
+                self.stop(run)?;
+                let is_previous = *version == Version::Previous;
+                let was_previous = std::mem::replace(&mut self.state().runs_previous, is_previous);
+                self.start(run)
+                    .map(|()| ("upgrades", was_previous != is_previous))?
+            }
+            Action::Join { .. } if !is_member => {
+                self.mount()?;
+                federation.join(run, self)?;
+                self.state().is_member = true;
+                self.start(run).map(|()| ("joined", true))?
+            }
+            Action::Leave { .. } if is_member => self
+                .retire(run)
+                .and_then(|()| federation.leave(run, self))
+                .map(|()| ("left", true))?,
+            Action::Revoke { .. } if is_member => {
+                // An honest node stops when it is revoked; a node with a stolen key keeps running.
+                self.state().is_member = false;
+                if !run.scenario.mesh.byzantine.contains(&self.name) {
+                    self.stop(run)?;
+                }
+                federation.revoke(run, self).map(|()| ("revoked", true))?
+            }
+            Action::ReplaceRoot { .. } if is_member => {
+                self.stop(run)?;
+                federation.replace_root(run, self)?;
+                self.start(run).map(|()| ("replaced_roots", true))?
+            }
+            _ => {
+                return self
+                    .mount()
+                    .and_then(|()| self.perform_on_files(run, action));
+            }
+        };
+        run.count(counter, took_effect.into());
+        Ok(())
+    }
+
+    fn perform_on_files(&self, run: &Run, action: &Action) -> anyhow::Result<()> {
+        let vatra = |arguments: String| {
+            run.federation
+                .vatra(&format!("{arguments} --dir nodes/{}", self.name))
+        };
+        let artifact = |kind: &str, name| format!("{kind}-{}-{}", self.name, label(name));
+        let (work, store) = (&run.federation.work, self.dir.join("store"));
+        let remove = |name: &str| execute(command("rm -rf").arg(work.join(name)));
+        match action {
+            Action::SnapshotDisk { name, .. } => {
+                return self.copy(run, "store", &work.join(artifact("snapshot", name)));
+            }
+            Action::Backup { name, .. } => {
+                return remove(&artifact("backup", name))
+                    .and_then(|_| vatra(format!("node backup --to {}", artifact("backup", name))));
+            }
+            Action::Bundle { name, .. } if self.is_running() => {
+                let file = format!("bundle-{}", label(name));
+                return remove(&file).and_then(|_| vatra(format!("bundle export {file}")));
+            }
+            Action::Import {
+                damage,
+                name,
+                times,
+                ..
+            } if self.is_running() => {
+                let Ok(bundle) = fs::read(work.join(format!("bundle-{}", label(name)))) else {
+                    return Ok(());
+                };
+                return (0..times.map_or(1, |times| times.0))
+                    .try_for_each(|_| self.import(run, bundle.clone(), *damage));
+            }
+            Action::Clone { .. } => {
+                let Some(copy) = self.clone_machine(run).filter(|copy| !copy.is_running()) else {
+                    return Ok(());
+                };
+                self.copy(run, "store fence", &work.join(&copy.name))?;
+                copy.wipe(run)?;
+                execute(
+                    command("cp -a store fence")
+                        .arg(&copy.dir)
+                        .current_dir(work.join(&copy.name)),
+                )?;
+                copy.state().is_member = true;
+                run.count("clones", 1);
+                return copy.start(run);
+            }
+            Action::RestoreDisk { name, .. } if work.join(artifact("snapshot", name)).exists() => {
+                self.kill(run)?;
+                fs::remove_dir_all(&store)?;
+                execute(
+                    command("cp -a")
+                        .args([&work.join(artifact("snapshot", name)).join("store"), &store]),
+                )?;
+                run.count("restored_disks", 1);
+            }
+            Action::Restore { name, .. } if work.join(artifact("backup", name)).exists() => {
+                self.stop(run)?;
+                vatra(format!("node restore --from {}", artifact("backup", name)))?;
+                run.count("restored_disks", 1);
+            }
+            Action::WipeDisk { .. } => {
+                run.count("wiped_disks", store.exists().into());
+                self.wipe(run)?;
+            }
+            Action::Truncate { share, .. } if store.exists() => {
+                self.kill(run)?;
+                let file = fs::File::options()
+                    .write(true)
+                    .open(store.join("store.redb"))?;
+                file.set_len(
+                    file.metadata()?.len()
+                        * (Share::MAX.0 - share.map_or(100_000, |share| share.0))
+                        / Share::MAX.0,
+                )?;
+                self.state().may_not_open = true;
+            }
+            Action::Bitflip { count, rows, .. } if store.exists() => {
+                let ran = self.stop(run)?;
+                self.flip(run, count.map_or(1, |count| count.0 as usize), *rows)?;
+                // The fault lasts until the node has detected the corrupt rows and has refetched them or restarted to
+                // rebuild its store.
+                self.state().disk_healed = Some(Instant::now() + Duration::from_secs(4));
+                if *rows != Some(Rows::Index) {
+                    run.record(Event::Destroyed { node: self.index });
+                }
+                return if ran { self.start(run) } else { Ok(()) };
+            }
+            // The step's precondition does not hold, so it has no effect.
+            _ => return Ok(()),
+        }
+        run.record(Event::Destroyed { node: self.index });
+        // Files written by the harness must survive a later power loss.
+        execute(command("sync -f").arg(&self.dir)).map(drop)
+    }
+
+    /// Returns the machine reserved for this machine's clone.
+    pub(super) fn clone_machine<'r>(&self, run: &'r Run) -> Option<&'r Machine> {
+        run.machines
+            .iter()
+            .find(|other| other.original == self.index && other.index != self.index)
+    }
+
+    /// Stops the node permanently.
+    pub(super) fn retire(&self, run: &Run) -> anyhow::Result<()> {
+        self.state().is_member = false;
+        self.stop(run).map(drop)
+    }
+
+    fn cut_power(&self, run: &Run, keep: Option<Unsynced>) -> anyhow::Result<bool> {
+        let disk = self
+            .disk
+            .as_ref()
+            .context("a machine that loses power must have an emulated disk")?;
+        let share = match keep {
+            Some(Unsynced::Nothing) => Share(0),
+            Some(Unsynced::All) => Share::MAX,
+            Some(Unsynced::Torn) => Share(500_000),
+            Some(Unsynced::Random) | None => Share(
+                run.rng(&format!("{} {}", self.name, self.state().starts))
+                    .below(Share::MAX.0),
+            ),
+        };
+        // Clients keep writing until the power is cut, so that there is a flush to interrupt.
+        self.state().is_losing_power = true;
+        disk.cut_power(share)?;
+        let ran = self.kill(run)?;
+        self.state().is_losing_power = false;
+        if disk.device.lock().faults.ignores_flushes {
+            self.state().may_not_open = true;
+            run.record(Event::Destroyed { node: self.index });
+        }
+        disk.unmount().map(|()| ran)
+    }
+
+    /// Copies `files` while the process is suspended, like a snapshot of a virtual machine.
+    fn copy(&self, run: &Run, files: &str, to: &Path) -> anyhow::Result<()> {
+        execute(command("rm -rf").arg(to))?;
+        fs::create_dir(to)?;
+        self.signal(Signal::STOP);
+        let copied = execute(
+            command(&format!("cp -a {files}"))
+                .arg(to)
+                .current_dir(&self.dir),
+        );
+        copied.and(self.change_faults(run, |_| ()))
+    }
+
+    /// Flips one bit in each of `count` random rows without updating their checksums.
+    ///
+    /// Goes through the storage engine, because most bits of its file do not belong to any row.
+    fn flip(&self, run: &Run, count: usize, rows: Option<Rows>) -> anyhow::Result<()> {
+        let (spaces, counter) = if rows == Some(Rows::Index) {
+            (&INDEX[..], "index_flips")
+        } else {
+            (&[Space::Entries][..], "flips")
+        };
+        let store = Store::open(&self.dir.join("store"), OpenOptions::default())?;
+        let (mut all, mut batch, mut rng) = (
+            Vec::new(),
+            Batch::new(),
+            run.rng(&format!("rot {}", self.state().starts)),
+        );
+        for space in spaces {
+            store.engine().snapshot()?.scan(
+                *space,
+                KeyRange::ALL,
+                Direction::Forward,
+                &mut |key, value| {
+                    all.push((*space, key.to_vec(), value.to_vec()));
+                    ControlFlow::Continue(())
+                },
+            )?;
+        }
+        rng.shuffle(&mut all);
+        for (space, key, mut value) in all.into_iter().take(count) {
+            let byte = rng.below(value.len() as u64) as usize;
+            value[byte] ^= 1 << rng.below(8);
+            batch.put(space, &key, &value);
+        }
+        run.count(counter, batch.len() as u64);
+        Ok(store.engine().commit(&batch)?)
+    }
+
+    fn import(&self, run: &Run, mut bundle: Vec<u8>, damage: Option<Damage>) -> anyhow::Result<()> {
+        let middle = bundle.len() / 2;
+        match damage {
+            Some(Damage::Truncated) => bundle.truncate(middle),
+            Some(Damage::Flipped) => bundle[middle] ^= 1,
+            Some(Damage::None) | None => {}
+        }
+        let response = self.client.send(
+            vatra_client::reqwest::Method::POST,
+            "/api/v1/bundle/import",
+            "application/vnd.vatra.bundle",
+            bundle,
+        )?;
+        let last: serde_json::Value =
+            serde_json::from_str(response.text.lines().last().unwrap_or("null"))?;
+        match last["result"]["new"].as_u64() {
+            Some(new) => run.count(if new > 0 { "imports" } else { "imports_again" }, 1),
+            None => run.note(format!("{} rejected the bundle", self.name)),
+        }
+        Ok(())
+    }
+}
