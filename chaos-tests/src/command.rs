@@ -1,10 +1,11 @@
 //! The scenario subcommands of `vatra-chaos`.
 
-mod chaos;
 mod compare;
 mod describe;
+mod doctor;
 mod explain;
 mod out;
+mod replay;
 mod run;
 mod seeds;
 
@@ -16,13 +17,43 @@ use clap::{Args, Subcommand};
 use vatra_sim::scenario::simulated;
 use vatra_sim::scenario::verdict::HARNESS_EXIT_CODE;
 
-pub use self::chaos::ChaosCommand;
+pub use self::run::{OutputArgs, RunArgs};
+use crate::netns;
+
+/// Top-level scenario subcommands of `vatra-chaos`.
+#[derive(Debug, Subcommand)]
+pub enum ChaosCommand {
+    /// Run scenarios in the simulator or on real processes.
+    ///
+    /// Exit codes: 0 pass, 1 safety violation (an invariant failed), 2 liveness violation (the mesh did not converge),
+    /// 3 void (the faults did not take effect), 4 harness error or interruption, 141 standard output was closed early.
+    Run(RunArgs),
+    /// Check the recorded history of a run on real processes.
+    Check {
+        /// The run's history.jsonl, or its report directory.
+        history: PathBuf,
+        /// Output options.
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Show which faults can be injected on this host, and how to enable the others.
+    Doctor {
+        /// Print one line of JSON per kind of fault.
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the built-in scenarios.
+    List(List),
+    /// Describe a scenario, key, verb, Byzantine act, invariant, counter or link profile.
+    Explain(Explain),
+    /// Run the inner process of a netns run (internal).
+    #[command(hide = true)]
+    Inside(netns::InnerArgs),
+}
 
 /// Subcommands of `vatra-chaos sim`.
 #[derive(Debug, Subcommand)]
 pub enum SimCommand {
-    /// Run scenarios in the simulator.
-    Run(Run),
     /// Run a range of seeds, with one scenario or with a random scenario per seed.
     Seeds(Seeds),
     /// Run random scenarios for a fixed time.
@@ -35,39 +66,6 @@ pub enum SimCommand {
     Diff(Diff),
     /// Trace when and from which peer each node received the entries of a record.
     Why(Why),
-    /// List the built-in scenarios.
-    List(List),
-    /// Describe a scenario, verb, invariant, counter or link profile.
-    Explain(Explain),
-}
-
-/// Run scenarios in the simulator.
-#[derive(Debug, Args)]
-pub struct Run {
-    /// Scenario files, or names of built-in scenarios (see `list`).
-    #[arg(required = true, value_name = "FILE")]
-    pub files: Vec<String>,
-    /// Override the seed of the scenario.
-    #[arg(long, value_name = "N")]
-    pub seed: Option<u64>,
-    /// Print the report as JSON, one line per scenario.
-    #[arg(long)]
-    pub json: bool,
-    /// Also write the JSON report to this file.
-    #[arg(long, value_name = "FILE")]
-    pub report: Option<PathBuf>,
-    /// Also write all events to this file, for use with `diff`.
-    #[arg(long, value_name = "FILE")]
-    pub history: Option<PathBuf>,
-    /// Also print every step.
-    #[arg(long, short)]
-    pub verbose: bool,
-    /// Print only one line for each run that passes.
-    #[arg(long, conflicts_with_all = ["json", "verbose"])]
-    pub brief: bool,
-    /// Number of scenarios to run in parallel (default: the number of CPUs).
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
-    pub jobs: Option<u16>,
 }
 
 /// Run a range of seeds.
@@ -195,15 +193,12 @@ pub struct Explain {
 #[must_use]
 pub fn execute(command: SimCommand) -> ExitCode {
     let result = match command {
-        SimCommand::Run(args) => run::run(&args),
         SimCommand::Seeds(args) => seeds::seeds(&args),
         SimCommand::Swarm(args) => seeds::swarm(&args),
-        SimCommand::Replay(args) => run::replay(&args),
-        SimCommand::Shrink(args) => run::shrink(&args),
+        SimCommand::Replay(args) => replay::replay(&args),
+        SimCommand::Shrink(args) => replay::shrink(&args),
         SimCommand::Diff(args) => compare::diff(&args),
         SimCommand::Why(args) => compare::why(&args),
-        SimCommand::List(args) => describe::list(&args),
-        SimCommand::Explain(args) => describe::explain(&args),
     };
     exit_code(result)
 }
@@ -211,7 +206,15 @@ pub fn execute(command: SimCommand) -> ExitCode {
 /// Executes a subcommand that supports both backends and returns its exit code.
 #[must_use]
 pub fn execute_chaos(command: ChaosCommand) -> ExitCode {
-    exit_code(chaos::execute(command))
+    let result = match command {
+        ChaosCommand::Run(args) => run::run(&args),
+        ChaosCommand::Check { history, output } => run::check(&history, &output),
+        ChaosCommand::Doctor { json } => doctor::doctor(json),
+        ChaosCommand::List(args) => describe::list(&args),
+        ChaosCommand::Explain(args) => describe::explain(&args),
+        ChaosCommand::Inside(args) => netns::run_inner(&args).map(|()| 0),
+    };
+    exit_code(result)
 }
 
 fn exit_code(result: anyhow::Result<u8>) -> ExitCode {

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use chaos_tests::command as simulator;
-use chaos_tests::{bench, demo};
+use chaos_tests::{bench, command, demo};
 use clap::{Parser, Subcommand};
 use vatra_sim::scenario::verdict::HARNESS_EXIT_CODE;
 
@@ -19,7 +18,7 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     #[command(flatten)]
-    Chaos(simulator::ChaosCommand),
+    Chaos(command::ChaosCommand),
     /// Run a three-node demo of a network partition and recovery.
     Demo {
         /// Leave the nodes running after the demo and print commands to access them.
@@ -28,13 +27,13 @@ enum Command {
     },
     /// Measure latency, throughput, partition recovery and restart time.
     Bench(BenchArguments),
-    /// Run the deterministic simulator on random seeds or scenario files.
+    /// Run the deterministic simulator on random seeds, and debug its failures.
     ///
     /// Exit codes: 0 pass, 1 safety violation (an invariant failed), 2 liveness violation (the mesh did not converge),
     /// 3 void (the faults did not take effect), 4 harness error (an invalid file, an unknown key or a panic in the
     /// harness), 141 standard output was closed early.
     #[command(subcommand)]
-    Sim(simulator::SimCommand),
+    Sim(command::SimCommand),
 }
 
 #[derive(Debug, clap::Args)]
@@ -82,8 +81,8 @@ fn parse_arguments() -> Arguments {
 
 fn main() -> ExitCode {
     let outcome = match parse_arguments().command {
-        Command::Sim(verb) => return simulator::execute(verb),
-        Command::Chaos(command) => return simulator::execute_chaos(command),
+        Command::Sim(verb) => return command::execute(verb),
+        Command::Chaos(verb) => return command::execute_chaos(verb),
         Command::Demo { keep } => demo::run(keep),
         Command::Bench(arguments) => bench::run(&bench::Options {
             scenario: arguments.scenario,

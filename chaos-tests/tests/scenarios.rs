@@ -1,4 +1,4 @@
-//! End-to-end tests of `vatra-chaos sim` with scenario files: exit codes, reports and reproducibility.
+//! End-to-end tests of `vatra-chaos` with scenario files: exit codes, reports and reproducibility.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,12 +45,15 @@ within = "1s"
 keep_broken = []
 "#;
 
-fn sim(arguments: &[&str]) -> Output {
+fn chaos(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_vatra-chaos"))
-        .arg("sim")
         .args(arguments)
         .output()
         .expect("the command starts")
+}
+
+fn sim(arguments: &[&str]) -> Output {
+    chaos(&[&["sim"], arguments].concat())
 }
 
 fn stdout(output: &Output) -> String {
@@ -80,7 +83,7 @@ fn text(path: &Path) -> &str {
 fn exit_codes_reflect_verdict() {
     let dir = dir();
     let good = file(dir.path(), "good.toml", "");
-    let passed = sim(&["run", text(&good)]);
+    let passed = chaos(&["run", text(&good)]);
     assert_eq!(passed.status.code(), Some(0), "{}", stdout(&passed));
     assert!(
         stdout(&passed).contains("PASS") && !stdout(&passed).contains("to reproduce"),
@@ -104,7 +107,7 @@ fn exit_codes_reflect_verdict() {
         "safety.toml",
         "[expect.metric]\nkills = \"== 0\"\n",
     );
-    let failed = sim(&["run", text(&safety)]);
+    let failed = chaos(&["run", text(&safety)]);
     assert_eq!(failed.status.code(), Some(1), "{}", stdout(&failed));
 
     let late = file(
@@ -112,12 +115,9 @@ fn exit_codes_reflect_verdict() {
         "late.toml",
         "[expect]\nconverge_after_heal = \"<= 1ms\"\n",
     );
-    let failed = sim(&["run", text(&late), "--seed", "42"]);
+    let failed = chaos(&["run", text(&late), "--seed", "42"]);
     assert_eq!(failed.status.code(), Some(2), "{}", stdout(&failed));
-    let line = format!(
-        "to reproduce: vatra-chaos sim run {} --seed 42",
-        text(&late)
-    );
+    let line = format!("to reproduce: vatra-chaos run {} --seed 42", text(&late));
     assert_eq!(
         stdout(&failed)
             .lines()
@@ -129,7 +129,7 @@ fn exit_codes_reflect_verdict() {
     );
 
     let void = file(dir.path(), "void.toml", "[must_bite]\nkills = \">= 100\"\n");
-    let nothing = sim(&["run", text(&void)]);
+    let nothing = chaos(&["run", text(&void)]);
     assert_eq!(nothing.status.code(), Some(3), "{}", stdout(&nothing));
     assert!(
         stdout(&nothing).contains("kills 1, expected >= 100"),
@@ -156,7 +156,7 @@ fn exit_codes_reflect_verdict() {
         ),
     ] {
         let bad = file(dir.path(), "bad.toml", more);
-        let rejected = sim(&["run", text(&bad)]);
+        let rejected = chaos(&["run", text(&bad)]);
         assert_eq!(rejected.status.code(), Some(4), "{}", stderr(&rejected));
         assert!(
             stderr(&rejected).contains(expected),
@@ -169,7 +169,7 @@ fn exit_codes_reflect_verdict() {
         "bad.toml",
         "[[step]]\nat = \"1s\"\ndo = \"leave\"\nnode = \"*\"\n",
     );
-    let rejected = sim(&["run", text(&bad)]);
+    let rejected = chaos(&["run", text(&bad)]);
     assert_eq!(rejected.status.code(), Some(4), "{}", stderr(&rejected));
     assert!(
         stderr(&rejected).contains("step[4].node: all full members would leave"),
@@ -178,12 +178,12 @@ fn exit_codes_reflect_verdict() {
     );
     for arguments in [
         &["run", "no-such-file.toml"][..],
-        &["seeds", "5..5"],
-        &["seeds", "x..9"],
-        &["fly"],
+        &["sim", "seeds", "5..5"],
+        &["sim", "seeds", "x..9"],
+        &["sim", "fly"],
         &["explain", "nonsense"],
     ] {
-        let rejected = sim(arguments);
+        let rejected = chaos(arguments);
         assert_eq!(
             rejected.status.code(),
             Some(4),
@@ -212,7 +212,7 @@ fn unlisted_backend_rejects_scenario() {
     let path = dir.path().join("other.toml");
     fs::write(&path, SMALL.replace("seed = 7", "backends = [\"netns\"]"))
         .expect("the file is writable");
-    let rejected = sim(&["run", text(&path)]);
+    let rejected = chaos(&["run", text(&path)]);
     assert_eq!(rejected.status.code(), Some(4));
     assert!(
         stderr(&rejected).contains("does not include \"sim\""),
@@ -293,7 +293,7 @@ fn randomly_generated_scenarios_replay() {
     let dir = dir();
     let path = dir.path().join("drawn.toml");
     fs::write(&path, stdout(&sim(&["replay", "1", "--print"]))).expect("the file is writable");
-    let run = sim(&["run", text(&path), "--json"]);
+    let run = chaos(&["run", text(&path), "--json"]);
     assert_eq!(
         lines(&run)[0]["history_hash"],
         lines(&generated)[1]["history_hash"],
@@ -330,7 +330,7 @@ fn last_full_member_cannot_leave() {
         "leave.toml",
         &["ee", "lv", "lt"].map(leave).concat(),
     );
-    let run = &lines(&sim(&["run", text(&path), "--json"]))[0];
+    let run = &lines(&chaos(&["run", text(&path), "--json"]))[0];
     assert_eq!(
         (&run["verdict"], &run["counters"]["left"]),
         (&"pass".into(), &2.into()),
@@ -349,7 +349,7 @@ fn conditional_step_waits_for_fork_proof() {
                  [[step]]\nwhen = \"lv.fork_proofs >= 1\"\ndo = \"revoke\"\nkey = \"pl\"\n\n\
                  [must_bite]\nrevoked = \"== 1\"\nfork_proofs = \">= 3\"\n";
     fs::write(&path, format!("{forked}{steps}")).expect("the file is writable");
-    let run = sim(&["run", text(&path)]);
+    let run = chaos(&["run", text(&path)]);
     assert_eq!(
         run.status.code(),
         Some(0),
@@ -365,7 +365,7 @@ fn settle_timeout_has_millisecond_precision() {
     let path = dir.path().join("settle.toml");
     fs::write(&path, SMALL.replace("settle = \"5s\"", "settle = \"1ms\""))
         .expect("the file is writable");
-    let run = sim(&["run", text(&path)]);
+    let run = chaos(&["run", text(&path)]);
     assert_eq!(run.status.code(), Some(2), "{}", stdout(&run));
     assert!(
         stdout(&run).contains("did not converge within 1ms"),
@@ -384,13 +384,13 @@ fn report_replays_and_shrinks_to_minimal_failure() {
         "[expect.metric]\nkills = \"== 0\"\n",
     );
     let report = dir.path().join("report.json");
-    let failed = sim(&[
+    let failed = chaos(&[
         "run",
         text(&failing),
         "--seed",
         "9",
         "--report",
-        text(&report),
+        text(dir.path()),
     ]);
     assert_eq!(failed.status.code(), Some(1));
     let report_json: Value =
@@ -420,11 +420,11 @@ fn report_replays_and_shrinks_to_minimal_failure() {
     assert_eq!(scenario.steps.len(), 1, "{scenario}");
     assert!(scenario.node_names().count() < 3, "{scenario}");
     assert!(
-        stderr(&shrunk).contains("# to reproduce: vatra-chaos sim run"),
+        stderr(&shrunk).contains("# to reproduce: vatra-chaos run"),
         "{}",
         stderr(&shrunk)
     );
-    assert_eq!(sim(&["run", text(&smallest)]).status.code(), Some(1));
+    assert_eq!(chaos(&["run", text(&smallest)]).status.code(), Some(1));
 
     let good = file(dir.path(), "good.toml", "");
     let nothing = sim(&["shrink", text(&good)]);
@@ -442,7 +442,7 @@ fn diff_finds_divergence_and_why_traces_entries() {
     let good = file(dir.path(), "good.toml", "");
     let history = dir.path().join("history");
     assert_eq!(
-        sim(&["run", text(&good), "--history", text(&history)])
+        chaos(&["run", text(&good), "--history", text(&history)])
             .status
             .code(),
         Some(0)
@@ -504,7 +504,7 @@ fn diff_finds_divergence_and_why_traces_entries() {
     );
     let apart = "[[step]]\nat = \"4s\"\ndo = \"check\"\nwithin = \"100ms\"\n";
     let failing = file(dir.path(), "apart.toml", apart);
-    let failed = stdout(&sim(&["run", text(&failing)]))
+    let failed = stdout(&chaos(&["run", text(&failing)]))
         .split_whitespace()
         .collect::<Vec<_>>()
         .join(" ");
@@ -540,7 +540,7 @@ fn closed_pipe_ends_command_quietly() {
         "[expect.metric]\nkills = \"== 0\"\n",
     ))
     .to_owned();
-    let many = ["seeds", "0..4", "--scenario", &good];
+    let many = ["sim", "seeds", "0..4", "--scenario", &good];
     for arguments in [
         &["list"][..],
         &["explain"],
@@ -548,17 +548,16 @@ fn closed_pipe_ends_command_quietly() {
         &["run", &good, "--json"],
         &many,
         &[&many[..], &["--json"]].concat(),
-        &["replay", "1", "--print"],
-        &["shrink", &failing, "--seconds", "1"],
-        &["diff", "7", "8", "--scenario", &good],
-        &["why", "0", "--run", &good],
+        &["sim", "replay", "1", "--print"],
+        &["sim", "shrink", &failing, "--seconds", "1"],
+        &["sim", "diff", "7", "8", "--scenario", &good],
+        &["sim", "why", "0", "--run", &good],
     ] {
         // Close the read end before the command prints anything.
         let (reader, writer) = std::io::pipe().expect("a pipe can be created");
         drop(reader);
         let mut command = Command::new(env!("CARGO_BIN_EXE_vatra-chaos"));
         let output = command
-            .arg("sim")
             .args(arguments)
             .stdout(writer)
             .output()
@@ -579,7 +578,7 @@ fn closed_pipe_ends_command_quietly() {
     let (reader, writer) = std::io::pipe().expect("a pipe can be created");
     drop(reader);
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra-chaos"));
-    let command = command.arg("sim").args(many).arg("--json").stderr(writer);
+    let command = command.args(many).arg("--json").stderr(writer);
     assert_eq!(
         command.output().expect("the command starts").status.code(),
         Some(0)
@@ -590,7 +589,7 @@ fn closed_pipe_ends_command_quietly() {
 fn report_includes_traffic_amplification() {
     let dir = dir();
     let good = file(dir.path(), "good.toml", "");
-    let run = &lines(&sim(&["run", text(&good), "--json"]))[0];
+    let run = &lines(&chaos(&["run", text(&good), "--json"]))[0];
     assert_eq!(
         (&run["invariants"]["R4"], &run["invariants"]["R2"]),
         (&"pass".into(), &"not tested".into()),
@@ -602,13 +601,13 @@ fn report_includes_traffic_amplification() {
             .is_some_and(|count| count >= 48),
         "{run}"
     );
-    let report = stdout(&sim(&["run", text(&good)]));
+    let report = stdout(&chaos(&["run", text(&good)]));
     assert!(
         report.contains("R4   pass") && report.contains("  healthy      1."),
         "{report}"
     );
     assert!(
-        stdout(&sim(&["explain", "R4"])).contains("copies and bytes"),
+        stdout(&chaos(&["explain", "R4"])).contains("copies and bytes"),
         "{report}"
     );
 
@@ -616,23 +615,23 @@ fn report_includes_traffic_amplification() {
     let path = dir.path().join("hostile.toml");
     let hostile = SMALL.replace("\"lt\"]", "\"lt\", \"pl\"]\nbyzantine = [\"pl\"]");
     fs::write(&path, hostile).expect("the file is writable");
-    let run = &lines(&sim(&["run", text(&path), "--json"]))[0];
+    let run = &lines(&chaos(&["run", text(&path), "--json"]))[0];
     assert_eq!(run["invariants"]["R4"], "not tested", "{run}");
     assert_eq!(run["untested"]["R4"], "a member was Byzantine", "{run}");
 }
 
 #[test]
 fn list_and_explain_cover_all_names() {
-    let listed = stdout(&sim(&["list"]));
+    let listed = stdout(&chaos(&["list"]));
     assert_eq!(listed.lines().count(), LIBRARY.len());
     assert!(listed.contains("cable-cut"));
-    let words = stdout(&sim(&["explain"]));
+    let words = stdout(&chaos(&["explain"]));
     for line in words.lines() {
         let (_, names) = line
             .split_once(": ")
             .expect("the line has a title and a list of names");
         for word in names.split(", ") {
-            let explained = sim(&["explain", word]);
+            let explained = chaos(&["explain", word]);
             assert_eq!(explained.status.code(), Some(0), "{word}");
             assert!(stdout(&explained).len() > word.len() + 10, "{word}");
         }
@@ -651,12 +650,12 @@ fn list_and_explain_cover_all_names() {
             "does not support damage = \"flipped\": simulated bundles are not files.",
         ),
     ] {
-        let explained = stdout(&sim(&["explain", verb]));
+        let explained = stdout(&chaos(&["explain", verb]));
         assert!(explained.contains(expected), "{explained}");
     }
-    assert!(!stdout(&sim(&["explain", "kill"])).contains("does not support"));
+    assert!(!stdout(&chaos(&["explain", "kill"])).contains("does not support"));
     assert!(
-        stdout(&sim(&["explain", "cable-cut"]))
+        stdout(&chaos(&["explain", "cable-cut"]))
             .contains("partition groups=[[ee, lv], [*]] for 40s")
     );
 }

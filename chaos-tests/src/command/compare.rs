@@ -12,7 +12,7 @@ use vatra_sim::event_log::EventLog;
 use vatra_sim::scenario::batch::RunRequest;
 use vatra_sim::scenario::simulated::{self, Simulation};
 
-use crate::command::run::resolve_input;
+use crate::command::replay::resolve_input;
 use crate::command::{Diff, Why, load, out};
 
 /// Number of events shown before the first divergent event.

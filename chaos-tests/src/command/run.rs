@@ -1,233 +1,350 @@
-//! The `run`, `replay` and `shrink` subcommands.
+//! The `run` subcommand, which runs scenarios on either backend, and `check`, which evaluates a recorded run.
 
 use std::fs;
-use std::io::{self, IsTerminal, Write};
-use std::path::Path;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use anyhow::Context;
-use serde::Deserialize;
-use vatra_sim::scenario::batch::{self, RunRequest, jobs};
-use vatra_sim::scenario::format::Scenario;
-use vatra_sim::scenario::report;
-use vatra_sim::scenario::shrink::{self, Minimised};
-use vatra_sim::scenario::simulated;
-use vatra_sim::scenario::verdict::{Outcome, Verdict};
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use vatra_sim::scenario::batch::RunRequest;
+use vatra_sim::scenario::format::error::FileError;
+use vatra_sim::scenario::format::{Backend, Scenario};
+use vatra_sim::scenario::library::{self, LoadedScenario};
+use vatra_sim::scenario::verdict::{HARNESS_EXIT_CODE, Outcome, Verdict};
+use vatra_sim::scenario::{report, simulated};
 
-use crate::command::{Replay, Run, Shrink, load, out};
+use crate::command::out;
+use crate::netns::{self, history};
+
+/// The files in a report directory.
+const REPORTS: [&str; 3] = ["report.html", "report.json", "junit.xml"];
+
+/// Arguments of `vatra-chaos run`.
+#[derive(Debug, Args)]
+pub struct RunArgs {
+    /// Scenario files, or names of built-in scenarios (see `list`).
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<String>,
+    /// Backend that runs the scenarios.
+    #[arg(long, value_enum, default_value_t)]
+    backend: Backend,
+    /// Override the seed of the scenario.
+    #[arg(long, value_name = "N")]
+    seed: Option<u64>,
+    /// Binary of the previous version, for upgrade scenarios. The current binary is taken from VATRA_BIN or from the
+    /// directory of this executable.
+    #[arg(long, value_name = "BINARY")]
+    previous: Option<PathBuf>,
+    /// Number of parallel runs. Real nodes have higher latency when they share CPUs.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    jobs: u16,
+    /// Skip scenarios that this backend or host cannot run, and report them as "not tested".
+    #[arg(long)]
+    skip_unable: bool,
+    /// Also write all events of a simulated run to this file, for use with `sim diff`.
+    #[arg(long, value_name = "FILE")]
+    history: Option<PathBuf>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Options for reporting a verdict.
+#[derive(Debug, Args)]
+pub struct OutputArgs {
+    /// Write report.html, report.json, junit.xml and, for real nodes, the history and logs to this directory. With
+    /// several scenarios, each gets a subdirectory.
+    #[arg(long, value_name = "DIR")]
+    report: Option<PathBuf>,
+    /// Print the report as JSON, one line per run.
+    #[arg(long)]
+    json: bool,
+    /// Also print every step.
+    #[arg(long, short)]
+    verbose: bool,
+}
 
 /// Runs scenario files and returns the exit code of the worst verdict.
-pub(super) fn run(args: &Run) -> anyhow::Result<u8> {
-    anyhow::ensure!(
-        args.files.len() == 1 || (args.report.is_none() && args.history.is_none()),
-        "--report and --history require a single FILE"
+pub(super) fn run(args: &RunArgs) -> anyhow::Result<u8> {
+    ensure!(
+        args.history.is_none() || (args.files.len() == 1 && args.backend == Backend::Sim),
+        "--history requires a single FILE and the sim backend"
     );
-    let mut requests = Vec::new();
-    for file in &args.files {
-        let loaded = load(file)?;
-        let seed = args.seed.unwrap_or(loaded.scenario.seed);
-        requests.push(RunRequest {
-            scenario: Some(loaded.scenario),
-            file: Some(loaded.name),
-            seed,
-        });
+
+    let runner = Runner {
+        args,
+        requests: args.requests()?,
+        next: AtomicUsize::new(0),
+        is_interrupted: Arc::default(),
+        bars: MultiProgress::new(),
+    };
+    if args.backend == Backend::Netns {
+        for signal in [SIGINT, SIGTERM, SIGHUP] {
+            signal_hook::flag::register(signal, runner.is_interrupted.clone())?;
+        }
     }
-    if let (Some(path), [request]) = (&args.history, requests.as_slice()) {
+
+    let mut verdicts = Vec::new();
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..args.jobs)
+            .map(|_| scope.spawn(|| runner.work()))
+            .collect();
+        for worker in workers {
+            let Ok(result) = worker.join() else {
+                bail!("the harness panicked");
+            };
+            verdicts.extend(result?);
+        }
+        Ok(())
+    })?;
+
+    // A failed run is `None`, which orders before every verdict, so any harness error decides the exit code.
+    match verdicts.into_iter().min().flatten() {
+        Some(worst) if !runner.is_interrupted.load(Ordering::Relaxed) => Ok(worst.exit_code()),
+        _ => Ok(HARNESS_EXIT_CODE),
+    }
+}
+
+/// Evaluates the recorded history of a run on real processes, and returns the exit code of its verdict.
+pub(super) fn check(history: &Path, output: &OutputArgs) -> anyhow::Result<u8> {
+    let (outcome, scenario) = check_history(history)?;
+    if let Some(dir) = &output.report {
+        write_reports(dir, &outcome, &scenario)?;
+    }
+
+    out::line(output.format(&outcome, &scenario))?;
+    Ok(outcome.verdict.exit_code())
+}
+
+impl RunArgs {
+    /// Loads the scenarios, leaving out those that `--skip-unable` skips.
+    fn requests(&self) -> anyhow::Result<Vec<RunRequest>> {
+        let mut requests = Vec::new();
+        for file in &self.files {
+            let loaded = library::load(file)?;
+            let seed = self.seed.unwrap_or(loaded.scenario.seed);
+            match self.check_support(&loaded, seed) {
+                Ok(()) => requests.push(RunRequest {
+                    scenario: Some(loaded.scenario),
+                    file: Some(loaded.name),
+                    seed,
+                }),
+                Err(reason) if self.skip_unable => out::note(format_args!("not tested: {reason}")),
+                Err(reason) => return Err(reason),
+            }
+        }
+
+        ensure!(!requests.is_empty(), "no scenario was run");
+        Ok(requests)
+    }
+
+    /// Checks that the backend and this host can run a scenario.
+    fn check_support(&self, loaded: &LoadedScenario, seed: u64) -> anyhow::Result<()> {
+        let scenario = &loaded.scenario;
+        let in_file = |error: FileError| error.in_file(&loaded.name, &loaded.text);
+        if self.backend == Backend::Sim {
+            return Ok(simulated::check(scenario).map_err(in_file)?);
+        }
+
+        for injector in netns::check(scenario, seed).map_err(in_file)? {
+            if let Err(remedy) = injector.probe() {
+                bail!("{}: {remedy}; see `vatra-chaos doctor`", loaded.name);
+            }
+        }
+
+        let has_upgrade_step = scenario
+            .steps
+            .iter()
+            .any(|step| step.action.row().name == "upgrade");
+        if has_upgrade_step || !scenario.mesh.version.is_empty() {
+            ensure!(
+                self.previous.as_deref().is_some_and(Path::is_file),
+                "{}: this scenario needs the previous version; pass its binary with --previous",
+                loaded.name
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the directory for the reports of `request`, if reports were requested.
+    fn report_dir(&self, request: &RunRequest) -> Option<PathBuf> {
+        let dir = self.output.report.as_ref()?;
+        match &request.file {
+            Some(file) if self.files.len() > 1 => {
+                Some(dir.join(Path::new(file).file_stem().unwrap_or_default()))
+            }
+            _ => Some(dir.clone()),
+        }
+    }
+}
+
+impl OutputArgs {
+    fn format(&self, outcome: &Outcome, scenario: &Scenario) -> String {
+        if self.json {
+            report::json_report(outcome, &scenario.to_string()).to_string()
+        } else {
+            report::text(outcome, self.verbose)
+        }
+    }
+}
+
+/// The state that the threads of one `run` command share.
+struct Runner<'a> {
+    args: &'a RunArgs,
+    requests: Vec<RunRequest>,
+    /// Index of the first request that no thread has taken.
+    next: AtomicUsize,
+    is_interrupted: Arc<AtomicBool>,
+    bars: MultiProgress,
+}
+
+impl Runner<'_> {
+    /// Runs requests until none is left. Returns their verdicts, with `None` for each run in which the harness failed.
+    ///
+    /// Fails only if standard output is closed.
+    fn work(&self) -> anyhow::Result<Vec<Option<Verdict>>> {
+        let mut verdicts = Vec::new();
+        while !self.is_interrupted.load(Ordering::Relaxed) {
+            let index = self.next.fetch_add(1, Ordering::Relaxed);
+            let Some(request) = self.requests.get(index) else {
+                break;
+            };
+
+            let dir = self.args.report_dir(request);
+            match self.run_and_report(request, dir.as_deref()) {
+                Ok(outcome) => {
+                    self.print(request, &outcome)?;
+                    verdicts.push(Some(outcome.verdict));
+                }
+                Err(error) => {
+                    let name = request.scenario().name;
+                    self.bars
+                        .suspend(|| out::note(format_args!("error: {name}: {error:#}")));
+                    verdicts.push(None);
+                }
+            }
+        }
+        Ok(verdicts)
+    }
+
+    /// Runs one scenario, and writes its reports to `dir`.
+    fn run_and_report(&self, request: &RunRequest, dir: Option<&Path>) -> anyhow::Result<Outcome> {
+        // Delete earlier reports, so that they cannot be mistaken for the result of an aborted run.
+        if let Some(dir) = dir {
+            for name in REPORTS {
+                let _ = fs::remove_file(dir.join(name));
+            }
+        }
+
+        let outcome = if self.args.backend == Backend::Sim {
+            self.simulate(request)?
+        } else {
+            self.run_on_processes(request, dir)?
+        };
+
+        if let Some(dir) = dir {
+            write_reports(dir, &outcome, &request.scenario())?;
+        }
+        Ok(outcome)
+    }
+
+    fn simulate(&self, request: &RunRequest) -> anyhow::Result<Outcome> {
+        let Some(path) = &self.args.history else {
+            return Ok(request.run()?);
+        };
+
         let (outcome, history) = simulated::run_with_history(&request.scenario(), request.seed)?;
         fs::write(path, history).with_context(|| format!("failed to write {}", path.display()))?;
-        let outcome = Outcome {
+        Ok(Outcome {
             file: request.file.clone(),
             reproduce: request.reproduce(),
             ..outcome
-        };
-        return report_run(args, request, &outcome).map(|()| outcome.verdict.exit_code());
-    }
-    let mut worst = Verdict::Pass;
-    let mut result = Ok(());
-    batch::run(&requests, jobs(args.jobs), |request, outcome| {
-        worst = worst.min(outcome.verdict);
-        result = report_run(args, request, &outcome);
-        result.is_ok()
-    })?;
-    result.map(|()| worst.exit_code())
-}
-
-fn report_run(args: &Run, request: &RunRequest, outcome: &Outcome) -> anyhow::Result<()> {
-    // Write the report before printing, which fails if standard output is closed.
-    if let Some(path) = &args.report {
-        write_report(path, request, outcome)?;
-    }
-    if args.brief && outcome.verdict == Verdict::Pass {
-        out::line(report::brief(outcome))?;
-    } else {
-        print_outcome(request, outcome, args.json, args.verbose)?;
-    }
-    Ok(())
-}
-
-fn print_outcome(
-    request: &RunRequest,
-    outcome: &Outcome,
-    json: bool,
-    verbose: bool,
-) -> io::Result<()> {
-    if json {
-        out::line(report::json_report(
-            outcome,
-            &request.scenario().to_string(),
-        ))
-    } else {
-        out::line(report::text(outcome, verbose))
-    }
-}
-
-/// Writes the JSON report of a run to `path`.
-pub(super) fn write_report(
-    path: &Path,
-    request: &RunRequest,
-    outcome: &Outcome,
-) -> anyhow::Result<()> {
-    let report = report::json_report(outcome, &request.scenario().to_string());
-    fs::write(path, format!("{report:#}\n"))
-        .with_context(|| format!("failed to write {}", path.display()))
-}
-
-/// The fields of a JSON report that are needed to replay its run.
-#[derive(Deserialize)]
-pub(super) struct SavedReport {
-    seed: u64,
-    history_hash: String,
-    scenario_toml: String,
-    file: Option<String>,
-}
-
-impl SavedReport {
-    fn read(path: &str) -> anyhow::Result<SavedReport> {
-        let text = fs::read_to_string(path).with_context(|| format!("failed to read {path}"))?;
-        serde_json::from_str(&text).with_context(|| {
-            format!("{path} is not a report written by `vatra-chaos sim run --report`")
         })
     }
-}
 
-/// Resolves a command-line argument that is a seed, a JSON report or a scenario.
-///
-/// For a report, also returns the history hash that a replay must reproduce.
-pub(super) fn resolve_input(
-    input: &str,
-    seed: Option<u64>,
-) -> anyhow::Result<(RunRequest, Option<String>)> {
-    if let Ok(seed) = input.parse() {
-        return Ok((RunRequest::generated(seed), None));
-    }
-    if Path::new(input)
-        .extension()
-        .is_some_and(|extension| extension == "json")
-    {
-        let saved = SavedReport::read(input)?;
-        let scenario = Scenario::read(input, &saved.scenario_toml)?;
-        simulated::check(&scenario).map_err(|error| error.in_file(input, &saved.scenario_toml))?;
-        // A generated scenario has no file of its own, so the report stands in for it.
-        let file = Some(saved.file.unwrap_or_else(|| input.to_owned()));
-        return Ok((
-            RunRequest {
-                scenario: Some(scenario),
-                file,
-                seed: saved.seed,
-            },
-            Some(saved.history_hash),
-        ));
-    }
-    let loaded = load(input)?;
-    let seed = seed.unwrap_or(loaded.scenario.seed);
-    Ok((
-        RunRequest {
-            scenario: Some(loaded.scenario),
-            file: Some(loaded.name),
-            seed,
-        },
-        None,
-    ))
-}
+    fn run_on_processes(
+        &self,
+        request: &RunRequest,
+        dir: Option<&Path>,
+    ) -> anyhow::Result<Outcome> {
+        let scratch = tempfile::tempdir()?;
+        let dir = dir.unwrap_or(scratch.path());
+        let previous = self
+            .args
+            .previous
+            .as_ref()
+            .map(std::path::absolute)
+            .transpose()?;
 
-/// Reruns a seed or a report. Fails if the history differs from the one in the report.
-pub(super) fn replay(args: &Replay) -> anyhow::Result<u8> {
-    let (request, hash) = resolve_input(&args.input, None)?;
-    if args.print {
-        out::text(request.scenario())?;
-        return Ok(0);
-    }
-    let outcome = request.run()?;
-    print_outcome(&request, &outcome, args.json, args.verbose)?;
-    if let Some(hash) = hash.filter(|hash| *hash != outcome.history_hash) {
-        anyhow::bail!(
-            "the replay diverged from the report: history {}, expected {hash}; the report was written by a \
-                 different build",
-            outcome.history_hash
+        let style =
+            ProgressStyle::with_template("{prefix:20} {bar:20} {pos:>3}/{len} s  {wide_msg}")?;
+        let bar = ProgressBar::new(0)
+            .with_style(style)
+            .with_prefix(request.scenario().name);
+        let bar = self.bars.add(bar);
+        let result = netns::run(
+            request,
+            dir,
+            previous.as_deref(),
+            &bar,
+            &self.is_interrupted,
         );
+        bar.finish_and_clear();
+        result?;
+
+        let (outcome, _) = check_history(dir)?;
+        Ok(Outcome {
+            file: request.file.clone(),
+            ..outcome
+        })
     }
-    Ok(outcome.verdict.exit_code())
+
+    /// Prints an outcome. If there are several scenarios, one that passes gets a single line.
+    fn print(&self, request: &RunRequest, outcome: &Outcome) -> std::io::Result<()> {
+        let output = &self.args.output;
+        let is_brief = self.args.files.len() > 1 && !output.json && !output.verbose;
+        let text = if is_brief && outcome.verdict == Verdict::Pass {
+            report::brief(outcome)
+        } else {
+            output.format(outcome, &request.scenario())
+        };
+        self.bars.suspend(|| out::line(text))
+    }
 }
 
-/// Minimises a failing scenario and prints the result.
-pub(super) fn shrink(args: &Shrink) -> anyhow::Result<u8> {
-    let (request, _) = resolve_input(&args.input, args.seed)?;
-    let is_terminal = std::io::stderr().is_terminal();
-    let mut on_progress = |smaller: &Scenario, runs: u64| {
-        let size = format!(
-            "{} steps, {} nodes, {} (after {runs} runs)",
-            smaller.steps.len(),
-            smaller.node_names().count(),
-            smaller.duration
-        );
-        if is_terminal {
-            drop(write!(io::stderr(), "\r\x1b[K{size}"));
-        }
-    };
-    let minimal = shrink::shrink(
-        &request.scenario(),
-        request.seed,
-        Duration::from_secs(args.seconds),
-        &mut on_progress,
-    )?;
-    if is_terminal {
-        out::note("");
-    }
-    let Minimised {
-        scenario,
-        outcome,
-        runs,
-        timed_out: is_cut_short,
-    } = minimal;
-    let text = scenario.to_string();
-    let name = match &args.out {
-        Some(path) => {
-            fs::write(path, &text)
-                .with_context(|| format!("failed to write {}", path.display()))?;
-            path.display().to_string()
-        }
-        None => "FILE".to_owned(),
-    };
-    out::text(&text)?;
-    let stop_reason = if is_cut_short {
-        "time limit reached; a smaller scenario may exist"
+/// Evaluates the history in `path`, which is the file or its report directory.
+fn check_history(path: &Path) -> anyhow::Result<(Outcome, Scenario)> {
+    let file = if path.is_dir() {
+        path.join(history::FILE)
     } else {
-        "no smaller scenario fails"
+        path.to_owned()
     };
-    let (steps, nodes) = (scenario.steps.len(), scenario.node_names().count());
-    out::note(format_args!(
-        "# {steps} steps, {nodes} nodes after {runs} runs; {stop_reason}"
-    ));
-    for violation in outcome.violations.iter().take(1) {
-        let message = report::with_node_names(
-            violation.message.lines().next().unwrap_or_default(),
-            &outcome.nodes,
-        );
-        out::note(format_args!("# {}: {message}", violation.invariant));
+    let context = || {
+        format!(
+            "{} is not a history of a run on real processes (for the report.json of a simulated run, use `sim \
+             replay`)",
+            file.display()
+        )
+    };
+
+    let text = fs::read_to_string(&file).with_context(context)?;
+    netns::check_history(&text).with_context(context)
+}
+
+fn write_reports(dir: &Path, outcome: &Outcome, scenario: &Scenario) -> anyhow::Result<()> {
+    let scenario = scenario.to_string();
+    let texts = [
+        report::html(outcome, &scenario),
+        format!("{:#}\n", report::json_report(outcome, &scenario)),
+        report::junit(outcome),
+    ];
+
+    let context = || format!("--report {}", dir.display());
+    fs::create_dir_all(dir).with_context(context)?;
+    for (name, text) in REPORTS.iter().zip(texts) {
+        fs::write(dir.join(name), text).with_context(context)?;
     }
-    out::note(format_args!(
-        "# to reproduce: vatra-chaos sim run {name} --seed {}",
-        request.seed
-    ));
-    Ok(outcome.verdict.exit_code())
+    Ok(())
 }

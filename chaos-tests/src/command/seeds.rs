@@ -11,7 +11,7 @@ use vatra_sim::scenario::batch::{self, RunRequest, jobs};
 use vatra_sim::scenario::report;
 use vatra_sim::scenario::verdict::{Outcome, Verdict};
 
-use crate::command::run::write_report;
+use crate::command::replay::write_report;
 use crate::command::{Seeds, Swarm, load, out};
 
 /// Maximum number of seeds per command.

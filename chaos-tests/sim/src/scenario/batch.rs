@@ -44,7 +44,7 @@ impl RunRequest {
     #[must_use]
     pub fn reproduce(&self) -> String {
         match &self.file {
-            Some(file) => format!("vatra-chaos sim run {file} --seed {}", self.seed),
+            Some(file) => format!("vatra-chaos run {file} --seed {}", self.seed),
             None => format!("vatra-chaos sim replay {}", self.seed),
         }
     }

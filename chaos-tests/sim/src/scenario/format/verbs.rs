@@ -1,6 +1,6 @@
 //! The verbs of scenario steps and their arguments.
 //!
-//! A single table drives parsing, formatting and the output of `sim explain`.
+//! A single table drives parsing, formatting and the output of `vatra-chaos explain`.
 
 use serde::{Deserialize, Serialize};
 use toml::Value;
