@@ -54,9 +54,9 @@ CHAOS_PARALLEL = $(CHAOS_FIRST) $(filter-out $(CHAOS_ALONE) $(CHAOS_FIRST),$(wil
 SIM_SEEDS_OPTIMISED ?= 2500
 # Number of seeds whose histories `sim-builds` compares.
 SEEDS_COMPARED := 25
-# Builds the simulator as the test suite does. Including an example makes cargo resolve dependencies with the features
+# Builds the simulator as the test suite does. Including any example makes cargo resolve dependencies with the features
 # that tests enable, so that nothing is compiled twice.
-SIMULATOR := --locked --workspace $(FEATURES) --bin vatra-chaos --example mesh_scale
+SIMULATOR := --locked --workspace $(FEATURES) --bin vatra-chaos --example publish
 
 .PHONY: book reference bench-forgetting help setup demo test chaos sim sim-years sim-builds sim-injected-bugs bench bench-compare bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools console-check console-tools python-check python-tools
 
@@ -107,8 +107,8 @@ sim-years: setup ## Simulate three years of 13 members: audiences, rekeys, exerc
 	SIM_YEARS_FULL=1 $(CARGO) test --locked --workspace $(FEATURES) --test sim years:: -- --nocapture
 
 bench-forgetting: setup ## Benchmark pruning: flash alert latency during pruning, disk usage, ten simulated years.
-	$(CARGO) build --release --locked -p vatra -p chaos-tests --bins --example forgetting_cost
-	VATRA_BIN=$(OUT)/release/vatra $(OUT)/release/examples/forgetting_cost
+	$(CARGO) build --release --locked -p vatra -p chaos-tests
+	$(OUT)/release/vatra-chaos bench --scenario retention
 
 chaos: setup ## Run the scenario library on real processes; reports go to chaos-out/. PREVIOUS=BINARY tests upgrades.
 	$(CARGO) build --release --locked -p vatra -p chaos-tests

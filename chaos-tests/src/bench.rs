@@ -1,7 +1,7 @@
 //! End-to-end benchmarks against real node processes.
 //!
 //! Each scenario has its own module and runs in a fresh [`Lab`]. The `figure` module defines the measurements and their
-//! targets.
+//! targets. Three further scenarios use the simulator, and print their own results.
 
 mod access;
 mod attachment;
@@ -14,16 +14,19 @@ mod host;
 mod latency;
 mod lists;
 mod members;
+mod mesh_scale;
 mod outputs;
 mod report;
 mod restart;
+mod retention;
+mod sealing;
 mod search;
 mod throughput;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use clap::ValueEnum;
 
 pub use self::figure::Figure;
@@ -74,8 +77,14 @@ pub enum Scenario {
     Search,
     /// Only the import rate and memory of `search`. This also works with a binary that has no search index.
     SearchImport,
-    /// All benchmarks.
+    /// All of the above.
     All,
+    /// Traffic per delivery and idle traffic in simulated meshes of several sizes and topologies.
+    MeshScale,
+    /// CPU time of sealing, and the gossip for 500 audiences in a simulated mesh.
+    Sealing,
+    /// Latency of flash alerts during pruning, and disk usage over ten simulated years.
+    Retention,
 }
 
 impl Scenario {
@@ -95,6 +104,8 @@ pub struct Options {
     pub alerts: u64,
     /// Number of alerts for the search benchmark. Each has five indicators.
     pub search_alerts: u64,
+    /// Numbers of nodes for the mesh-scale benchmark.
+    pub mesh_sizes: Vec<usize>,
     /// Path of the JSON report, if one is wanted.
     pub json: Option<PathBuf>,
     /// Parent directory of the labs; `None` uses the system temporary directory.
@@ -108,6 +119,34 @@ type Samples = BTreeMap<Figure, Vec<f64>>;
 
 /// Runs the selected benchmarks, prints a table of results and optionally writes a JSON report.
 pub fn run(options: &Options) -> anyhow::Result<()> {
+    let corpus = Corpus::load()?;
+    let bench = Bench {
+        options,
+        corpus: &corpus,
+    };
+
+    match options.scenario {
+        Scenario::MeshScale | Scenario::Sealing | Scenario::Retention
+            if options.runs > 1 || options.json.is_some() =>
+        {
+            bail!("this benchmark prints its own results, and supports neither --runs nor --json")
+        }
+        Scenario::MeshScale => {
+            mesh_scale::print_table(&options.mesh_sizes);
+            Ok(())
+        }
+        Scenario::Sealing => sealing::print_costs(&corpus),
+        Scenario::Retention => {
+            bench.with_lab(&MEMBERS[..2], |lab| retention::print_real_cost(lab))?;
+            retention::print_simulated_cost()
+        }
+        _ => report_figures(&bench),
+    }
+}
+
+/// Measures the figures of the selected benchmarks in each run, and reports their medians.
+fn report_figures(bench: &Bench<'_>) -> anyhow::Result<()> {
+    let options = bench.options;
     let binary = binary::find()?;
     if !binary::is_release(&binary) {
         println!(
@@ -115,7 +154,6 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
             binary.display()
         );
     }
-    let corpus = Corpus::load()?;
     let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
     ensure!(
         parent.is_dir(),
@@ -129,10 +167,6 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         if options.runs > 1 {
             println!("run {run} of {}", options.runs);
         }
-        let bench = Bench {
-            options,
-            corpus: &corpus,
-        };
         for (figure, value) in bench.run_once()? {
             values.entry(figure).or_default().push(value);
         }

@@ -50,6 +50,14 @@ struct BenchArguments {
     /// Number of alerts for the search benchmark. Each has five indicators.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
     search_alerts: u64,
+    /// Numbers of nodes for the mesh-scale benchmark.
+    #[arg(
+        long,
+        value_name = "N,...",
+        value_delimiter = ',',
+        default_value = "3,12,36,60"
+    )]
+    mesh_sizes: Vec<usize>,
     /// Also write the results to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -89,6 +97,7 @@ fn main() -> ExitCode {
             runs: arguments.runs,
             alerts: arguments.alerts,
             search_alerts: arguments.search_alerts,
+            mesh_sizes: arguments.mesh_sizes,
             json: arguments.json,
             dir: arguments.dir,
             baseline: arguments.baseline,

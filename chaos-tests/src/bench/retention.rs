@@ -1,15 +1,14 @@
-//! Measures the cost and benefit of pruning, with 100,000 alerts on real nodes and over ten simulated years.
-//!
-//! Run it with `make bench-forgetting`.
+//! The `retention` benchmark: the cost and benefit of pruning, on real nodes and over ten simulated years.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::{Value, json};
 use vatra_model::charter::Retention;
 use vatra_model::{WallMs, codec};
 use vatra_sim::{Setup, World};
+
+use crate::lab::Lab;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -19,33 +18,71 @@ fn alert(number: u64, severity: &str, expires: Option<WallMs>) -> Value {
         "sectors": ["energy"], "tlp": "green", "expires": expires})
 }
 
-fn real_nodes() -> Result<()> {
-    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+/// Prints the latency of flash alerts while two nodes prune 100,000 alerts, and the disk space that this frees.
+pub(super) fn print_real_cost(lab: &Lab) -> Result<()> {
     for part in 0..100 {
-        lab.client(0).bulk(
-            String::from_iter((0..1_000).map(|nth| {
-                format!(
-                    "{}\n",
-                    alert(part * 1_000 + nth, "minor", Some(WallMs(1_000)))
-                )
-            }))
-            .into(),
-        )?;
+        let mut lines = String::new();
+        for nth in 0..1_000 {
+            let expired = alert(part * 1_000 + nth, "minor", Some(WallMs(1_000)));
+            lines += &format!("{expired}\n");
+        }
+        lab.client(0).bulk(lines.into())?;
     }
     lab.wait_alert_count(100_000, 300)?;
-    let (before, mut sent) = (lab.node(0).disk_bytes()?, 0);
-    let mut flash = |name: &str, is_done: &dyn Fn(u64) -> Result<bool>| {
-        let (mut times, began) = (Vec::new(), Instant::now());
-        while !is_done(sent)? {
+    let before = lab.node(0).disk_bytes()?;
+
+    let mut flash = FlashPublisher { lab, sent: 0 };
+    flash.run_phase("idle", |sent| Ok(sent >= 1_000))?;
+    lab.amend_charter("grace", &["1s"])?;
+    lab.amend_charter("retention", &["10s"])?;
+    flash.run_phase("pruning", |sent| Ok(lab.client(0).alert_count()? == sent))?;
+    flash.run_phase("compacting", |_| {
+        Ok(lab.node(0).log()?.contains("compacted store"))
+    })?;
+
+    println!(
+        "disk: {} kB before, {} kB after",
+        before / 1_000,
+        lab.node(0).disk_bytes()? / 1_000
+    );
+    Ok(())
+}
+
+/// Prints the size of a store after ten years with pruning, and that of a new store with as many alerts.
+pub(super) fn print_simulated_cost() -> Result<()> {
+    let retention = Retention {
+        seconds: 90 * 86_400,
+        waived: Vec::new(),
+    };
+    let alerts = simulate(3_652, Some(retention))?;
+    simulate(alerts / 100, None)?;
+    Ok(())
+}
+
+struct FlashPublisher<'a> {
+    lab: &'a Lab,
+    /// Number of alerts published in all phases so far.
+    sent: u64,
+}
+
+impl FlashPublisher<'_> {
+    /// Publishes flash alerts until `is_done` accepts their total number, and prints their acknowledgement latency.
+    fn run_phase(&mut self, name: &str, is_done: impl Fn(u64) -> Result<bool>) -> Result<()> {
+        let began = Instant::now();
+        let mut times = Vec::new();
+        while !is_done(self.sent)? {
             ensure!(began.elapsed().as_secs() < 600, "timed out in phase {name}");
             for _ in 0..10 {
                 let at = Instant::now();
-                lab.client(0).publish(&alert(sent, "extreme", None))?;
+                self.lab
+                    .client(0)
+                    .publish(&alert(self.sent, "extreme", None))?;
                 times.push(at.elapsed());
-                sent += 1;
+                self.sent += 1;
                 std::thread::sleep(Duration::from_millis(20));
             }
         }
+
         times.sort();
         let [p50, p99, max] = [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100]);
         println!(
@@ -54,20 +91,7 @@ fn real_nodes() -> Result<()> {
             times.len()
         );
         Ok(())
-    };
-    flash("idle", &|sent| Ok(sent >= 1_000))?;
-    lab.amend_charter("grace", &["1s"])?;
-    lab.amend_charter("retention", &["10s"])?;
-    flash("pruning", &|sent| Ok(lab.client(0).alert_count()? == sent))?;
-    flash("compacting", &|_| {
-        Ok(lab.node(0).log()?.contains("compacted store"))
-    })?;
-    println!(
-        "disk: {} kB before, {} kB after",
-        before / 1_000,
-        lab.node(0).disk_bytes()? / 1_000
-    );
-    Ok(())
+    }
 }
 
 /// Simulates three members that take turns to publish 100 alerts per day, each of which expires after a week.
@@ -117,16 +141,4 @@ fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
         codec::encode(&frontier.0).len()
     );
     Ok(alerts)
-}
-
-fn main() -> Result<()> {
-    real_nodes()?;
-    let alerts = simulate(
-        3_652,
-        Some(Retention {
-            seconds: 90 * 86_400,
-            waived: Vec::new(),
-        }),
-    )?;
-    simulate(alerts / 100, None).map(drop)
 }
