@@ -60,75 +60,37 @@ impl NodeCore {
         now: Now,
     ) -> Result<(NodeCore, StoreId), StartError> {
         let reader = store.reader();
-        let mut commit = Commit::default();
+        let me = config.certificate.certificate().clone();
         let state = stored_state(&reader)?;
         let stored = restore_logs(&reader)?;
         let charter = newest_charter(&reader, &config.charter)?;
-        let term = charter.term(config.certificate.certificate().member);
+
+        let random = u64::from_le_bytes(derive_bytes(&config.seed, "incarnation"));
         let first = IncarnationRow {
-            number: Incarnation::in_term(
-                u64::from_le_bytes(derive_bytes(&config.seed, "incarnation")),
-                term,
-            ),
+            number: Incarnation::in_term(random, charter.term(me.member)),
             opened: now.wall,
             boot: 1,
         };
         let (incarnation, reason) = match IncarnationRequest::read(&reader)? {
             Some(request) => (first, Some(request.reason())),
-            None => next_incarnation(
-                &reader,
-                &fence,
-                &stored,
-                config.certificate.certificate(),
-                first,
-            )?,
+            None => next_incarnation(&reader, &fence, &stored, &me, first)?,
         };
-        let store_id = match reader.meta(MetaKey::STORE_ID)? {
-            Some(bytes) if reason.is_none() => {
-                StoreId(bytes.try_into().map_err(|_| StartError::CorruptStoreId)?)
-            }
-            // A new incarnation may reuse stream positions, because it continues from an older copy of the store. A new
-            // store ID invalidates the existing cursors.
-            _ => {
-                let id = StoreId(derive_bytes(&config.seed, "store"));
-                commit.meta.push((MetaKey::STORE_ID, id.0.to_vec()));
-                id
-            }
-        };
-        commit
-            .meta
-            .push((MetaKey::INCARNATION, codec::encode(&incarnation)));
-        IncarnationRequest::clear(&mut commit);
-        let (number, opened) = (incarnation.number, incarnation.opened);
-        let recorded = IncarnationInfo {
-            number,
-            opened,
-            reason: reason.map(str::to_owned),
-        };
-        incarnations::append(&mut commit, incarnations::read(&reader)?, recorded);
+
+        let mut commit = Commit::default();
+        let store_id = select_store_id(&reader, &config.seed, reason.is_some(), &mut commit)?;
+        add_incarnation(&reader, incarnation, reason, &mut commit)?;
         commit.meta.push((MetaKey::CHARTER, charter.encode()));
-        // If the disk is read-only, the node still starts and serves its data; the start is then recorded before any
-        // other write. Commit to the store before updating the fence: a fence that is ahead of the store would look
-        // like a rollback on the next start.
-        let recorded = store.commit(&commit).map_err(CoreError::from);
-        let recorded = recorded.and_then(|()| Ok(fence.record_start(number, incarnation.boot)?));
-        let pending_start = recorded.err().map(|error| {
-            tracing::error!(
-                error = error_chain(&error),
-                "failed to record node start in the store or fence"
-            );
-            commit
-        });
+        let pending_start = record_start(&mut store, &mut fence, incarnation, commit);
         if let Some(reason) = reason {
-            let incarnation = incarnations::format_incarnation(number);
+            let incarnation = incarnations::format_incarnation(incarnation.number);
             tracing::warn!(
                 incarnation,
                 reason,
                 "opened new incarnation; entries of the previous one will be fetched from peers"
             );
         }
-        let me = config.certificate.certificate().clone();
-        let replica = ReplicaConfig {
+
+        let replica_config = ReplicaConfig {
             secret: config.secret,
             certificate: config.certificate,
             charter,
@@ -137,37 +99,105 @@ impl NodeCore {
             seed: config.seed,
         };
         let restored = Restored {
-            incarnation: number,
-            opened,
+            incarnation: incarnation.number,
+            opened: incarnation.opened,
             boot: incarnation.boot,
             hlc: state.hlc,
             logs: stored.logs,
         };
-        let replica = Replica::new(replica, restored, now).map_err(StartError::Replica)?;
+        let replica = Replica::new(replica_config, restored, now).map_err(StartError::Replica)?;
         for reject in replica.skipped_logs() {
-            tracing::error!(%reject, "ignoring stored log that the charter does not admit; it will be fetched from peers once a charter \
-                 admits it");
+            tracing::error!(
+                %reject,
+                "ignoring stored log that the charter does not admit; it will be fetched from peers once a charter \
+                 admits it"
+            );
         }
-        let metrics = config.metrics;
+
         let mut projector = Projector::open(
             &reader,
             incarnation,
             replica.trust().charter(),
-            metrics.projector.clone(),
+            config.metrics.projector.clone(),
         )?;
         projector.crash_marker = config.crash_marker;
-        let mut core = NodeCore::new(
-            me,
-            replica,
-            projector,
-            NodeDisk::new(store, fence, pending_start, now.wall, config.disk_observer),
-            metrics,
-        );
+
+        let disk = NodeDisk::new(store, fence, pending_start, now.wall, config.disk_observer);
+        let mut core = NodeCore::new(me, replica, projector, disk, config.metrics);
         core.set_sealing(config.sealing)?;
         core.restore_erasures(now)?;
         core.load_usage()?;
         Ok((core, store_id))
     }
+}
+
+/// Returns the ID of the store, and adds it to `commit` if it is new.
+///
+/// A new incarnation may reuse stream positions, because it continues from an older copy of the store. It therefore gets
+/// a new store ID, which invalidates the existing cursors.
+fn select_store_id(
+    reader: &Reader,
+    seed: &[u8; 32],
+    is_new_incarnation: bool,
+    commit: &mut Commit,
+) -> Result<StoreId, StartError> {
+    if let Some(bytes) = reader.meta(MetaKey::STORE_ID)?
+        && !is_new_incarnation
+    {
+        return Ok(StoreId(
+            bytes.try_into().map_err(|_| StartError::CorruptStoreId)?,
+        ));
+    }
+
+    let id = StoreId(derive_bytes(seed, "store"));
+    commit.meta.push((MetaKey::STORE_ID, id.0.to_vec()));
+    Ok(id)
+}
+
+/// Adds to `commit` the rows that make `incarnation` the current one. `reason` says why it was opened, if it is new.
+fn add_incarnation(
+    reader: &Reader,
+    incarnation: IncarnationRow,
+    reason: Option<&str>,
+    commit: &mut Commit,
+) -> Result<(), StartError> {
+    commit
+        .meta
+        .push((MetaKey::INCARNATION, codec::encode(&incarnation)));
+    IncarnationRequest::clear(commit);
+
+    let info = IncarnationInfo {
+        number: incarnation.number,
+        opened: incarnation.opened,
+        reason: reason.map(str::to_owned),
+    };
+    incarnations::append(commit, incarnations::read(reader)?, info);
+    Ok(())
+}
+
+/// Records a start in the store and the fence. Returns `commit` if that fails.
+///
+/// If the disk is read-only, the node still starts and serves its data; the start is then recorded before any other
+/// write.
+fn record_start(
+    store: &mut Store,
+    fence: &mut Fence,
+    incarnation: IncarnationRow,
+    commit: Commit,
+) -> Option<Commit> {
+    let mut write = || -> Result<(), CoreError> {
+        // Commit to the store first: a fence that is ahead of the store would look like a rollback on the next start.
+        store.commit(&commit)?;
+        fence.record_start(incarnation.number, incarnation.boot)?;
+        Ok(())
+    };
+
+    let error = write().err()?;
+    tracing::error!(
+        error = error_chain(&error),
+        "failed to record node start in the store or fence"
+    );
+    Some(commit)
 }
 
 /// Derives `N` pseudo-random bytes (at most 32) from `seed`. `purpose` is the domain-separation label.

@@ -9,7 +9,6 @@ use vatra_model::change::{Create, Op, SERIAL, Value};
 use vatra_model::charter::MemberRole;
 use vatra_model::view::AlertView;
 use vatra_model::{Change, Class, KeyId, LogId, MemberCode, Position, RecordId, RecordKind, Seq};
-use vatra_projection::ProjectionError;
 use vatra_projection::projector::Positions;
 use vatra_replica::{Effect, Input, Now};
 use vatra_store::{Health, ReadError, Snapshot};
@@ -20,6 +19,9 @@ use crate::local::{
 };
 use crate::sealing::ReadersCache;
 use crate::{NodeCore, Output};
+
+/// The token of the node's own publications, whose results nobody awaits. The tokens of clients start at 1.
+pub(crate) const UNTRACKED_TOKEN: u64 = 0;
 
 /// State of the local calls in progress.
 #[derive(Default)]
@@ -32,8 +34,16 @@ pub(crate) struct Calls {
     touched: BTreeSet<RecordId>,
     /// The snapshot that the calls of a round share. It is released before the round commits.
     pub(crate) snapshot: Option<Snapshot>,
-    deferred: Vec<(u64, usize, LocalOp)>,
+    deferred: Vec<(OpId, LocalOp)>,
     completed: Vec<(u64, Vec<LocalResult>)>,
+}
+
+/// Identifies one operation of a call.
+#[derive(Clone, Copy)]
+struct OpId {
+    call: u64,
+    /// Position of the operation in the call.
+    index: usize,
 }
 
 /// An incomplete call and its results so far.
@@ -45,8 +55,7 @@ struct PendingCall {
 
 /// A group of changes submitted to the replica for signing, and the operation that they belong to.
 struct Publication {
-    call: u64,
-    index: usize,
+    op: OpId,
     kept_fields: Vec<String>,
     /// Whether the changes affect the record's parts or a record that it supersedes. The operation waits for secondary
     /// changes, but its receipt describes the record itself.
@@ -55,31 +64,83 @@ struct Publication {
     receipt: Option<Receipt>,
 }
 
+/// Changes of one operation that share a class and an audience, and are signed together.
+struct ChangeGroup {
+    class: Class,
+    changes: Vec<Change>,
+    /// See [`Publication::is_secondary`].
+    is_secondary: bool,
+    kept_fields: Vec<String>,
+}
+
+impl ChangeGroup {
+    /// Divides an operation's changes into groups, some of which may be empty.
+    ///
+    /// The alert goes first, and its parts are sent no more urgently than routine, or bulk for a file. Parts are large
+    /// and must not delay other urgent alerts on a low-bandwidth link.
+    fn split(writes: Writes) -> [ChangeGroup; 3] {
+        let parts_class = if writes.is_upload() {
+            Class::Bulk
+        } else {
+            writes.class.max(Class::Routine)
+        };
+        let secondary = |class, changes| ChangeGroup {
+            class,
+            changes,
+            is_secondary: true,
+            kept_fields: Vec::new(),
+        };
+
+        let own = ChangeGroup {
+            class: writes.class,
+            changes: writes.own,
+            is_secondary: false,
+            kept_fields: writes.kept_fields,
+        };
+        let superseded = Vec::from_iter(writes.superseded.map(|change| *change));
+        [
+            own,
+            secondary(parts_class, writes.parts),
+            secondary(writes.class, superseded),
+        ]
+    }
+}
+
 impl Calls {
     /// Returns whether an operation has been deferred to the next round.
     pub(crate) fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
 
-    fn set_result(&mut self, call: u64, index: usize, result: LocalResult) {
-        self.complete_one(call, index, Some(result));
+    /// Registers a publication and returns the token by which the replica reports its result.
+    fn add_publication(&mut self, publication: Publication) -> u64 {
+        self.next_token += 1;
+        self.publications.insert(self.next_token, publication);
+        self.next_token
+    }
+
+    fn set_result(&mut self, op: OpId, result: LocalResult) {
+        self.complete_one(op, Some(result));
     }
 
     /// Marks one outstanding item of a call as done, and completes the call if it was the last.
     ///
     /// An error overrides an earlier success. If an alert was stored but its parts were not, the client therefore sees
     /// the error, and retrying the call stores the parts.
-    fn complete_one(&mut self, call: u64, index: usize, result: Option<LocalResult>) {
-        let Some(pending) = self.pending.get_mut(&call) else {
+    fn complete_one(&mut self, op: OpId, result: Option<LocalResult>) {
+        let Some(pending) = self.pending.get_mut(&op.call) else {
             return;
         };
-        if let Some(result) = result.filter(|new| new.is_err() || pending.results[index].is_none())
+
+        if let Some(result) = result
+            && (result.is_err() || pending.results[op.index].is_none())
         {
-            pending.results[index] = Some(result);
+            pending.results[op.index] = Some(result);
         }
+
         pending.outstanding -= 1;
         if pending.outstanding == 0 {
-            self.finish(call);
+            self.finish(op.call);
         }
     }
 
@@ -131,6 +192,7 @@ impl Outcome {
 const STAMP_AHEAD_MS_MAX: u64 = 1_000;
 
 impl NodeCore {
+    /// Registers a call and starts its operations.
     pub(crate) fn begin_call(
         &mut self,
         now: Now,
@@ -139,26 +201,18 @@ impl NodeCore {
         options: CallOptions,
         effects: &mut Vec<Effect>,
     ) {
-        let count = ops.len();
-        self.calls.pending.insert(
-            call,
-            PendingCall {
-                options,
-                results: vec![None; count],
-                outstanding: count,
-            },
-        );
-        if count == 0 {
+        let pending = PendingCall {
+            options,
+            results: vec![None; ops.len()],
+            outstanding: ops.len(),
+        };
+        self.calls.pending.insert(call, pending);
+        if ops.is_empty() {
             self.calls.finish(call);
         }
-        self.begin_ops(
-            now,
-            ops.into_iter()
-                .enumerate()
-                .map(|(index, op)| (call, index, op))
-                .collect(),
-            effects,
-        );
+
+        let ids = (0..).map(|index| OpId { call, index });
+        self.begin_ops(now, ids.zip(ops).collect(), effects);
     }
 
     /// Starts the operations that were deferred because their record was modified in the previous round.
@@ -167,21 +221,22 @@ impl NodeCore {
         self.begin_ops(now, deferred, effects);
     }
 
-    fn begin_ops(&mut self, now: Now, ops: Vec<(u64, usize, LocalOp)>, effects: &mut Vec<Effect>) {
+    fn begin_ops(&mut self, now: Now, ops: Vec<(OpId, LocalOp)>, effects: &mut Vec<Effect>) {
         if ops.is_empty() {
             return;
         }
-        let snapshot = self
-            .calls
-            .snapshot
-            .take()
-            .map_or_else(|| self.projector.views.reader.snapshot(), Ok);
-        for (call, index, op) in ops {
-            match &snapshot {
-                Ok(snapshot) => self.begin_op(now, snapshot, call, index, op, effects),
-                Err(error) => self
-                    .calls
-                    .set_result(call, index, Err(self.read_error(error))),
+
+        let snapshot = match self.calls.snapshot.take() {
+            Some(snapshot) => Ok(snapshot),
+            None => self.views().reader.snapshot(),
+        };
+        for (id, op) in ops {
+            let started = match &snapshot {
+                Ok(snapshot) => self.begin_op(now, snapshot, id, op, effects),
+                Err(error) => Err(self.read_error(error)),
+            };
+            if let Err(error) = started {
+                self.calls.set_result(id, Err(error));
             }
         }
         self.calls.snapshot = snapshot.ok();
@@ -190,9 +245,9 @@ impl NodeCore {
     /// Emits the completed calls. Called once every publication of this round has been stored or rejected.
     pub(crate) fn finish_calls(&mut self) {
         self.calls.touched.clear();
-        let completed = self.calls.completed.drain(..);
-        self.outputs
-            .extend(completed.map(|(call, results)| Output::CallCompleted { call, results }));
+        for (call, results) in self.calls.completed.drain(..) {
+            self.outputs.push(Output::CallCompleted { call, results });
+        }
     }
 
     /// Completes a publication that has been committed. `positions` contains only the changes that took effect.
@@ -206,56 +261,58 @@ impl NodeCore {
         let Some(publication) = self.calls.publications.remove(&token) else {
             return;
         };
-        let (first, index) = *locations
+        let (seq, index) = *locations
             .first()
             .expect("a change was published for each token");
         let has_effect = locations
             .iter()
             .all(|(seq, index)| positions.contains_key(&(log, *seq, *index)));
-        let result = match positions.get(&(log, first, index)).filter(|_| has_effect) {
-            Some(_) if publication.is_secondary => None,
-            Some(stored) => Some(Ok(Receipt {
+
+        let result = if !has_effect {
+            Some(match publication.receipt {
+                Some(receipt) => Ok(Receipt {
+                    log,
+                    seq,
+                    changed: true,
+                    ..receipt
+                }),
+                None => Err(LocalError::NoEffect),
+            })
+        } else if publication.is_secondary {
+            None
+        } else {
+            let stored = &positions[&(log, seq, index)];
+            let edited = if stored.is_new {
+                None
+            } else {
+                Some(stored.record)
+            };
+            Some(Ok(Receipt {
                 record: stored.record,
                 position: stored.position,
                 log,
-                seq: first,
+                seq,
                 changed: true,
                 created: stored.is_new,
                 kept_fields: publication.kept_fields,
-                without_key: self
-                    .members_without_key(stored.key, (!stored.is_new).then_some(stored.record)),
-                limit_used_percent: (!stored.is_new)
-                    .then(|| self.limit_used_percent(stored.record))
-                    .flatten(),
-            })),
-            None => Some(
-                publication
-                    .receipt
-                    .map(|receipt| Receipt {
-                        log,
-                        seq: first,
-                        changed: true,
-                        ..receipt
-                    })
-                    .ok_or(LocalError::NoEffect),
-            ),
+                without_key: self.members_without_key(stored.key, edited),
+                limit_used_percent: edited.and_then(|record| self.limit_used_percent(record)),
+            }))
         };
-        self.calls
-            .complete_one(publication.call, publication.index, result);
+        self.calls.complete_one(publication.op, result);
     }
 
     /// Fails a publication with `error`.
     pub(crate) fn fail_publication(&mut self, token: u64, error: LocalError) {
-        if let Some(Publication { call, index, .. }) = self.calls.publications.remove(&token) {
-            self.calls.set_result(call, index, Err(error));
+        if let Some(publication) = self.calls.publications.remove(&token) {
+            self.calls.set_result(publication.op, Err(error));
         }
     }
 
     /// Fails every publication that has been submitted to the replica.
     pub(crate) fn fail_all_publications(&mut self, error: &LocalError) {
         for publication in std::mem::take(&mut self.calls.publications).into_values() {
-            self.calls
-                .set_result(publication.call, publication.index, Err(error.clone()));
+            self.calls.set_result(publication.op, Err(error.clone()));
         }
     }
 
@@ -267,162 +324,136 @@ impl NodeCore {
         }
     }
 
+    /// Evaluates an operation and submits its changes, or defers it if its record has changed in this round.
     fn begin_op(
         &mut self,
         now: Now,
         snapshot: &Snapshot,
-        call: u64,
-        index: usize,
+        id: OpId,
         op: LocalOp,
         effects: &mut Vec<Effect>,
-    ) {
+    ) -> Result<(), LocalError> {
         let record = op.record(self.me.member);
-        let is_erasure = matches!(op, LocalOp::Erase { .. });
         if self.calls.touched.contains(&record) {
-            self.calls.deferred.push((call, index, op));
-            return;
+            self.calls.deferred.push((id, op));
+            return Ok(());
         }
+
+        let is_erasure = matches!(op, LocalOp::Erase { .. });
         let outcome = match op {
             // An observer may resume its own deletions too.
-            LocalOp::ConfirmDeletions => self.confirm_deletions(snapshot),
-            op => self.evaluate_op(now, snapshot, record, op, call),
+            LocalOp::ConfirmDeletions => self.confirm_deletions(snapshot)?,
+            op => self.evaluate_op(now, snapshot, record, op, id.call)?,
         };
-        let result = match outcome {
-            Ok(Outcome::Writes(mut writes)) => self
-                .rebase_part_edits(snapshot, &mut writes.parts)
-                .and_then(|()| self.submit_writes(now, call, index, record, writes, effects)),
-            Ok(Outcome::MissingParts(receipt, writes)) => {
-                let published = self.submit_writes(now, call, index, record, writes, effects);
-                published.map(|()| self.calls.set_result(call, index, Ok(receipt)))
+
+        match outcome {
+            Outcome::Writes(mut writes) => {
+                self.rebase_part_edits(snapshot, &mut writes.parts)?;
+                self.submit_writes(now, id, record, writes, effects)?;
             }
-            Ok(Outcome::Statements(receipt, changes)) => {
+            Outcome::MissingParts(receipt, writes) => {
+                self.submit_writes(now, id, record, writes, effects)?;
+                self.calls.set_result(id, Ok(receipt));
+            }
+            Outcome::Statements(receipt, statements) => {
                 self.calls.touched.insert(record);
-                self.calls.next_token += 1;
-                let (token, receipt) = (self.calls.next_token, Some(receipt));
-                self.calls.publications.insert(
-                    token,
-                    Publication {
-                        call,
-                        index,
-                        kept_fields: Vec::new(),
-                        is_secondary: false,
-                        receipt,
-                    },
-                );
-                self.replica.handle(
-                    now,
-                    Input::Publish {
-                        token,
-                        readers: None,
-                        class: Class::Priority,
-                        changes,
-                    },
-                    effects,
-                );
+                self.submit_statements(now, id, receipt, statements, effects);
                 if is_erasure {
                     self.publish_erasure_tombstone(now, snapshot, record, effects);
                 }
-                Ok(())
             }
-            Ok(Outcome::Unchanged(receipt)) => {
-                self.calls.set_result(call, index, Ok(receipt));
-                Ok(())
-            }
-            Err(error) => Err(error),
-        };
-        if let Err(error) = result {
-            self.calls.set_result(call, index, Err(error));
+            Outcome::Unchanged(receipt) => self.calls.set_result(id, Ok(receipt)),
         }
+        Ok(())
+    }
+
+    /// Submits an operation's statements to the replica for signing.
+    fn submit_statements(
+        &mut self,
+        now: Now,
+        op: OpId,
+        receipt: Receipt,
+        statements: Vec<Vec<u8>>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let token = self.calls.add_publication(Publication {
+            op,
+            kept_fields: Vec::new(),
+            is_secondary: false,
+            receipt: Some(receipt),
+        });
+        let input = Input::Publish {
+            token,
+            readers: None,
+            class: Class::Priority,
+            changes: statements,
+        };
+        self.replica.handle(now, input, effects);
     }
 
     /// Submits an operation's changes to the replica for signing.
-    ///
-    /// The alert goes first, and its parts are sent no more urgently than routine, or bulk for a file. Parts are large
-    /// and must not delay other urgent alerts on a low-bandwidth link.
     fn submit_writes(
         &mut self,
         now: Now,
-        call: u64,
-        index: usize,
+        op: OpId,
         record: RecordId,
         writes: Writes,
         effects: &mut Vec<Effect>,
     ) -> Result<(), LocalError> {
-        let (tier, mut bytes) = (writes.quota_tier(), 0);
-        let parts_class = if writes.is_upload() {
-            Class::Bulk
-        } else {
-            writes.class.max(Class::Routine)
-        };
-        let groups = [
-            (false, writes.class, writes.own, writes.kept_fields),
-            (true, parts_class, writes.parts, Vec::new()),
-            (
-                true,
-                writes.class,
-                writes
-                    .superseded
-                    .into_iter()
-                    .map(|change| *change)
-                    .collect(),
-                Vec::new(),
-            ),
-        ];
+        let tier = writes.quota_tier();
+        let pending = self.calls.pending.get(&op.call);
+        let token_name = pending.and_then(|pending| pending.options.token_name.clone());
+
         // Validate and encode every group before signing any, so that a rejected operation writes nothing.
         let mut checked = Vec::new();
-        let token_name = self
-            .calls
-            .pending
-            .get(&call)
-            .and_then(|pending| pending.options.token_name.clone());
-        for (is_secondary, class, changes, kept) in groups {
-            let Some(first) = changes.first() else {
+        let mut bytes = 0;
+        for group in ChangeGroup::split(writes) {
+            let Some(first) = group.changes.first() else {
                 continue;
             };
             assert!(
-                changes
+                group
+                    .changes
                     .iter()
                     .all(|change| change.audience() == first.audience()),
                 "all changes of a record have the same audience"
             );
+
             let readers = self.readers_of(first)?;
-            let changes: Vec<_> = changes
-                .into_iter()
-                .map(|change| self.encode_with_time(now, change, token_name.as_deref()))
-                .collect::<Result<_, _>>()?;
+            let mut changes = Vec::new();
+            for change in group.changes {
+                changes.push(self.encode_with_time(now, change, token_name.as_deref())?);
+            }
             bytes += self.replica.publication_bytes(&changes, readers.as_deref());
-            checked.push((is_secondary, class, readers, changes, kept));
+
+            let publication = Publication {
+                op,
+                kept_fields: group.kept_fields,
+                is_secondary: group.is_secondary,
+                receipt: None,
+            };
+            checked.push((publication, group.class, readers, changes));
         }
         self.replica
             .check_local_quota(tier, bytes)
             .map_err(LocalError::QuotaExceeded)?;
+
         self.calls.touched.insert(record);
-        for (is_secondary, class, readers, changes, kept) in checked {
-            if is_secondary && let Some(pending) = self.calls.pending.get_mut(&call) {
+        for (publication, class, readers, changes) in checked {
+            if publication.is_secondary
+                && let Some(pending) = self.calls.pending.get_mut(&op.call)
+            {
                 pending.outstanding += 1;
             }
-            self.calls.next_token += 1;
-            let token = self.calls.next_token;
-            self.calls.publications.insert(
+
+            let token = self.calls.add_publication(publication);
+            let input = Input::Publish {
                 token,
-                Publication {
-                    call,
-                    index,
-                    kept_fields: kept,
-                    is_secondary,
-                    receipt: None,
-                },
-            );
-            self.replica.handle(
-                now,
-                Input::Publish {
-                    token,
-                    readers,
-                    class,
-                    changes,
-                },
-                effects,
-            );
+                readers,
+                class,
+                changes,
+            };
+            self.replica.handle(now, input, effects);
         }
         Ok(())
     }
@@ -431,14 +462,16 @@ impl NodeCore {
     ///
     /// The result is not tracked. If the statements are rejected, a later scan finds that they are still needed.
     pub(crate) fn queue_statements(&mut self, changes: Vec<Vec<u8>>) {
-        // Token 0 never matches a client's publication, because those start at 1.
-        self.queued_inputs
-            .extend((!changes.is_empty()).then_some(Input::Publish {
-                token: 0,
-                readers: None,
-                class: Class::Priority,
-                changes,
-            }));
+        if changes.is_empty() {
+            return;
+        }
+
+        self.queued_inputs.push(Input::Publish {
+            token: UNTRACKED_TOKEN,
+            readers: None,
+            class: Class::Priority,
+            changes,
+        });
     }
 
     /// Encodes a change, adding an explicit creation time if the HLC is ahead of the wall clock.
@@ -456,6 +489,7 @@ impl NodeCore {
         encode_change(&change, token_name)
     }
 
+    /// Decides what an operation on `record` must write, without changing anything.
     fn evaluate_op(
         &self,
         now: Now,
@@ -464,133 +498,136 @@ impl NodeCore {
         op: LocalOp,
         call: u64,
     ) -> Result<Outcome, LocalError> {
+        self.check_may_write()?;
+        let Some(PendingCall { options, .. }) = self.calls.pending.get(&call) else {
+            return Err(LocalError::NotFound(record));
+        };
+
+        match op {
+            LocalOp::DeleteNow {
+                statements,
+                signature,
+                ..
+            } => self.delete_now(record, statements, signature),
+            LocalOp::Create { .. } | LocalOp::Upsert { .. } => {
+                self.evaluate_create(now, snapshot, record, op, options)
+            }
+            _ => self.evaluate_edit(now, snapshot, record, op, options),
+        }
+    }
+
+    /// Checks that the store is writable and that the charter lets this node write.
+    fn check_may_write(&self) -> Result<(), LocalError> {
         if let Health::ReadOnly { reason, .. } = self.disk.store_health() {
             return Err(LocalError::read_only(reason));
         }
         if let Some(error) = self.admission_error() {
             return Err(LocalError::NotAdmitted(error));
         }
-        let charter = self.replica.trust().charter();
-        if charter
-            .current()
-            .member(self.me.member)
-            .is_none_or(|member| member.role == MemberRole::Observer)
-        {
-            return Err(LocalError::Observer(self.me.member));
+
+        let epoch = self.replica.trust().charter().current();
+        match epoch.member(self.me.member) {
+            Some(member) if member.role != MemberRole::Observer => Ok(()),
+            _ => Err(LocalError::Observer(self.me.member)),
         }
-        let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
-        let options = &self
-            .calls
-            .pending
-            .get(&call)
-            .ok_or(LocalError::NotFound(record))?
-            .options;
-        if let LocalOp::DeleteNow {
-            statements,
-            signature,
-            ..
-        } = op
-        {
-            return self.delete_now(record, statements, signature);
-        }
-        if let LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } = &op {
-            if self.backlog.erasure.own.contains(&record) {
-                return Err(LocalError::Erased(record));
-            }
-            let id = snapshot.id(record)?.filter(|id| id.created > Position(0));
-            let view = if id.is_some() {
-                self.projector
-                    .views
-                    .view(snapshot, record)
-                    .map_err(unreadable)?
-            } else {
-                None
-            };
-            let is_republished = self.check_tombstones(snapshot, record, create, view.as_ref())?;
-            return match (op, id.zip(view).filter(|_| !is_republished)) {
-                (
-                    LocalOp::Create {
-                        create,
-                        parts,
-                        class,
-                    }
-                    | LocalOp::Upsert {
-                        create,
-                        parts,
-                        class,
-                        ..
-                    },
-                    None,
-                ) => {
-                    if options.versions.is_some() {
-                        return Err(LocalError::NotFound(record));
-                    }
-                    let parts = parts.into_iter().map(Change::Create).collect();
-                    let create = self.with_serial(now, record, *create);
-                    Ok(Outcome::Writes(Writes {
-                        parts,
-                        ..Writes::one(class, Change::Create(create))
-                    }))
-                }
-                (op, Some((id, view))) => self.create_existing(snapshot, op, id, &view, options),
-                (op, None) => Err(LocalError::NotFound(op.record(self.me.member))),
-            };
-        }
-        let loaded = self
-            .projector
-            .views
-            .record(snapshot, record)
-            .map_err(unreadable)?;
-        let visible = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
-        let Some((loaded, view)) = visible else {
+    }
+
+    /// Evaluates a create or an upsert, whose record may or may not exist.
+    fn evaluate_create(
+        &self,
+        now: Now,
+        snapshot: &Snapshot,
+        record: RecordId,
+        op: LocalOp,
+        options: &CallOptions,
+    ) -> Result<Outcome, LocalError> {
+        let (LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. }) = &op else {
             return Err(LocalError::NotFound(record));
         };
-        let view = self
-            .projector
-            .views
-            .with_tombstone(snapshot, view)
-            .map_err(unreadable)?;
-        let view = self.projector.views.with_charter(snapshot, view);
-        options.check(self.me.member, &view)?;
-        if let LocalOp::Erase { reason, .. } = &op {
-            return self.erase(snapshot, &view, reason);
+        if self.backlog.erasure.own.contains(&record) {
+            return Err(LocalError::Erased(record));
         }
-        if let (LocalOp::Readdress { request, .. }, Some(alert)) = (&op, view.as_alert()) {
-            return self.readdress(now, snapshot, &loaded, alert, request.clone(), options);
+
+        let id = snapshot.id(record)?.filter(|id| id.created > Position(0));
+        let view = match id {
+            Some(_) => self.views().view(snapshot, record)?,
+            None => None,
+        };
+        let is_republished = self.check_tombstones(snapshot, record, create, view.as_ref())?;
+        if !is_republished && let (Some(id), Some(view)) = (id, view) {
+            return self.create_existing(snapshot, op, id, &view, options);
         }
-        let op = match (op, view.as_alert()) {
-            (LocalOp::Attach { upload, .. }, Some(alert)) => {
-                return self.attach(snapshot, &loaded, alert, *upload);
+
+        match op {
+            // A precondition on the version requires an existing record.
+            LocalOp::Create {
+                create,
+                parts,
+                class,
             }
-            (op, _) => op,
-        };
-        let parts = |alert: &AlertView| {
-            self.projector
-                .views
-                .stored_parts(snapshot, alert)
-                .map_err(unreadable)
-        };
-        match op.into_writes(self.editor(), &loaded, &view, parts, now.wall)? {
-            Some(writes) => Ok(Outcome::Writes(writes)),
-            None => {
-                let latest = snapshot.id(record)?.map_or(Position(0), |id| id.latest);
-                self.existing_receipt(snapshot, record, latest)
-                    .map(Outcome::Unchanged)
+            | LocalOp::Upsert {
+                create,
+                parts,
+                class,
+                ..
+            } if options.versions.is_none() => {
+                let create = self.with_serial(now, record, *create);
+                Ok(Outcome::Writes(Writes {
+                    parts: parts.into_iter().map(Change::Create).collect(),
+                    ..Writes::one(class, Change::Create(create))
+                }))
+            }
+            _ => Err(LocalError::NotFound(record)),
+        }
+    }
+
+    /// Evaluates an operation on a record that must exist and be visible to the client.
+    fn evaluate_edit(
+        &self,
+        now: Now,
+        snapshot: &Snapshot,
+        record: RecordId,
+        op: LocalOp,
+        options: &CallOptions,
+    ) -> Result<Outcome, LocalError> {
+        let views = self.views();
+        let loaded = views
+            .record(snapshot, record)?
+            .ok_or(LocalError::NotFound(record))?;
+        let view = loaded.view().ok_or(LocalError::NotFound(record))?;
+        let view = views.with_charter(snapshot, views.with_tombstone(snapshot, view)?);
+        options.check(self.me.member, &view)?;
+
+        match (op, view.as_alert()) {
+            (LocalOp::Erase { reason, .. }, _) => self.erase(snapshot, &view, &reason),
+            (LocalOp::Readdress { request, .. }, Some(alert)) => {
+                self.readdress(now, snapshot, &loaded, alert, request, options)
+            }
+            (LocalOp::Attach { upload, .. }, Some(alert)) => {
+                self.attach(snapshot, &loaded, alert, *upload)
+            }
+            (op, _) => {
+                let parts = |alert: &AlertView| Ok(views.stored_parts(snapshot, alert)?);
+                match op.into_writes(self.editor(), &loaded, &view, parts, now.wall)? {
+                    Some(writes) => Ok(Outcome::Writes(writes)),
+                    None => Ok(Outcome::Unchanged(self.latest_receipt(snapshot, record)?)),
+                }
             }
         }
     }
 
     /// Adds a serial number to `create` if it creates an alert outside an exercise and a number is available.
     pub(crate) fn with_serial(&self, now: Now, record: RecordId, mut create: Create) -> Create {
-        let serials = self
-            .serials
-            .as_ref()
-            .filter(|_| create.kind == RecordKind::Alert && !is_exercise(&create));
-        let serial = serials.and_then(|serials| serials.allocate(record, now.wall));
-        create.ops.extend(serial.map(|text| Op::Set {
-            field: SERIAL.to_owned(),
-            value: Value::Text(text),
-        }));
+        if create.kind == RecordKind::Alert
+            && !is_exercise(&create)
+            && let Some(serials) = &self.serials
+            && let Some(serial) = serials.allocate(record, now.wall)
+        {
+            create.ops.push(Op::Set {
+                field: SERIAL.to_owned(),
+                value: Value::Text(serial),
+            });
+        }
         create
     }
 
@@ -601,6 +638,16 @@ impl NodeCore {
             return None;
         }
         NotAdmitted::check(trust.charter(), self.replica.certificate()).err()
+    }
+
+    /// Builds the receipt for the latest change of `record`.
+    pub(crate) fn latest_receipt(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<Receipt, LocalError> {
+        let latest = snapshot.id(record)?.map_or(Position(0), |id| id.latest);
+        self.existing_receipt(snapshot, record, latest)
     }
 
     /// Builds the receipt for a change that is already stored at `position`.
@@ -630,20 +677,18 @@ impl NodeCore {
     /// Returns the audience members that cannot decrypt a change sealed with `key`, or any earlier change of the `edited`
     /// record.
     fn members_without_key(&self, key: Option<KeyId>, edited: Option<RecordId>) -> Vec<MemberCode> {
-        let views = self.views();
-        if key.is_none() {
+        let Some(key) = key else {
             return Vec::new();
+        };
+
+        let views = self.views();
+        let mut keys = vec![key];
+        if let Some(record) = edited
+            && let Ok(snapshot) = views.reader.snapshot()
+            && let Ok(earlier) = views.source_entries(&snapshot, record)
+        {
+            keys.extend(earlier.iter().filter_map(|entry| entry.key));
         }
-        let earlier = edited.and_then(|record| {
-            views
-                .source_entries(&views.reader.snapshot().ok()?, record)
-                .ok()
-        });
-        let keys = earlier
-            .iter()
-            .flatten()
-            .filter_map(|entry| entry.key)
-            .chain(key);
         views
             .origins
             .members_without_key(keys, self.replica.trust().charter())

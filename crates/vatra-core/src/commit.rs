@@ -1,6 +1,8 @@
 //! The commit path of a round: flushes the replica's batch to the store and converts the replica's effects into
 //! outputs.
 
+use std::sync::Arc;
+
 use vatra_model::wire::Message;
 use vatra_model::{EntryHash, LogId, Position, Seq};
 use vatra_projection::lineage::Lineage;
@@ -21,20 +23,24 @@ impl NodeCore {
         if let Some(input) = self.resolve_lost_batch(now) {
             self.report_commit_result(now, input, &mut effects);
         }
+
         // The replica signs nothing while a lost batch is unresolved, so the fence does not need raising.
-        let has_lost = self.disk.lost_batch.is_some();
-        if !has_lost && self.replica.unsigned_count() > 0 && self.raise_fence(now).is_err() {
+        let may_sign = self.disk.lost_batch.is_none() && self.replica.unsigned_count() > 0;
+        if may_sign && self.raise_fence(now).is_err() {
             // Never sign an entry that the fence does not cover. Entries from other nodes are still written.
             self.replica.reject_publications(&mut effects);
         }
         self.name_predecessors();
         self.replica.flush(now, &mut effects);
-        let (mut positions, mut follow_up) = (Positions::new(), Vec::new());
+
+        let mut positions = Positions::new();
+        let mut after_commit = Vec::new();
         for effect in effects {
             let Effect::Persist(batch) = effect else {
-                follow_up.push(effect);
+                after_commit.push(effect);
                 continue;
             };
+
             self.has_written = true;
             self.is_usage_stale |= batch.charter.is_some();
             let Some((input, written)) = self.persist(now, &batch) else {
@@ -42,65 +48,60 @@ impl NodeCore {
             };
             if let Input::Persisted { .. } = input {
                 positions = written;
-                if let Some((number, opened, _)) = batch.incarnation {
-                    let boot = self.projector.incarnation.boot;
-                    self.disk.begin_incarnation(
-                        IncarnationRow {
-                            number,
-                            opened,
-                            boot,
-                        },
-                        now.wall,
-                    );
-                }
-                if batch.removals.is_some() {
-                    self.on_statements_stored(now);
-                }
-                self.outputs.push(Output::Stored(batch));
+                self.on_batch_stored(now, batch);
             }
-            self.report_commit_result(now, input, &mut follow_up);
+            self.report_commit_result(now, input, &mut after_commit);
         }
+
         // Handle the other effects only now, so that nothing is sent or acknowledged before the commit.
-        for effect in follow_up {
+        for effect in after_commit {
             self.handle_effect(effect, &positions);
         }
         self.finish_calls();
     }
 
+    /// Acts on a new incarnation or new statements in a batch that has become durable, and reports the batch.
+    fn on_batch_stored(&mut self, now: Now, batch: Arc<Batch>) {
+        if let Some((number, opened, _)) = batch.incarnation {
+            let incarnation = IncarnationRow {
+                number,
+                opened,
+                boot: self.projector.incarnation.boot,
+            };
+            self.disk.begin_incarnation(incarnation, now.wall);
+        }
+        if batch.removals.is_some() {
+            self.on_statements_stored(now);
+        }
+
+        self.outputs.push(Output::Stored(batch));
+    }
+
     /// Selects the predecessors for entry 0, if the next flush opens this node's log.
     fn name_predecessors(&mut self) {
-        let may_sign = self.replica.unsigned_count() > 0;
-        // Without predecessors the log is still valid, and the next one names them.
-        if may_sign
-            && self.replica.next_seq() == Seq(0)
-            && let Ok(snapshot) = self.views().reader.snapshot()
-        {
-            let heights = self
-                .replica
-                .frontier()
-                .0
-                .into_iter()
-                .map(|(log, head)| (log, head.height))
-                .collect();
-            let lineage = Lineage::load(self.views(), &snapshot, Some(self.me.member));
-            self.replica.set_predecessors(lineage.predecessors(
-                self.me.member,
-                self.me.key,
-                &heights,
-            ));
+        if self.replica.unsigned_count() == 0 || self.replica.next_seq() != Seq(0) {
+            return;
         }
+        // Without predecessors the log is still valid, and the next one names them.
+        let Ok(snapshot) = self.views().reader.snapshot() else {
+            return;
+        };
+
+        let lineage = Lineage::load(self.views(), &snapshot, Some(self.me.member));
+        let predecessors = lineage.predecessors(self.me.member, self.me.key, &self.log_heights());
+        self.replica.set_predecessors(predecessors);
     }
 
     /// Reports the outcome of a commit to the replica.
     fn report_commit_result(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
-        let must_abandon_log =
-            matches!(&input, Input::PersistFailed { .. }) && self.backlog.must_abandon_log;
-        if matches!(&input, Input::PersistFailed { .. }) {
-            self.replica
-                .restore_removals(self.views().origins.erasure_ledger(), effects);
+        let has_failed = matches!(input, Input::PersistFailed { .. });
+        if has_failed {
+            let stored = self.views().origins.erasure_ledger();
+            self.replica.restore_removals(stored, effects);
         }
         self.replica.handle(now, input, effects);
-        if must_abandon_log {
+
+        if has_failed && self.backlog.must_abandon_log {
             self.backlog.must_abandon_log = false;
             tracing::error!("this node's own log is corrupt; continuing in a new log");
             self.replica
@@ -219,10 +220,9 @@ impl NodeCore {
     /// Makes a committed projection visible to readers and returns the stream positions of its changes.
     pub(crate) fn publish(&mut self, projected: ProjectedChunk) -> Positions {
         self.projector.after_commit(&projected);
-        projected
-            .usage
-            .iter()
-            .for_each(|(log, bytes)| self.replica.add_stored_bytes(*log, *bytes));
+        for (log, bytes) in &projected.usage {
+            self.replica.add_stored_bytes(*log, *bytes);
+        }
         self.note_follow_ups(&projected);
         if projected.has_repairs {
             self.backlog.reemit_cursor = Some(Position(0));
@@ -230,33 +230,25 @@ impl NodeCore {
         if projected.has_retractions() {
             self.projector.views.clear_item_cache();
         }
-        let is_stale = !projected.commit.deleted.stream.is_empty()
-            || projected
-                .events
-                .iter()
-                .any(|event| event.event_type.is_retraction());
-        let before = projected
+
+        let has_deleted_events = !projected.commit.deleted.stream.is_empty();
+        let has_retraction = projected
             .events
-            .first()
-            .map_or(self.last_position(), |first| Position(first.position.0 - 1));
-        let ProjectedChunk {
-            list_updates: noted,
-            hidden,
-            pruned,
-            events,
-            state,
-            positions,
-            ..
-        } = projected;
+            .iter()
+            .any(|event| event.event_type.is_retraction());
+        let before = match projected.events.first() {
+            Some(first) => Position(first.position.0 - 1),
+            None => self.last_position(),
+        };
         self.outputs.push(Output::Readers(ReaderUpdate {
-            summaries: noted,
-            hidden,
-            pruned,
-            events,
-            stale_to: is_stale.then_some(before),
-            state,
+            summaries: projected.list_updates,
+            hidden: projected.hidden,
+            pruned: projected.pruned,
+            events: projected.events,
+            stale_to: (has_deleted_events || has_retraction).then_some(before),
+            state: projected.state,
         }));
-        positions
+        projected.positions
     }
 
     /// Executes a replica effect that needs the store, or converts any other effect into an output.
@@ -335,26 +327,24 @@ impl NodeCore {
         stray: Option<(u64, EntryHash)>,
     ) {
         let reader = &self.projector.views.reader;
-        let result = headers(reader, log, from, count_max).and_then(|headers| {
-            let bytes = stray
-                .map(|(seq, hash)| stray_bytes(reader, log, Seq(seq), hash))
-                .transpose()?;
-            Ok((
-                headers,
-                bytes
-                    .flatten()
-                    .and_then(|bytes| signed_header(&bytes))
-                    .map(Box::new),
-            ))
-        });
-        match result {
-            Ok((headers, stray)) => self.queued_inputs.push(Input::HeadersLoaded {
+        let read = || -> Result<Input, CoreError> {
+            let headers = headers(reader, log, from, count_max)?;
+            let bytes = match stray {
+                Some((seq, hash)) => stray_bytes(reader, log, Seq(seq), hash)?,
+                None => None,
+            };
+            let stray = bytes.and_then(|bytes| signed_header(&bytes)).map(Box::new);
+            Ok(Input::HeadersLoaded {
                 log,
                 from,
                 count_max,
                 headers,
                 stray,
-            }),
+            })
+        };
+
+        match read() {
+            Ok(input) => self.queued_inputs.push(input),
             Err(error) => {
                 tracing::error!(%log, error = error_chain(&error), "failed to read log headers")
             }

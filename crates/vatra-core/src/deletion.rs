@@ -10,7 +10,7 @@ use vatra_model::erasure::{
 };
 use vatra_model::keys::SignatureBytes;
 use vatra_model::pacing::Backoff;
-use vatra_model::{ChangeId, MonoMs, NodeKey, Position, RecordId, Seq};
+use vatra_model::{ChangeId, LogId, MonoMs, NodeKey, Position, RecordId, Seq};
 use vatra_projection::rows::DELETION_PROGRESS;
 use vatra_replica::{Input, Now};
 use vatra_store::{Commit, CommitError, Snapshot};
@@ -21,9 +21,11 @@ use crate::local::{LocalError, Receipt};
 use crate::pruning::encode_checkpoints;
 use crate::{CoreError, NodeCore, error_chain};
 
-/// Minimum and maximum interval at which grace periods are stored and checked, in milliseconds. Within these bounds, the
-/// interval is one sixteenth of the grace period.
-const TICK_MS: (u64, u64) = (250, 60_000);
+/// Minimum interval at which grace periods are stored and checked, in milliseconds. Within its bounds, the interval is
+/// one sixteenth of the grace period.
+const TICK_MS_MIN: u64 = 250;
+/// Maximum interval at which grace periods are stored and checked, in milliseconds.
+const TICK_MS_MAX: u64 = 60_000;
 /// Minimum and maximum interval between refetch attempts, in milliseconds. It doubles while there is no progress.
 const REFETCH_INTERVAL: Backoff = Backoff {
     min_ms: 500,
@@ -40,13 +42,16 @@ pub(crate) struct DeletionState {
     ages_ms: BTreeMap<ChangeId, u64>,
     counted_to: MonoMs,
     next_tick: MonoMs,
-    /// The missing entries and the linked peers at the last refetch attempt.
-    attempted: (Pruned, Vec<NodeKey>),
+    /// The missing entries at the last refetch attempt.
+    attempted: Pruned,
+    /// The linked peers at the last refetch attempt.
+    attempted_peers: Vec<NodeKey>,
     /// Number of times that the attempted request was repeated.
     refetch_retries: u32,
     next_refetch: MonoMs,
-    /// The unserved gaps at the last check, and the time of the next check.
-    gaps: (Pruned, MonoMs),
+    /// The unserved gaps at the last check.
+    gaps: Pruned,
+    next_gap_check: MonoMs,
 }
 
 impl NodeCore {
@@ -59,40 +64,43 @@ impl NodeCore {
 
     /// Adds the elapsed time to all grace periods, and starts those of new statements.
     pub(crate) fn count_grace_periods(&mut self, now: Now) {
-        let (ledger, state) = (
-            self.views().origins.erasure_ledger(),
-            &mut self.backlog.deletion,
-        );
-        let elapsed = now
-            .mono
-            .since(std::mem::replace(&mut state.counted_to, now.mono));
-        let pending = ledger.all_statements().filter(|(_, _, held)| {
-            !held.is_due && !matches!(*held.statement, Statement::DeleteNow { .. })
-        });
-        let age = |id| {
-            state
+        let ledger = self.views().origins.erasure_ledger();
+        let state = &mut self.backlog.deletion;
+        let elapsed = now.mono.since(state.counted_to);
+        state.counted_to = now.mono;
+
+        let mut ages_ms = BTreeMap::new();
+        for (_, by, held) in ledger.all_statements() {
+            if held.is_due || matches!(*held.statement, Statement::DeleteNow { .. }) {
+                continue;
+            }
+            let age = state
                 .ages_ms
-                .get(&id)
-                .map_or(0, |age| age.saturating_add(elapsed))
-        };
-        state.ages_ms = pending.map(|(_, by, _)| (by.id, age(by.id))).collect();
+                .get(&by.id)
+                .map_or(0, |age| age.saturating_add(elapsed));
+            ages_ms.insert(by.id, age);
+        }
+        state.ages_ms = ages_ms;
     }
 
+    /// Returns the time of the next check of the grace periods or the next refetch, if either has work.
     pub(crate) fn deletion_deadline(&self) -> Option<MonoMs> {
         let state = &self.backlog.deletion;
-        let tick = (!state.ages_ms.is_empty()).then_some(state.next_tick);
-        tick.into_iter()
-            .chain((!state.attempted.0.is_empty()).then_some(state.next_refetch))
-            .min()
+        match (state.ages_ms.is_empty(), state.attempted.is_empty()) {
+            (true, true) => None,
+            (false, true) => Some(state.next_tick),
+            (true, false) => Some(state.next_refetch),
+            (false, false) => Some(state.next_tick.min(state.next_refetch)),
+        }
     }
 
     /// Stores the grace periods, and marks the statements as due whose period has ended.
     pub(crate) fn end_grace_periods(&mut self, now: Now) -> Result<(), CoreError> {
         let grace_ms = self.replica.trust().charter().current().grace_ms();
-        let (state, tick) = (
-            &mut self.backlog.deletion,
-            now.mono.plus((grace_ms / 16).clamp(TICK_MS.0, TICK_MS.1)),
-        );
+        let tick = now
+            .mono
+            .plus((grace_ms / 16).clamp(TICK_MS_MIN, TICK_MS_MAX));
+        let state = &mut self.backlog.deletion;
         // A new charter may have shortened the interval.
         state.next_tick = state.next_tick.min(tick);
         if state.ages_ms.is_empty() || now.mono < state.next_tick {
@@ -100,29 +108,39 @@ impl NodeCore {
         }
         state.next_tick = tick;
         self.count_grace_periods(now);
-        let (origins, ages) = (
-            self.views().origins.clone(),
-            self.backlog.deletion.ages_ms.clone(),
-        );
-        let (ledger, progress) = (origins.erasure_ledger(), origins.deletion_progress());
-        let suspended = ledger
+
+        let ledger = self.views().origins.erasure_ledger();
+        let progress = self.views().origins.deletion_progress();
+        let suspended_members: BTreeSet<_> = ledger
             .all_statements()
-            .filter(|(_, by, _)| progress.suspended.contains_key(&by.id));
-        let suspended = BTreeSet::from_iter(suspended.map(|(member, _, _)| member));
-        let due = ledger.all_statements().filter(|(member, by, held)| {
+            .filter(|(_, by, _)| progress.suspended.contains_key(&by.id))
+            .map(|(member, _, _)| member)
+            .collect();
+
+        let ages = self.backlog.deletion.ages_ms.clone();
+        let mut due = BTreeSet::new();
+        for (member, by, held) in ledger.all_statements() {
             // Only the hiding shows whether a checkpoint covers an active record. A later checkpoint may repeat a
             // suspended one.
             let must_wait = matches!(*held.statement, Statement::Checkpoint { .. })
-                && (self.projector.is_pruning() || suspended.contains(member));
-            !must_wait && ages.get(&by.id).is_some_and(|age| *age >= grace_ms)
-        });
-        let due = BTreeSet::from_iter(due.map(|(_, by, _)| by.id));
-        self.queued_inputs
-            .extend((!due.is_empty()).then(|| Input::UpdateStatements {
+                && (self.projector.is_pruning() || suspended_members.contains(&member));
+            if !must_wait && ages.get(&by.id).is_some_and(|age| *age >= grace_ms) {
+                due.insert(by.id);
+            }
+        }
+        self.queue_due_statements(due);
+
+        Ok(self.save_progress(|progress| progress.ages_ms = ages)?)
+    }
+
+    /// Tells the replica in the next round that the grace period of the `due` statements has ended.
+    pub(crate) fn queue_due_statements(&mut self, due: BTreeSet<ChangeId>) {
+        if !due.is_empty() {
+            self.queued_inputs.push(Input::UpdateStatements {
                 due,
                 replaced: BTreeSet::new(),
-            }));
-        Ok(self.save_progress(|progress| progress.ages_ms = ages)?)
+            });
+        }
     }
 
     fn save_progress(
@@ -149,11 +167,11 @@ impl NodeCore {
             self.views().origins.deletion_progress(),
             &mut self.backlog.deletion,
         );
-        if progress.missing.is_empty() && state.attempted.0.is_empty() {
+        if progress.missing.is_empty() && state.attempted.is_empty() {
             return Ok(());
         }
         let peers = Vec::from_iter(self.replica.linked_peers());
-        let has_changed = progress.missing != state.attempted.0 || peers != state.attempted.1;
+        let has_changed = progress.missing != state.attempted || peers != state.attempted_peers;
         if !has_changed && now.mono < state.next_refetch {
             return Ok(());
         }
@@ -171,7 +189,8 @@ impl NodeCore {
             missing.remove_entries(log, self.replica.extent(&log), u64::MAX);
         }
         self.save_progress(|progress| progress.missing = missing.clone())?;
-        self.backlog.deletion.attempted = (missing.clone(), peers);
+        self.backlog.deletion.attempted = missing.clone();
+        self.backlog.deletion.attempted_peers = peers;
         self.queued_inputs.push(Input::Refetch { missing });
         Ok(())
     }
@@ -180,39 +199,42 @@ impl NodeCore {
     ///
     /// A node that was set up after a revocation never receives the void statement, so this is its only evidence.
     fn record_stalled_gaps(&mut self, now: Now) -> Result<(), CommitError> {
-        if now.mono < self.backlog.deletion.gaps.1 || !self.views().origins.has_revocations() {
+        if now.mono < self.backlog.deletion.next_gap_check
+            || !self.views().origins.has_revocations()
+        {
             return Ok(());
         }
-        let origins = self.views().origins.clone();
-        let is_own = |log| {
-            origins
-                .get(log)
-                .is_some_and(|origin| origin.member == self.me.member)
-        };
-        let has_revoked_key = origins.revoked_logs().iter().any(|(log, _)| is_own(log))
-            || self
-                .replica
-                .trust()
-                .charter()
-                .revocations()
-                .iter()
-                .any(|revoked| revoked.only_of == Some(self.me.member));
-        let gaps = if has_revoked_key {
+
+        let gaps = if self.has_member_revoked_key() {
             self.replica.unserved_gaps()
         } else {
             Pruned::default()
         };
-        let (before, _) = std::mem::replace(
-            &mut self.backlog.deletion.gaps,
-            (gaps.clone(), now.mono.plus(GAP_STALL_MS)),
-        );
-        self.save_progress(|progress| {
-            progress.missing.merge(&if before == gaps {
-                gaps
-            } else {
-                Pruned::default()
-            })
-        })
+        let state = &mut self.backlog.deletion;
+        let stalled = if state.gaps == gaps {
+            gaps.clone()
+        } else {
+            Pruned::default()
+        };
+        state.gaps = gaps;
+        state.next_gap_check = now.mono.plus(GAP_STALL_MS);
+
+        self.save_progress(|progress| progress.missing.merge(&stalled))
+    }
+
+    fn has_member_revoked_key(&self) -> bool {
+        let revoked_logs = self.views().origins.revoked_logs();
+        let revocations = self.replica.trust().charter().revocations();
+        revoked_logs.iter().any(|(log, _)| self.is_member_log(log))
+            || revocations
+                .iter()
+                .any(|revoked| revoked.only_of == Some(self.me.member))
+    }
+
+    /// Returns whether a node of this member wrote `log`.
+    fn is_member_log(&self, log: &LogId) -> bool {
+        let origin = self.views().origins.get(log);
+        origin.is_some_and(|origin| origin.member == self.me.member)
     }
 
     /// Builds the statement that ends the grace period of this member's erase `statements`.
@@ -261,45 +283,39 @@ impl NodeCore {
     /// Returns an erasure of the changes that are missing from entries, and a checkpoint of the absent entries.
     fn statements_for_missing(&self, snapshot: &Snapshot) -> Result<Vec<Vec<u8>>, LocalError> {
         let views = self.views();
-        let (missing, hidden) = (
-            &views.origins.deletion_progress().missing,
-            self.replica.removals().for_member(self.me.member),
-        );
-        let is_own = |log| {
-            views
-                .origins
-                .get(&log)
-                .is_some_and(|origin| origin.member == self.me.member)
-        };
-        let omitted = self
+        let missing = &views.origins.deletion_progress().missing;
+        let hidden = self.replica.removals().for_member(self.me.member);
+
+        let mut erased: BTreeSet<ChangeRef> = self
             .replica
             .omitted_changes()
-            .filter(|change| missing.has_entry(change.log, change.seq.0));
-        let (mut erased, mut absent) = (
-            BTreeSet::<ChangeRef>::from_iter(omitted.copied()),
-            Pruned::default(),
-        );
-        let own = missing.entry_ranges().filter(|(log, _, _)| is_own(*log));
-        let own = own.flat_map(|(log, from, to)| {
-            (from..to.min(self.replica.extent(&log))).map(move |seq| (log, seq))
-        });
-        for (log, seq) in own.take(CONFIRMED_ENTRIES_MAX) {
+            .filter(|change| missing.has_entry(change.log, change.seq.0))
+            .copied()
+            .collect();
+        let mut absent = Pruned::default();
+        let own_entries = missing
+            .entry_ranges()
+            .filter(|(log, _, _)| self.is_member_log(log))
+            .flat_map(|(log, from, to)| {
+                (from..to.min(self.replica.extent(&log))).map(move |seq| (log, seq))
+            });
+        for (log, seq) in own_entries.take(CONFIRMED_ENTRIES_MAX) {
             let entries = views
                 .branches(snapshot, log, Seq(seq))
                 .map_err(|error| LocalError::Unreadable(error_chain(&error)))?;
             if entries.is_empty() {
                 absent.insert_entries(log, seq, seq + 1);
             }
+
             for entry in entries {
-                let dropped =
-                    (0..entry.entry.header.change_count).filter(|index| entry.is_dropped(*index));
-                erased.extend(
-                    dropped
-                        .map(|index| entry.change_ref(index))
-                        .filter(|change| !hidden.contains(change)),
-                );
+                for index in 0..entry.entry.header.change_count {
+                    if entry.is_dropped(index) && !hidden.contains(&entry.change_ref(index)) {
+                        erased.insert(entry.change_ref(index));
+                    }
+                }
             }
         }
+
         // Peers have the rest of an entry from which they omitted changes.
         erased
             .iter()

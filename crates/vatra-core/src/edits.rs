@@ -27,7 +27,7 @@ impl NodeCore {
         for change in changes {
             let Change::Edit(old) = change else { continue };
             let part = self.views().record(snapshot, old.record);
-            let part = part.map_err(|error| LocalError::Unreadable(format!("{error:#}")))?;
+            let part = part?;
             let part = part.ok_or(LocalError::NotFound(old.record))?;
             *old = Edit {
                 source: old.source,

@@ -60,13 +60,6 @@ pub(crate) fn encode_statements(reason: &str, changes: &[(ChangeRef, RecordId)])
         .collect()
 }
 
-fn erased_changes(statement: &Statement) -> &[(ChangeRef, RecordId)] {
-    match statement {
-        Statement::Erase { changes, .. } => changes,
-        _ => &[],
-    }
-}
-
 impl NodeCore {
     /// Builds the statements that erase one of this member's records and its parts.
     pub(crate) fn erase(
@@ -76,54 +69,59 @@ impl NodeCore {
         reason: &str,
     ) -> Result<Outcome, LocalError> {
         check_writer(self.me.member, &[view.summary().owner])?;
-        let unreadable = |error: ProjectionError| LocalError::Unreadable(error_chain(&error));
-        let (views, mut named) = (self.views(), Vec::new());
-        // Other writers erase their own files, which could otherwise exhaust our limit of erased changes.
-        let files = view
-            .as_alert()
-            .map(|alert| alert.file_parts(self.me.member))
-            .unwrap_or_default();
-        for record in views
-            .with_parts(snapshot, view.id())
-            .map_err(unreadable)?
-            .records()
-            .chain(files)
-        {
-            // Always include a record's first change, regardless of its author. This tells other writers which of their
-            // parts to erase.
-            let all = views
-                .changes_of(snapshot, record)
-                .map_err(unreadable)?
-                .into_iter()
-                .enumerate();
-            let changes = all
-                .filter(|(nth, (entry, _))| *nth == 0 || entry.origin.member == self.me.member)
-                .map(|(_, (entry, index))| entry.change_ref(index));
-            named.extend(
-                changes.map(|change| (change, views.origins.masked_record(&change, record))),
-            );
-        }
+        let named = self
+            .changes_of_own_record(snapshot, view)
+            .map_err(|error| LocalError::Unreadable(error_chain(&error)))?;
         if !self.may_erase(named.len()) {
             return Err(LocalError::TooManyErased);
         }
-        let receipt = self.existing_receipt(
-            snapshot,
-            view.id(),
-            snapshot.id(view.id())?.map_or(Position(0), |id| id.latest),
-        )?;
-        // Every statement repeats the first change, so that all statements of an erasure can be found by the record.
-        let (first, rest) = named.split_at(named.len().min(1));
+        let receipt = self.latest_receipt(snapshot, view.id())?;
+
+        // Statements are not sealed, so the reason must not disclose anything about a sealed record.
         let reason = if view.audience().is_some() {
             ""
         } else {
             reason
         };
-        let chunks = rest
-            .chunks(STATEMENT_ITEMS_MAX - 1)
-            .chain(rest.is_empty().then_some(rest));
-        let statements =
-            chunks.flat_map(|chunk| encode_statements(reason, &[first, chunk].concat()));
-        Ok(Outcome::Statements(receipt, statements.collect()))
+
+        // Every statement repeats the first change, so that all statements of an erasure can be found by the record.
+        let (first, rest) = named.split_at(named.len().min(1));
+        let mut statements = Vec::new();
+        if rest.is_empty() {
+            statements = encode_statements(reason, first);
+        }
+        for chunk in rest.chunks(STATEMENT_ITEMS_MAX - 1) {
+            statements.extend(encode_statements(reason, &[first, chunk].concat()));
+        }
+        Ok(Outcome::Statements(receipt, statements))
+    }
+
+    /// Returns the changes that the owner names when it erases a record and its parts.
+    fn changes_of_own_record(
+        &self,
+        snapshot: &Snapshot,
+        view: &View,
+    ) -> Result<Vec<(ChangeRef, RecordId)>, ProjectionError> {
+        let views = self.views();
+        let mut records: Vec<RecordId> = views.with_parts(snapshot, view.id())?.records().collect();
+        if let Some(alert) = view.as_alert() {
+            // Other writers erase their own files, which could otherwise exhaust our limit of erased changes.
+            records.extend(alert.file_parts(self.me.member));
+        }
+
+        let mut named = Vec::new();
+        for record in records {
+            for (nth, (entry, index)) in views.changes_of(snapshot, record)?.into_iter().enumerate()
+            {
+                // Always include a record's first change, regardless of its author. This tells other writers which of
+                // their parts to erase.
+                if nth == 0 || entry.origin.member == self.me.member {
+                    let change = entry.change_ref(index);
+                    named.push((change, views.origins.masked_record(&change, record)));
+                }
+            }
+        }
+        Ok(named)
     }
 
     pub(crate) fn may_erase(&self, changes: usize) -> bool {
@@ -196,10 +194,10 @@ impl NodeCore {
     }
 
     fn persist_erasure_list(&mut self) -> Result<(), CoreError> {
-        let forgotten = self.views().origins.erasure_ledger();
-        if forgotten != self.backlog.erasure.persisted {
-            self.disk.save_erasures(&forgotten.encode())?;
-            self.backlog.erasure.persisted = forgotten;
+        let ledger = self.views().origins.erasure_ledger();
+        if ledger != self.backlog.erasure.persisted {
+            self.disk.save_erasures(&ledger.encode())?;
+            self.backlog.erasure.persisted = ledger;
         }
         Ok(())
     }
@@ -217,16 +215,14 @@ impl NodeCore {
         Ok(())
     }
 
+    /// Returns the time of the next removal step, or of the next check for changes that this member must erase.
     pub(crate) fn removal_deadline(&self) -> Option<MonoMs> {
-        let ErasureState {
-            next_step,
-            next_check: next_look,
-            ..
-        } = self.backlog.erasure;
         if self.projector.has_removal_work() {
-            Some(next_step)
+            Some(self.backlog.erasure.next_step)
+        } else if self.replica.removals().is_empty() {
+            None
         } else {
-            (!self.replica.removals().is_empty()).then_some(next_look)
+            Some(self.backlog.erasure.next_check)
         }
     }
 
@@ -250,51 +246,56 @@ impl NodeCore {
         {
             return Ok(());
         }
+
         let state = &mut self.backlog.erasure;
         state.next_check = now.mono.plus(CHECK_INTERVAL.delay_ms(state.checks));
         state.checks += 1;
         self.refresh_own_erasures();
-        let views = self.views().clone();
-        let (snapshot, forgotten, mut due) = (
-            views.reader.snapshot()?,
-            views.origins.erasure_ledger(),
-            BTreeSet::new(),
-        );
-        let named = |is_included: &dyn Fn(&HeldStatement) -> bool| {
-            let statements = forgotten
-                .all_statements()
-                .filter(|(_, _, held)| is_included(held));
-            let changes = statements.flat_map(|(_, _, held)| erased_changes(&held.statement));
-            BTreeSet::from_iter(
-                changes.map(|(change, record)| views.origins.masked_record(change, *record)),
-            )
-        };
-        let deleted = named(&|held| held.is_due);
-        for record in named(&|held| held.signer == self.me.key)
-            .union(&deleted)
-            .copied()
-        {
-            let is_deleted = deleted.contains(&record);
+
+        let snapshot = self.views().reader.snapshot()?;
+        let ledger = self.views().origins.erasure_ledger();
+        let deleted = self.erased_records(&ledger, |held| held.is_due);
+        let signed_here = self.erased_records(&ledger, |held| held.signer == self.me.key);
+        let mut due = BTreeSet::new();
+        for record in signed_here.union(&deleted) {
             // A record that cannot be read is retried in a later check.
-            due.extend(
-                self.changes_to_erase(&snapshot, record, is_deleted)
-                    .unwrap_or_default(),
-            );
+            if let Ok(changes) = self.changes_to_erase(&snapshot, *record, deleted.contains(record))
+            {
+                due.extend(changes);
+            }
         }
+
         // While this node is catching up, a missing record may not have arrived yet rather than been erased.
         if !due.is_empty() && (!self.replica.is_caught_up() || self.projector.has_work()) {
             self.backlog.erasure.next_check = now.mono.plus(CHECK_INTERVAL.min_ms);
-            due.clear();
+        } else if self.may_erase(due.len()) {
+            self.queue_statements(encode_statements("", &Vec::from_iter(due)));
         }
-        if !self.may_erase(due.len()) {
-            due.clear();
-        }
-        self.queue_statements(encode_statements("", &Vec::from_iter(due)));
-        self.expedite_responses(&snapshot, &forgotten, &deleted);
+
+        self.expedite_responses(&snapshot, &ledger, &deleted);
         if self.replica.has_complete_own_logs() {
-            self.replace_lost_statements(&snapshot, &forgotten);
+            self.replace_lost_statements(&snapshot, &ledger);
         }
         self.persist_erasure_list()
+    }
+
+    /// Returns the records that are named by the erase statements for which `is_included` holds.
+    fn erased_records(
+        &self,
+        ledger: &ErasureLedger,
+        is_included: impl Fn(&HeldStatement) -> bool,
+    ) -> BTreeSet<RecordId> {
+        let mut records = BTreeSet::new();
+        for (_, _, held) in ledger.all_statements() {
+            if is_included(held)
+                && let Statement::Erase { changes, .. } = &*held.statement
+            {
+                for (change, record) in changes {
+                    records.insert(self.views().origins.masked_record(change, *record));
+                }
+            }
+        }
+        records
     }
 
     /// Ends the grace period of erasures that only name edits and parts of `deleted` records, which nothing can restore.
@@ -304,38 +305,45 @@ impl NodeCore {
         ledger: &ErasureLedger,
         deleted: &BTreeSet<RecordId>,
     ) {
-        let views = self.views();
         let is_obsolete = |(change, record): &(ChangeRef, RecordId)| {
-            let record = views.origins.masked_record(change, *record);
-            let parent = match views
-                .valid_entry(snapshot, change)
-                .and_then(|entry| entry.change(change.index).ok())
-            {
-                Some(Change::Edit(edit)) if edit.record == record => Some(record),
-                Some(Change::Create(create)) => part_name(&create).map(|name| name.alert),
-                _ => None,
+            let Some(parent) = self.parent_record(snapshot, change, *record) else {
+                return false;
             };
-            parent.is_some_and(|parent| {
-                deleted.contains(&parent)
-                    && matches!(
-                        (
-                            has_position(snapshot, parent),
-                            is_in_grace_period(snapshot, parent)
-                        ),
-                        (Ok(false), Ok(false))
-                    )
-            })
+            deleted.contains(&parent)
+                && matches!(has_position(snapshot, parent), Ok(false))
+                && matches!(is_in_grace_period(snapshot, parent), Ok(false))
         };
-        let due = ledger.all_statements().filter(|(_, _, held)| {
-            !held.is_due
-                && matches!(&*held.statement, Statement::Erase { changes, .. } if changes.iter().all(is_obsolete))
-        });
-        let due = BTreeSet::from_iter(due.map(|(_, by, _)| by.id));
-        self.queued_inputs
-            .extend((!due.is_empty()).then(|| Input::UpdateStatements {
-                due,
-                replaced: BTreeSet::new(),
-            }));
+
+        let mut due = BTreeSet::new();
+        for (_, by, held) in ledger.all_statements() {
+            if !held.is_due
+                && let Statement::Erase { changes, .. } = &*held.statement
+                && changes.iter().all(is_obsolete)
+            {
+                due.insert(by.id);
+            }
+        }
+        self.queue_due_statements(due);
+    }
+
+    /// Returns the record that an erased change edits, or the alert whose part it creates.
+    fn parent_record(
+        &self,
+        snapshot: &Snapshot,
+        change: &ChangeRef,
+        named: RecordId,
+    ) -> Option<RecordId> {
+        let views = self.views();
+        let record = views.origins.masked_record(change, named);
+        match views
+            .valid_entry(snapshot, change)?
+            .change(change.index)
+            .ok()?
+        {
+            Change::Edit(edit) if edit.record == record => Some(record),
+            Change::Create(create) => Some(part_name(&create)?.alert),
+            _ => None,
+        }
     }
 
     /// Signs this member's statements again that were lost with a store. Without them, new nodes would reject the

@@ -7,8 +7,7 @@ use vatra_model::file::{CHUNK_BYTES, FILES, FILES_MAX, StoredFile};
 use vatra_model::part::PartName;
 use vatra_model::schema::alert_elements::Attachment;
 use vatra_model::view::AlertView;
-use vatra_model::{Change, Position, RecordId, SectionId, Seq, record_id};
-use vatra_projection::ProjectionError;
+use vatra_model::{Change, RecordId, SectionId, Seq, record_id};
 use vatra_projection::views::{DecodedEntry, has_position};
 use vatra_record::Record;
 use vatra_store::Snapshot;
@@ -92,14 +91,19 @@ impl NodeCore {
         snapshot: &Snapshot,
         record: &Record,
         alert: &AlertView,
-        Upload {
+        upload: Upload,
+    ) -> Result<Outcome, LocalError> {
+        let Upload {
             attachment,
             file,
             chunks,
-        }: Upload,
-    ) -> Result<Outcome, LocalError> {
+        } = upload;
         check_writer(self.me.member, &alert.writers)?;
-        let add = Vec::from_iter((!alert.attachments.contains(&attachment)).then_some(attachment));
+
+        let mut add = Vec::new();
+        if !alert.attachments.contains(&attachment) {
+            add.push(attachment);
+        }
         let patch = AlertPatch {
             attachments: SetPatch::Change {
                 add,
@@ -137,22 +141,13 @@ impl NodeCore {
         for create in file.part_creates(alert, chunks) {
             let part = record_id(file.owner, &create);
             // A revocation may have voided an earlier upload of the same file.
-            let is_stored = || {
-                Ok::<_, ProjectionError>(
-                    has_position(snapshot, part)? && self.views().is_visible(snapshot, part)?,
-                )
-            };
-            if !is_stored().map_err(|error| LocalError::Unreadable(format!("{error:#}")))? {
+            if !has_position(snapshot, part)? || !self.views().is_visible(snapshot, part)? {
                 parts.push(Change::Create(create));
             }
         }
         if ops.is_empty() {
-            let latest = snapshot.id(alert.id)?.map_or(Position(0), |id| id.latest);
-            return Ok(Outcome::repeated(
-                self.existing_receipt(snapshot, alert.id, latest)?,
-                class,
-                parts,
-            ));
+            let receipt = self.latest_receipt(snapshot, alert.id)?;
+            return Ok(Outcome::repeated(receipt, class, parts));
         }
         check_open(alert)?;
         let listing = Change::Edit(edit(record, self.editor(), SectionId::Core, ops)?);

@@ -11,6 +11,7 @@ use vatra_projection::projector::ProjectedChunk;
 use vatra_replica::{Input, Now};
 use vatra_store::Commit;
 
+use crate::calls::UNTRACKED_TOKEN;
 use crate::erasure::STEP_INTERVAL_MS;
 use crate::local::LocalError;
 use crate::{CoreError, NodeCore};
@@ -155,27 +156,29 @@ impl NodeCore {
             return Ok(None);
         };
         let readers = self.readers_of(first)?;
-        let changes = changes
-            .into_iter()
-            .map(|change| self.encode_with_time(now, change, None));
-        let changes = changes.collect::<Result<Vec<_>, _>>()?;
-        let queued = self.queued_inputs.iter().map(|input| match input {
-            Input::Publish {
+        let mut encoded = Vec::new();
+        for change in changes {
+            encoded.push(self.encode_with_time(now, change, None)?);
+        }
+
+        let mut bytes = self.replica.publication_bytes(&encoded, readers.as_deref());
+        for input in &self.queued_inputs {
+            if let Input::Publish {
                 readers, changes, ..
-            } => self.replica.publication_bytes(changes, readers.as_deref()),
-            _ => 0,
-        });
-        let bytes =
-            queued.sum::<u64>() + self.replica.publication_bytes(&changes, readers.as_deref());
+            } = input
+            {
+                bytes += self.replica.publication_bytes(changes, readers.as_deref());
+            }
+        }
         self.replica
             .check_local_quota(QuotaTier::Receive, bytes)
             .map_err(LocalError::QuotaExceeded)?;
-        // Token 0 never matches a client's publication, because those start at 1.
+
         Ok(Some(Input::Publish {
-            token: 0,
+            token: UNTRACKED_TOKEN,
             readers,
             class,
-            changes,
+            changes: encoded,
         }))
     }
 }

@@ -88,40 +88,42 @@ impl NodeCore {
 
     /// Emits the results of this round's imports, after the commit has succeeded or failed.
     pub(crate) fn finish_imports(&mut self) {
-        let done = std::mem::take(&mut self.imports).into_iter();
-        self.outputs
-            .extend(done.map(|(import, result)| Output::Imported { import, result }));
+        for (import, result) in std::mem::take(&mut self.imports) {
+            self.outputs.push(Output::Imported { import, result });
+        }
     }
 
     /// Returns the local frontier and, if `member` is given, the minimum heights across that member's nodes.
     #[must_use]
     pub fn inventory(&self, member: Option<MemberCode>) -> LogInventory {
-        let of_member = |code: MemberCode| {
-            let nodes = self
-                .replica
-                .trust()
-                .nodes()
-                .filter(|node| node.member == code && node.key != self.me.key);
-            let heights = nodes.map(|node| self.replica.heights_of(&node.key));
-            heights.reduce(|least, other| {
-                least
-                    .into_iter()
-                    .filter_map(|(log, height)| min_height(log, height, &other))
-                    .collect()
-            })
-        };
         LogInventory {
             frontier: self.replica.frontier(),
             logs: self.replica.known_logs().collect(),
-            member_heights: member.and_then(of_member).unwrap_or_default(),
+            member_heights: member
+                .map(|member| self.common_heights(member))
+                .unwrap_or_default(),
         }
     }
-}
 
-/// Returns the minimum of `height` and the other node's height for `log`, or `None` if the other node does not have the
-/// log.
-fn min_height(log: LogId, height: u64, other: &BTreeMap<LogId, u64>) -> Option<(LogId, u64)> {
-    other
-        .get(&log)
-        .map(|other_height| (log, height.min(*other_height)))
+    /// Returns the height of each log that all nodes of `member` have reached, not counting this node.
+    fn common_heights(&self, member: MemberCode) -> BTreeMap<LogId, u64> {
+        let mut nodes = self
+            .replica
+            .trust()
+            .nodes()
+            .filter(|node| node.member == member && node.key != self.me.key);
+        let Some(first) = nodes.next() else {
+            return BTreeMap::new();
+        };
+
+        let mut common = self.replica.heights_of(&first.key);
+        for node in nodes {
+            let heights = self.replica.heights_of(&node.key);
+            common.retain(|log, _| heights.contains_key(log));
+            for (log, height) in &mut common {
+                *height = heights[log].min(*height);
+            }
+        }
+        common
+    }
 }

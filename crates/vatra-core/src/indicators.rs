@@ -10,8 +10,6 @@ use vatra_model::schema::alert_elements::{Indicator, read_element};
 use vatra_model::view::AlertView;
 use vatra_store::Snapshot;
 
-use vatra_projection::ProjectionError;
-
 use crate::NodeCore;
 use crate::local::LocalError;
 
@@ -48,12 +46,11 @@ impl NodeCore {
         new_ops: impl IntoIterator<Item = &'a Op>,
         is_partial: bool,
     ) -> Result<IndicatorChanges, LocalError> {
-        let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
         let views = &self.projector.views;
-        let stored_parts = views.stored_parts(snapshot, alert).map_err(unreadable)?;
+        let stored_parts = views.stored_parts(snapshot, alert)?;
         let records =
             std::iter::once(alert.id).chain(alert.all_parts().into_iter().map(|part| part.id));
-        let before = replay_indicators(&views.source_ops(snapshot, records).map_err(unreadable)?);
+        let before = replay_indicators(&views.source_ops(snapshot, records)?);
         let current = alert
             .indicators
             .iter()

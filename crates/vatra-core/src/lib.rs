@@ -75,7 +75,7 @@ mod stream_point;
 mod tombstones;
 mod upsert;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_model::certificate::NodeCertificate;
@@ -84,6 +84,7 @@ use vatra_model::wire::{Message, Want};
 use vatra_model::{
     CheckedEntry, Class, EntryHash, LogId, MonoMs, NodeKey, Position, RecordId, Seq, WallMs,
 };
+use vatra_projection::lineage::Lineage;
 use vatra_projection::pending;
 use vatra_projection::projector::Projector;
 use vatra_projection::quarantine::Quarantine;
@@ -91,7 +92,7 @@ use vatra_projection::rows::{IncarnationRow, StateRow};
 use vatra_projection::views::Views;
 use vatra_replica::{Batch, CheckedLog, Effect, Event, Input, Now, Reject, Replica, Workers};
 use vatra_store::{Commit, CommitError, Health, ReadError};
-use vatra_stream::StoredEvent;
+use vatra_stream::{KeyTag, StoredEvent};
 
 pub use self::admission::NotAdmitted;
 use self::backlog::Backlog;
@@ -288,11 +289,9 @@ impl NodeCore {
         for input in inputs {
             match input {
                 CoreInput::Replica(input) => self.replica.handle(now, input, &mut effects),
-                CoreInput::Call {
-                    call,
-                    ops,
-                    options: terms,
-                } => self.begin_call(now, call, ops, terms, &mut effects),
+                CoreInput::Call { call, ops, options } => {
+                    self.begin_call(now, call, ops, options, &mut effects)
+                }
                 CoreInput::Import {
                     import,
                     logs,
@@ -410,39 +409,42 @@ impl NodeCore {
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn stream_point(&self) -> Result<StreamPoint, ReadError> {
-        let frontier = self.replica.frontier();
-        let mut heights =
-            BTreeMap::from_iter(frontier.0.iter().map(|(log, head)| (*log, head.height)));
-        let snapshot = self.views().reader.snapshot()?;
+        let views = self.views();
+        let snapshot = views.reader.snapshot()?;
+
+        // Pending and withheld changes are stored, but their events have not been delivered.
+        let mut heights = self.log_heights();
         for change in pending::all(&snapshot)? {
-            heights
-                .entry(change.log)
-                .and_modify(|height| *height = change.seq.0.min(*height));
+            if let Some(height) = heights.get_mut(&change.log) {
+                *height = change.seq.0.min(*height);
+            }
         }
         self.backlog
             .origin_quarantine
-            .exclude_withheld(self.views(), &mut heights);
+            .exclude_withheld(views, &mut heights);
+
         // While decryption is in progress, the stream may lack sealed events for any key.
-        let is_complete = !self.projector.is_unsealing();
-        let keys = self
-            .projector
-            .keys()
-            .public()
-            .filter(|_| is_complete)
-            .map(vatra_stream::KeyTag::of)
-            .collect();
-        let lineage = Arc::new(vatra_projection::lineage::Lineage::load(
-            self.views(),
-            &snapshot,
-            None,
-        ));
+        let mut keys = BTreeSet::new();
+        if !self.projector.is_unsealing() {
+            keys.extend(self.projector.keys().public().map(KeyTag::of));
+        }
+
         Ok(StreamPoint {
             position: self.last_position(),
             heights,
-            lineage,
+            lineage: Arc::new(Lineage::load(views, &snapshot, None)),
             keys,
             carried: Vec::new(),
         })
+    }
+
+    /// Returns the durable height of each log.
+    fn log_heights(&self) -> BTreeMap<LogId, u64> {
+        let heads = self.replica.frontier().0;
+        heads
+            .into_iter()
+            .map(|(log, head)| (log, head.height))
+            .collect()
     }
 
     /// Returns the portable cursor of a subscriber that has consumed the whole stream, if it fits the size limit.

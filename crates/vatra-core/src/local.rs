@@ -12,6 +12,7 @@ use vatra_model::view::{AlertView, View};
 use vatra_model::{
     Change, Class, LogId, MemberCode, Op, Position, RecordId, SectionId, Seq, WallMs,
 };
+use vatra_projection::ProjectionError;
 use vatra_record::{Editor, Record};
 use vatra_seal::PLAIN_BYTES_MAX;
 use vatra_store::{ReadError, ReadOnlyReason};
@@ -271,6 +272,12 @@ impl LocalError {
             ReadOnlyReason::Full => LocalError::StoreFull,
             other => LocalError::StoreReadOnly(other),
         }
+    }
+}
+
+impl From<ProjectionError> for LocalError {
+    fn from(error: ProjectionError) -> LocalError {
+        LocalError::Unreadable(format!("{error:#}"))
     }
 }
 

@@ -10,22 +10,25 @@ use std::sync::Arc;
 
 use vatra_model::change::Tombstone;
 use vatra_model::charter::Retention;
-use vatra_model::erasure::{DroppedChanges, Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement};
+use vatra_model::erasure::{
+    ChangeRef, DroppedChanges, Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement,
+};
 use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, LogId, MemberCode, MonoMs, Position, RecordId, Seq, WallMs, record_id};
 use vatra_projection::projector::is_in_grace_period;
 use vatra_projection::views::{DecodedEntry, Views, has_position};
-use vatra_replica::{IncarnationReason, Now};
+use vatra_replica::{IncarnationReason, Now, ReplicaStatus};
 use vatra_store::Snapshot;
 
 use crate::erasure::STEP_INTERVAL_MS;
 use crate::{CoreError, NodeCore};
 
-/// Minimum and maximum interval between scans, in milliseconds. Within these bounds, the interval is one eighth of the
-/// retention period.
-const SCAN_INTERVAL_MS: (u64, u64) = (2_000, 86_400_000);
+/// Minimum interval between scans, in milliseconds. Within its bounds, the interval is one eighth of the retention period.
+const SCAN_INTERVAL_MS_MIN: u64 = 2_000;
+/// Maximum interval between scans, in milliseconds.
+const SCAN_INTERVAL_MS_MAX: u64 = 86_400_000;
 /// Maximum delay before the first scan, in milliseconds. The delay lets the node learn its peers' frontiers.
 const FIRST_SCAN_DELAY_MS: u64 = 120_000;
 /// Number of changes that one step examines.
@@ -61,6 +64,9 @@ struct OwnLog {
     may_close: bool,
 }
 
+/// Changes that are pruned together, each as its entry and its index in that entry.
+type Group = Vec<(Arc<DecodedEntry>, u16)>;
+
 /// State of an incremental scan for prunable changes.
 struct PruneScan {
     views: Arc<Views>,
@@ -94,53 +100,46 @@ struct PruneScan {
 }
 
 impl NodeCore {
+    /// Returns the time of the next pruning step, if the charter sets a retention period.
     pub(crate) fn pruning_deadline(&self) -> Option<MonoMs> {
-        self.backlog
-            .pruning
-            .retention
-            .as_ref()
-            .map(|_| self.backlog.pruning.due)
+        let pruning = &self.backlog.pruning;
+        pruning.retention.is_some().then_some(pruning.due)
     }
 
+    /// Performs one step of the scan, if one is due.
     pub(crate) fn continue_pruning(&mut self, now: Now) -> Result<(), CoreError> {
         let retention = &self.replica.trust().charter().current().retention;
-        let interval = retention
+        let period_ms = retention
             .as_ref()
-            .map_or(0, |retention| u64::from(retention.seconds) * 1_000 / 8)
-            .clamp(SCAN_INTERVAL_MS.0, SCAN_INTERVAL_MS.1);
+            .map_or(0, |retention| u64::from(retention.seconds) * 1_000);
+        let interval = (period_ms / 8).clamp(SCAN_INTERVAL_MS_MIN, SCAN_INTERVAL_MS_MAX);
+        let soon = now.mono.plus(interval.min(FIRST_SCAN_DELAY_MS));
         if self.backlog.pruning.retention != *retention {
             self.backlog.pruning = Pruning {
                 retention: retention.clone(),
-                due: now.mono.plus(interval.min(FIRST_SCAN_DELAY_MS)),
+                due: soon,
                 scan: None,
             };
         }
-        let Some(retention) = retention
-            .as_ref()
-            .filter(|_| self.backlog.pruning.due <= now.mono)
-        else {
+
+        let Some(retention) = retention else {
             return Ok(());
         };
-        // Wait until this node has caught up: a missing entry could be the edit that keeps an alert active.
-        let is_in_sync = self.backlog.pruning.is_scanning()
-            || self.replica.is_caught_up()
-            || self
-                .replica
-                .trust()
-                .nodes()
-                .all(|node| node.key == self.me.key);
-        if !is_in_sync || self.projector.has_work() || self.projector.has_removal_work() {
-            self.backlog.pruning.due = now.mono.plus(SCAN_INTERVAL_MS.0);
+        if now.mono < self.backlog.pruning.due {
             return Ok(());
         }
+        if !self.is_ready_to_prune() {
+            self.backlog.pruning.due = now.mono.plus(SCAN_INTERVAL_MS_MIN);
+            return Ok(());
+        }
+
         self.backlog.pruning.due = now.mono.plus(interval);
-        let mut scan = self
-            .backlog
-            .pruning
-            .scan
-            .take()
-            .unwrap_or_else(|| self.begin_scan(now, retention));
+        let mut scan = match self.backlog.pruning.scan.take() {
+            Some(scan) => scan,
+            None => self.begin_scan(now, retention),
+        };
         let snapshot = self.views().reader.snapshot()?;
+
         if scan.remaining.is_empty() {
             let since = snapshot.stream_after(scan.verified_to, STEP_ROWS)?;
             // A selected record changed during the scan. Discard the scan and start again at the next interval.
@@ -151,134 +150,154 @@ impl NodeCore {
             {
                 return Ok(());
             }
-            match since.last.filter(|_| since.has_more) {
-                Some(last) => scan.verified_to = last,
-                None => {
-                    if self
-                        .queue_tombstones(now, std::mem::take(&mut scan.tombstones).into_values())
-                    {
-                        self.backlog.pruning.due = now.mono.plus(interval.min(FIRST_SCAN_DELAY_MS));
-                    }
-                    self.finish_scan(&snapshot, scan);
-                    return Ok(());
+
+            if since.has_more
+                && let Some(last) = since.last
+            {
+                scan.verified_to = last;
+            } else {
+                let tombstones = std::mem::take(&mut scan.tombstones);
+                if self.queue_tombstones(now, tombstones.into_values()) {
+                    self.backlog.pruning.due = soon;
                 }
+                self.finish_scan(&snapshot, scan);
+                return Ok(());
             }
         }
-        (0..STEP_CHANGES).for_each(|_| scan.scan_next_change(&snapshot));
-        (self.backlog.pruning.scan, self.backlog.pruning.due) =
-            (Some(scan), now.mono.plus(STEP_INTERVAL_MS));
+
+        for _ in 0..STEP_CHANGES {
+            scan.scan_next_change(&snapshot);
+        }
+        self.backlog.pruning.scan = Some(scan);
+        self.backlog.pruning.due = now.mono.plus(STEP_INTERVAL_MS);
         Ok(())
     }
 
+    /// Returns whether this node has caught up. Until then, a missing entry could be the edit that keeps an alert active.
+    fn is_ready_to_prune(&self) -> bool {
+        let is_in_sync = self.backlog.pruning.is_scanning()
+            || self.replica.is_caught_up()
+            || self
+                .replica
+                .trust()
+                .nodes()
+                .all(|node| node.key == self.me.key);
+        is_in_sync && !self.projector.has_work() && !self.projector.has_removal_work()
+    }
+
     fn begin_scan(&self, now: Now, retention: &Retention) -> PruneScan {
-        let (status, trust, member) = (
-            self.replica.status(now),
-            self.replica.trust(),
-            self.me.member,
-        );
-        let mut replicated_heights =
-            BTreeMap::from_iter(status.logs.iter().map(|log| (log.log, log.head.height)));
-        let members = trust
-            .charter()
-            .current()
-            .members
-            .iter()
-            .map(|other| other.code);
-        for other in members.filter(|other| *other != member && !retention.waived.contains(other)) {
-            let nodes = Vec::from_iter(
-                trust
-                    .nodes()
-                    .filter(|node| node.member == other)
-                    .map(|node| self.replica.heights_of(&node.key)),
-            );
-            for (log, height) in &mut replicated_heights {
-                *height = nodes
-                    .iter()
-                    .filter_map(|heights| heights.get(log))
-                    .max()
-                    .map_or(0, |theirs| *theirs.min(height));
-            }
-        }
-        let own = status
-            .logs
-            .iter()
-            .filter(|log| log.member == member)
-            .map(|log| {
-                let written_in = self
-                    .replica
-                    .descriptor(&log.log)
-                    .map(|descriptor| descriptor.incarnation);
-                let reported = status
-                    .nodes
-                    .iter()
-                    .find(|node| node.node == log.origin)
-                    .and_then(|node| node.incarnation);
-                let current = if log.origin == self.me.key {
-                    Some(status.incarnation)
-                } else {
-                    reported
-                };
-                let is_abandoned = self.views().origins.end_of(&log.log).is_some()
-                    || (current.is_some() && current != written_in);
-                (
-                    log.log,
-                    OwnLog {
-                        height: log.head.height,
-                        may_close: is_abandoned && log.forked.is_none() && log.ahead == 0,
-                    },
-                )
-            });
-        let logs = BTreeMap::from_iter(own);
+        let status = self.replica.status(now);
+        let charter = self.replica.trust().charter();
+        let member = self.me.member;
+
         // Use the earlier of our clock and the members' clocks, so that a clock that jumped ahead cannot prune active
         // alerts.
         let today = self.replica.federation_time(now).min(now.wall);
         let period_ms = u64::from(retention.seconds) * 1_000;
-        let recent_ms = period_ms.min(trust.charter().current().grace_ms());
+        let recent_ms = period_ms.min(charter.current().grace_ms());
+
+        let logs = self.own_logs(&status);
+        let pruned = &self.replica.removals().for_member(member).pruned;
         PruneScan {
             views: self.views().clone(),
             member,
             cutoff: WallMs(today.0.saturating_sub(period_ms)),
             recent: WallMs(today.0.saturating_sub(recent_ms))..now.wall.plus(CLOCK_SKEW_FLAG_MS),
-            replicated_heights,
+            replicated_heights: self.replicated_heights(&status, retention),
             behind: status
                 .behind
                 .iter()
                 .filter(|(_, lag)| lag.entries > 0)
                 .map(|(member, _)| *member)
                 .collect(),
-            has_all_keys: trust
-                .charter()
+            has_all_keys: charter
                 .sealing_keys(member)
                 .all(|key| self.projector.keys().contains(&key)),
             remaining: logs.keys().map(|log| (*log, 1, 0)).collect(),
             logs,
-            pruned: self.replica.removals().for_member(member).pruned.clone(),
+            pruned: pruned.clone(),
             old_keys: BTreeMap::new(),
-            pruned_before: self.replica.removals().for_member(member).pruned.clone(),
+            pruned_before: pruned.clone(),
             deleted: self.replica.removals().deleted(member).clone(),
             selected: BTreeSet::new(),
             tombstones: BTreeMap::new(),
-            verified_to: Position(self.disk.next_position().0 - 1),
+            verified_to: self.last_position(),
         }
     }
 
+    /// Returns the height of each log that some node of every member has reached, apart from the waived members.
+    fn replicated_heights(
+        &self,
+        status: &ReplicaStatus,
+        retention: &Retention,
+    ) -> BTreeMap<LogId, u64> {
+        let trust = self.replica.trust();
+        let mut replicated: BTreeMap<LogId, u64> = status
+            .logs
+            .iter()
+            .map(|log| (log.log, log.head.height))
+            .collect();
+
+        for other in &trust.charter().current().members {
+            if other.code == self.me.member || retention.waived.contains(&other.code) {
+                continue;
+            }
+
+            let nodes: Vec<_> = trust
+                .nodes()
+                .filter(|node| node.member == other.code)
+                .map(|node| self.replica.heights_of(&node.key))
+                .collect();
+            for (log, height) in &mut replicated {
+                let theirs = nodes.iter().filter_map(|heights| heights.get(log)).max();
+                *height = theirs.copied().unwrap_or(0).min(*height);
+            }
+        }
+        replicated
+    }
+
+    /// Returns the pruning limits of each of this member's logs.
+    fn own_logs(&self, status: &ReplicaStatus) -> BTreeMap<LogId, OwnLog> {
+        let mut logs = BTreeMap::new();
+        for log in status
+            .logs
+            .iter()
+            .filter(|log| log.member == self.me.member)
+        {
+            let written_in = self
+                .replica
+                .descriptor(&log.log)
+                .map(|descriptor| descriptor.incarnation);
+            let current = if log.origin == self.me.key {
+                Some(status.incarnation)
+            } else {
+                let origin = status.nodes.iter().find(|node| node.node == log.origin);
+                origin.and_then(|node| node.incarnation)
+            };
+            let is_abandoned = self.views().origins.end_of(&log.log).is_some()
+                || (current.is_some() && current != written_in);
+
+            let own = OwnLog {
+                height: log.head.height,
+                may_close: is_abandoned && log.forked.is_none() && log.ahead == 0,
+            };
+            logs.insert(log.log, own);
+        }
+        logs
+    }
+
+    /// Queues a checkpoint for the changes that `scan` has selected, if there are any.
     fn finish_scan(&mut self, snapshot: &Snapshot, mut scan: PruneScan) {
         let known = self.replica.removals().for_member(self.me.member).clone();
         // A revocation during the scan restored changes that the scan took as pruned.
         if !scan.pruned_before.without(&known.pruned).is_empty() {
             return;
         }
+
         // Another node of this member may have signed a checkpoint during the scan.
         scan.pruned.merge(&known.pruned);
-        // A header that was kept as the last of an open log does not justify a checkpoint. That checkpoint would prune its
-        // predecessor but keep its header in turn, so an idle member would never stop signing them.
-        let mut with_headers = known.pruned.clone();
-        for (log, seq, _) in scan.pruned.without(&known.pruned).entry_ranges() {
-            if scan.logs.get(&log).is_some_and(|own| !own.may_close) {
-                with_headers.add_header(log, Seq(seq));
-            }
-        }
-        let mut has_changed = !scan.pruned.without(&with_headers).is_empty();
+        let has_new_changes = scan.justifies_checkpoint(&known.pruned);
+
         // Only checkpoints that are due are repeated and replaced, because a repetition would outlive a revocation of
         // their signer. One repetition at a time is enough.
         let is_repeating = !known
@@ -286,55 +305,63 @@ impl NodeCore {
             .keys()
             .any(|by| known.pruned.has_change(by.log, by.seq, by.index));
         let deleted = self.replica.removals().deleted(self.me.member).clone();
-        for old in deleted.checkpoints.keys().filter(|_| is_repeating) {
-            scan.views
-                .valid_entry(snapshot, old)
-                .into_iter()
-                .for_each(|entry| scan.add(&entry, old.index));
+        if is_repeating {
+            for old in deleted.checkpoints.keys() {
+                if let Some(entry) = scan.views.valid_entry(snapshot, old) {
+                    scan.add(&entry, old.index);
+                }
+            }
         }
-        // Closing a log repeats all its ranges, so they must be due too.
-        let mut with_keys = deleted.pruned.clone();
+
+        let has_closed_log = self.close_empty_logs(&mut scan, &deleted.pruned);
+        let old_keys = scan
+            .old_keys
+            .get(&self.replica.own_log())
+            .map_or(0, Vec::len);
+        if old_keys > OLD_KEYS_MAX {
+            self.replica
+                .abandon_own_logs(IncarnationReason::Pruned, &mut Vec::new());
+        }
+        if !has_new_changes && !has_closed_log {
+            return;
+        }
+
+        tracing::info!(
+            records = scan.selected.len(),
+            "signing checkpoint to prune records past the retention period"
+        );
+        let mut ranges = scan.pruned.without(&known.pruned);
+        if is_repeating {
+            ranges.merge(&deleted.pruned);
+        }
+        let epoch = self.replica.trust().charter().current().epoch;
+        self.queue_statements(encode_checkpoints(epoch, &ranges));
+    }
+
+    /// Selects the abandoned logs in which only old key announcements remain. Returns whether there are any.
+    ///
+    /// Closing a log repeats all its ranges, so they must be among the `deleted` ones, which are due.
+    fn close_empty_logs(&self, scan: &mut PruneScan, deleted: &Pruned) -> bool {
+        let mut with_keys = deleted.clone();
+        let mut has_closed = false;
         for (log, own) in &scan.logs {
             for seq in scan.old_keys.get(log).into_iter().flatten() {
                 with_keys.add_entries(*log, seq.0, seq.0);
             }
-            let Some(last) = own
-                .height
-                .checked_sub(1)
-                .filter(|last| with_keys.has_changes(*log, 1, *last))
-            else {
+            let Some(last) = own.height.checked_sub(1) else {
                 continue;
             };
-            if own.may_close
+
+            if with_keys.has_changes(*log, 1, last)
+                && own.may_close
                 && !scan.behind.contains(&self.me.member)
                 && self.replica.head(log).height == own.height
             {
                 scan.pruned.add_entries(*log, 0, last);
-                has_changed = true;
+                has_closed = true;
             }
         }
-        if scan
-            .old_keys
-            .get(&self.replica.own_log())
-            .is_some_and(|keys| keys.len() > OLD_KEYS_MAX)
-        {
-            self.replica
-                .abandon_own_logs(IncarnationReason::Pruned, &mut Vec::new());
-        }
-        if has_changed {
-            tracing::info!(
-                records = scan.selected.len(),
-                "signing checkpoint to prune records past the retention period"
-            );
-            let mut ranges = scan.pruned.without(&known.pruned);
-            if is_repeating {
-                ranges.merge(&deleted.pruned);
-            }
-            self.queue_statements(encode_checkpoints(
-                self.replica.trust().charter().current().epoch,
-                &ranges,
-            ));
-        }
+        has_closed
     }
 }
 
@@ -352,6 +379,20 @@ pub(crate) fn encode_checkpoints(epoch: u64, pruned: &Pruned) -> Vec<Vec<u8>> {
 }
 
 impl PruneScan {
+    /// Returns whether the scan has selected enough beyond the `known` ranges to sign a checkpoint.
+    ///
+    /// A header that was kept as the last of an open log is not enough. That checkpoint would prune its predecessor but
+    /// keep its header in turn, so an idle member would never stop signing them.
+    fn justifies_checkpoint(&self, known: &Pruned) -> bool {
+        let mut with_headers = known.clone();
+        for (log, seq, _) in self.pruned.without(known).entry_ranges() {
+            if self.logs.get(&log).is_some_and(|own| !own.may_close) {
+                with_headers.add_header(log, Seq(seq));
+            }
+        }
+        !self.pruned.without(&with_headers).is_empty()
+    }
+
     /// Returns whether the last change of `alert`, or of a response to it, is old enough for pruning.
     ///
     /// A change was made before it arrived here, so an author whose clock is ahead cannot postpone pruning. A recent
@@ -428,54 +469,21 @@ impl PruneScan {
         snapshot: &Snapshot,
         entry: &Arc<DecodedEntry>,
         index: u16,
-    ) -> Result<Vec<(Arc<DecodedEntry>, u16)>, CoreError> {
-        let (views, header, mut group) = (
-            &self.views,
-            &entry.entry.header,
-            vec![(entry.clone(), index)],
-        );
+    ) -> Result<Group, CoreError> {
+        let header = &entry.entry.header;
+        let mut group = vec![(entry.clone(), index)];
         if self.pruned.has_change(header.log, header.seq, index) {
             // The change is already pruned, but its header may have been kept because it was the last in the log.
             return Ok(group);
         }
-        if let Some(Statement::DeleteNow { .. }) = entry.statement(index) {
-            return Ok(group);
+        match entry.statement(index) {
+            Some(Statement::DeleteNow { .. }) => return Ok(group),
+            Some(Statement::Erase { changes, .. }) => {
+                return self.erasure_group(snapshot, &changes, group);
+            }
+            _ => {}
         }
-        if let Some(Statement::Erase { changes, .. }) = entry.statement(index) {
-            // Pruning repeats the erasure, so it must be valid and due.
-            let is_deleted = |change| self.deleted.contains(change);
-            if !changes.iter().all(|(change, _)| is_deleted(change)) {
-                return Ok(Vec::new());
-            }
-            // Keep the statement while recent changes remain: a member that receives it late needs it to erase its
-            // responses.
-            for record in BTreeSet::from_iter(
-                changes
-                    .iter()
-                    .map(|(change, record)| views.origins.masked_record(change, *record)),
-            ) {
-                if views
-                    .changes_of(snapshot, record)?
-                    .iter()
-                    .any(|(left, _)| left.entry.header.hlc.wall() >= self.cutoff)
-                {
-                    return Ok(Vec::new());
-                }
-            }
-            let own = changes
-                .iter()
-                .map(|(change, _)| change)
-                .filter(|change| self.logs.contains_key(&change.log));
-            for change in
-                own.filter(|change| !self.pruned.has_change(change.log, change.seq, change.index))
-            {
-                let Some(erased) = views.valid_entry(snapshot, change) else {
-                    return Ok(Vec::new());
-                };
-                group.push((erased, change.index));
-            }
-            return Ok(group);
-        }
+
         // A sealed record may only appear to be gone if this node lacks one of its member's keys.
         let can_decrypt = !entry.is_sealed() || self.has_all_keys;
         let sees_all = can_decrypt && self.behind.is_empty();
@@ -492,53 +500,118 @@ impl PruneScan {
             }
             _ => return Ok(Vec::new()),
         };
-        let parts = match views.view(snapshot, record)? {
+
+        let mut records = Vec::new();
+        match self.views.view(snapshot, record)? {
             Some(View::Alert(alert)) => {
-                let has_ended = alert.status != AlertStatus::Active && !alert.cancel_disputed;
-                let is_old = (has_ended || alert.expired_at(self.cutoff))
-                    && self.is_settled(snapshot, &alert)?;
-                let may_lack_edit = alert
-                    .writers
-                    .iter()
-                    .any(|writer| self.behind.contains(writer))
-                    || !(can_decrypt || has_ended);
-                if !is_old || may_lack_edit {
+                if !self.is_past_retention(snapshot, &alert, can_decrypt)?
+                    || self.awaits_tombstone(snapshot, &alert)?
+                {
                     return Ok(Vec::new());
                 }
-                if let Some(tombstone) = crate::tombstones::for_pruning(&alert) {
-                    let mut stored = views.tombstones(snapshot, record, self.member)?;
-                    // An alert that a writer has ended needs its own tombstone, even if it was erased and restored.
-                    stored.retain(|(stored, _)| {
-                        stored.erased.is_none() || alert.end_reason.is_some()
-                    });
-                    if !stored.iter().any(|(_, entry)| self.is_replicated(entry)) {
-                        if stored.is_empty() && self.tombstones.len() < SCAN_TOMBSTONES_MAX {
-                            self.tombstones.insert(record, tombstone);
-                        }
-                        return Ok(Vec::new());
-                    }
-                }
-                Vec::from_iter(
-                    alert
-                        .all_parts()
-                        .into_iter()
-                        .map(|part| part.id)
-                        .chain(alert.file_parts(self.member)),
-                )
+                records.extend(alert.all_parts().into_iter().map(|part| part.id));
+                records.extend(alert.file_parts(self.member));
             }
-            Some(View::Part(part)) if is_gone(part.alert)? => Vec::new(),
+            Some(View::Part(part)) if is_gone(part.alert)? => {}
             _ => return Ok(Vec::new()),
-        };
-        for record in parts.into_iter().chain([record]) {
-            group.extend(
-                views
-                    .changes_of(snapshot, record)?
-                    .into_iter()
-                    .filter(|(entry, _)| entry.origin.member == self.member),
-            );
+        }
+        records.push(record);
+
+        for record in records {
+            for (entry, index) in self.views.changes_of(snapshot, record)? {
+                if entry.origin.member == self.member {
+                    group.push((entry, index));
+                }
+            }
         }
         self.selected.insert(record);
         Ok(group)
+    }
+
+    /// Completes the `group` of an erase statement with this member's share of its `changes`. Returns an empty list if
+    /// the statement must be kept.
+    fn erasure_group(
+        &self,
+        snapshot: &Snapshot,
+        changes: &[(ChangeRef, RecordId)],
+        mut group: Group,
+    ) -> Result<Group, CoreError> {
+        // Pruning repeats the erasure, so it must be valid and due.
+        if !changes
+            .iter()
+            .all(|(change, _)| self.deleted.contains(change))
+        {
+            return Ok(Vec::new());
+        }
+
+        // Keep the statement while recent changes remain: a member that receives it late needs it to erase its responses.
+        let records: BTreeSet<RecordId> = changes
+            .iter()
+            .map(|(change, record)| self.views.origins.masked_record(change, *record))
+            .collect();
+        for record in records {
+            let left = self.views.changes_of(snapshot, record)?;
+            if left
+                .iter()
+                .any(|(entry, _)| entry.entry.header.hlc.wall() >= self.cutoff)
+            {
+                return Ok(Vec::new());
+            }
+        }
+
+        for (change, _) in changes {
+            if !self.logs.contains_key(&change.log)
+                || self.pruned.has_change(change.log, change.seq, change.index)
+            {
+                continue;
+            }
+            let Some(erased) = self.views.valid_entry(snapshot, change) else {
+                return Ok(Vec::new());
+            };
+            group.push((erased, change.index));
+        }
+        Ok(group)
+    }
+
+    /// Returns whether `alert` ended or expired before the cutoff, and no edit that this node lacks can contradict that.
+    fn is_past_retention(
+        &self,
+        snapshot: &Snapshot,
+        alert: &AlertView,
+        can_decrypt: bool,
+    ) -> Result<bool, CoreError> {
+        let has_ended = alert.status != AlertStatus::Active && !alert.cancel_disputed;
+        let is_old =
+            (has_ended || alert.expired_at(self.cutoff)) && self.is_settled(snapshot, alert)?;
+
+        let is_writer_behind = alert
+            .writers
+            .iter()
+            .any(|writer| self.behind.contains(writer));
+        Ok(is_old && !is_writer_behind && (can_decrypt || has_ended))
+    }
+
+    /// Returns whether `alert` needs a tombstone that not every member has yet. Schedules the tombstone if it is missing.
+    fn awaits_tombstone(
+        &mut self,
+        snapshot: &Snapshot,
+        alert: &AlertView,
+    ) -> Result<bool, CoreError> {
+        let Some(tombstone) = crate::tombstones::for_pruning(alert) else {
+            return Ok(false);
+        };
+
+        let mut stored = self.views.tombstones(snapshot, alert.id, self.member)?;
+        // An alert that a writer has ended needs its own tombstone, even if it was erased and restored.
+        stored.retain(|(stored, _)| stored.erased.is_none() || alert.end_reason.is_some());
+        if stored.iter().any(|(_, entry)| self.is_replicated(entry)) {
+            return Ok(false);
+        }
+
+        if stored.is_empty() && self.tombstones.len() < SCAN_TOMBSTONES_MAX {
+            self.tombstones.insert(alert.id, tombstone);
+        }
+        Ok(true)
     }
 
     /// Returns whether every member has replicated `entry`, or a revocation has cut it off.

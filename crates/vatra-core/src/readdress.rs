@@ -11,7 +11,6 @@ use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::AlertView;
 use vatra_model::{Audience, Change, MemberCode, Position, record_id};
-use vatra_projection::ProjectionError;
 use vatra_record::Record;
 use vatra_replica::Now;
 use vatra_store::Snapshot;
@@ -85,10 +84,6 @@ impl ReaddressParams {
     }
 }
 
-fn unreadable(error: ProjectionError) -> LocalError {
-    LocalError::Unreadable(format!("{error:#}"))
-}
-
 impl NodeCore {
     /// Builds a copy of `alert` for the new audience, and the edit that marks the original as superseded.
     pub(crate) fn readdress(
@@ -110,7 +105,7 @@ impl NodeCore {
             )));
         }
         let views = &self.projector.views;
-        let parts = views.part_views(snapshot, alert).map_err(unreadable)?;
+        let parts = views.part_views(snapshot, alert)?;
         if parts.len() < alert.active_parts().len() {
             return Err(LocalError::Invalid(DraftError::new(
                 "indicators",
@@ -164,8 +159,7 @@ impl NodeCore {
         {
             // A request for another label is not a retry, and must not be reported as done.
             if views
-                .view(snapshot, new)
-                .map_err(unreadable)?
+                .view(snapshot, new)?
                 .is_none_or(|copy| copy.summary().tlp != tlp)
             {
                 return Err(LocalError::Ended(alert.status));

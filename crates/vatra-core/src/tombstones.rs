@@ -6,7 +6,6 @@ use vatra_model::change::{Create, IdSource, Tombstone};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{AlertView, EndReason, View};
 use vatra_model::{Change, Class, RecordId};
-use vatra_projection::ProjectionError;
 use vatra_projection::views::tombstones::defeating;
 use vatra_replica::{Effect, Now};
 use vatra_store::Snapshot;
@@ -18,10 +17,6 @@ use crate::local::LocalError;
 
 /// Number of tombstones in one publication. It fits the reserve that local writes leave of the smallest quota.
 const PUBLICATION_CHANGES: usize = 32;
-
-fn unreadable(error: ProjectionError) -> LocalError {
-    LocalError::Unreadable(format!("{error:#}"))
-}
 
 fn is_defeated(view: &View) -> bool {
     view.as_alert()
@@ -62,10 +57,7 @@ impl NodeCore {
                 Ok(false)
             };
         }
-        let tombstones = self
-            .views()
-            .tombstones(snapshot, record, self.me.member)
-            .map_err(unreadable)?;
+        let tombstones = self.views().tombstones(snapshot, record, self.me.member)?;
         match defeating(tombstones.iter().map(|(tombstone, _)| tombstone), None) {
             None => Ok(false),
             Some(Tombstone {
@@ -89,16 +81,12 @@ impl NodeCore {
         let publication = self
             .erasure_tombstone(snapshot, record)
             .and_then(|tombstone| {
-                self.publication(
-                    now,
-                    Class::Priority,
-                    Vec::from_iter(tombstone.map(Change::Tombstone)),
-                )
+                let changes = Vec::from_iter(tombstone.map(Change::Tombstone));
+                self.publication(now, Class::Priority, changes)
             });
         match publication {
-            Ok(input) => input
-                .into_iter()
-                .for_each(|input| self.replica.handle(now, input, effects)),
+            Ok(Some(input)) => self.replica.handle(now, input, effects),
+            Ok(None) => {}
             Err(error) => {
                 tracing::warn!(%record, %error, "failed to write the tombstone of an erased record")
             }
@@ -117,10 +105,8 @@ impl NodeCore {
         let Some(row) = snapshot.stream_row(id.created)? else {
             return Ok(None);
         };
-        let entry = views
-            .entry(snapshot, row.log, row.seq)
-            .map_err(unreadable)?;
-        Ok(match entry.change(row.change_index).map_err(unreadable)? {
+        let entry = views.entry(snapshot, row.log, row.seq)?;
+        Ok(match entry.change(row.change_index)? {
             Change::Create(create)
                 if matches!(create.id_source, IdSource::External(_))
                     && !crate::local::is_exercise(&create) =>
@@ -152,12 +138,12 @@ impl NodeCore {
         }
         let mut has_queued = false;
         for changes in by_audience.values() {
-            let queued = changes.chunks(PUBLICATION_CHANGES).try_for_each(|changes| {
-                self.queue_changes(now, Class::Bulk, changes.to_vec())
-                    .map(|()| has_queued = true)
-            });
-            if let Err(error) = queued {
-                tracing::warn!(%error, "failed to write tombstones; their alerts are not pruned yet");
+            for chunk in changes.chunks(PUBLICATION_CHANGES) {
+                if let Err(error) = self.queue_changes(now, Class::Bulk, chunk.to_vec()) {
+                    tracing::warn!(%error, "failed to write tombstones; their alerts are not pruned yet");
+                    break;
+                }
+                has_queued = true;
             }
         }
         has_queued
@@ -178,27 +164,21 @@ impl NodeCore {
             self.disk.next_position(),
             now.wall,
         );
-        if let Some(projected) = notice.map_err(unreadable)? {
+        if let Some(projected) = notice? {
             self.commit_rows(&projected.commit)
                 .map_err(|_| LocalError::NotStored)?;
             self.publish(projected);
         }
         let views = self.views();
-        let Some(view) = views
-            .view(snapshot, record)
-            .map_err(unreadable)?
-            .filter(is_defeated)
-        else {
+        let Some(view) = views.view(snapshot, record)?.filter(is_defeated) else {
             return Ok(Progress::Obsolete);
         };
-        let tombstones = views
-            .tombstones(snapshot, record, view.owner())
-            .map_err(unreadable)?;
+        let tombstones = views.tombstones(snapshot, record, view.owner())?;
         let own = tombstones
             .iter()
             .filter(|(_, entry)| entry.origin.node == self.me.key)
             .map(|(tombstone, _)| tombstone);
-        let loaded = views.record(snapshot, record).map_err(unreadable)?;
+        let loaded = views.record(snapshot, record)?;
         if defeating(own, loaded.as_ref()).is_none_or(|tombstone| tombstone.erased.is_none()) {
             return Ok(Progress::Obsolete);
         }

@@ -1,15 +1,13 @@
 //! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
 use vatra_formats::import::merge_partial;
-use vatra_model::change::{ISSUED_AT, IdSource, Op, SERIAL, Source, Value, record_id};
+use vatra_model::change::{Create, ISSUED_AT, IdSource, Op, SERIAL, Source, Value, record_id};
 use vatra_model::limits::CHANGE_OPS_MAX;
 use vatra_model::schema::alert_elements::{SourceState, write_element};
 use vatra_model::view::{AlertView, View};
-use vatra_model::{Change, Position, SectionId};
-use vatra_store::{IdRow, Snapshot};
-
-use vatra_projection::ProjectionError;
+use vatra_model::{Change, Class, Position, SectionId};
 use vatra_projection::views::SOURCE_STATES;
+use vatra_store::{IdRow, Snapshot};
 
 use crate::NodeCore;
 use crate::calls::Outcome;
@@ -29,87 +27,30 @@ impl NodeCore {
         view: &View,
         options: &CallOptions,
     ) -> Result<Outcome, LocalError> {
-        options
-            .check(self.me.member, view)
-            .map_err(|error| match error {
-                LocalError::NotFound(_) => LocalError::ExternalIdTaken,
-                other => other,
-            })?;
+        match options.check(self.me.member, view) {
+            Err(LocalError::NotFound(_)) => return Err(LocalError::ExternalIdTaken),
+            checked => checked?,
+        }
+
         let record = view.id();
         match (op, view) {
             (
                 LocalOp::Upsert {
-                    mut create,
+                    create,
                     parts,
                     class,
                     is_partial,
                 },
                 View::Alert(alert),
             ) => {
-                let Some(state) =
-                    SourceState::in_ops(&create.ops).filter(|state| is_newer_state(alert, state))
-                else {
-                    return self
-                        .existing_receipt(snapshot, record, id.latest)
-                        .map(Outcome::Unchanged);
-                };
-                check_writer(self.me.member, &alert.writers)?;
-                check_open(alert)?;
-                let unreadable =
-                    |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
-                let views = &self.projector.views;
-                let loaded = views.record(snapshot, record).map_err(unreadable)?;
-                let loaded = loaded.ok_or(LocalError::NotFound(record))?;
-                if is_partial {
-                    merge_partial(&mut create.ops, alert);
+                match self
+                    .update_from_source(snapshot, alert, *create, &parts, class, is_partial)?
+                {
+                    Some(writes) => Ok(Outcome::Writes(writes)),
+                    None => Ok(Outcome::Unchanged(
+                        self.existing_receipt(snapshot, record, id.latest)?,
+                    )),
                 }
-                let mut changes = loaded.source_changes(&create.ops, is_partial);
-                let indicators = match parts.is_empty() && alert.parts.is_empty() {
-                    true => IndicatorChanges::default(),
-                    false => {
-                        changes.ops.retain(|op| !is_indicator_op(op));
-                        changes
-                            .kept
-                            .retain(|field| !INDICATOR_SETS.contains(&field.as_str()));
-                        let new_ops = create
-                            .ops
-                            .iter()
-                            .chain(parts.iter().flat_map(|part| &part.ops));
-                        self.merge_indicators(snapshot, alert, new_ops, is_partial)?
-                    }
-                };
-                changes.kept.extend(indicators.kept_field);
-                if changes.ops.is_empty() && changes.kept.is_empty() && indicators.core.is_empty() {
-                    return self
-                        .existing_receipt(snapshot, record, id.latest)
-                        .map(Outcome::Unchanged);
-                }
-                let state = source_state_op(alert, state);
-                // Leave room in the change for the new state, the label and the wall-clock time.
-                let spare_ops = CHANGE_OPS_MAX.saturating_sub(changes.ops.len() + 3);
-                changes
-                    .ops
-                    .extend(old_source_state_removals(alert).take(spare_ops));
-                changes.ops.push(state.clone());
-                let mut own = vec![changes.ops];
-                own.extend(indicators.core);
-                let own = own.into_iter().map(|ops| {
-                    edit(&loaded, self.editor(), SectionId::Core, ops).map(Change::Edit)
-                });
-                let own = own.map(|edit| edit.map(|edit| edit.with_source(Source::Import)));
-                let parts = indicators
-                    .parts
-                    .into_iter()
-                    .map(|change| with_op(change, &state).with_source(Source::Import))
-                    .collect();
-                let kept = changes.kept.into_iter().collect();
-                Ok(Outcome::Writes(Writes {
-                    class,
-                    own: own.collect::<Result<_, _>>()?,
-                    parts,
-                    kept_fields: kept,
-                    superseded: None,
-                }))
             }
             (
                 LocalOp::Create {
@@ -119,39 +60,126 @@ impl NodeCore {
                 },
                 _,
             ) => {
-                let is_idempotent = matches!(create.id_source, IdSource::Nonce(_));
-                // An idempotency key must always be used with the same content.
-                if is_idempotent && !self.was_created_with(snapshot, id, &create.ops)? {
-                    return Err(LocalError::KeyReused);
-                }
-                let named = view
-                    .as_alert()
-                    .map(AlertView::active_parts)
-                    .unwrap_or_default();
-                let mut missing_parts = Vec::new();
-                for part in parts {
-                    let part_id = record_id(self.me.member, &part);
-                    match snapshot.id(part_id)?.filter(|id| id.created > Position(0)) {
-                        Some(id)
-                            if is_idempotent
-                                && !self.was_created_with(snapshot, id, &part.ops)? =>
-                        {
-                            return Err(LocalError::KeyReused);
-                        }
-                        Some(_) => {}
-                        // The node stopped after storing the alert but before storing this part, so the client got no
-                        // response.
-                        None if named.iter().any(|named| named.id == part_id) => {
-                            missing_parts.push(Change::Create(part))
-                        }
-                        None => {}
-                    }
-                }
+                let missing_parts =
+                    self.check_repeated_create(snapshot, id, view, &create, parts)?;
                 let receipt = self.existing_receipt(snapshot, record, id.created)?;
                 Ok(Outcome::repeated(receipt, class, missing_parts))
             }
             _ => Err(LocalError::NotFound(record)),
         }
+    }
+
+    /// Returns the changes that bring `alert` to the source's version in `create` and `parts`, or `None` if that version
+    /// is not newer or changes nothing.
+    fn update_from_source(
+        &self,
+        snapshot: &Snapshot,
+        alert: &AlertView,
+        mut create: Create,
+        parts: &[Create],
+        class: Class,
+        is_partial: bool,
+    ) -> Result<Option<Writes>, LocalError> {
+        let Some(state) = SourceState::in_ops(&create.ops) else {
+            return Ok(None);
+        };
+        if !is_newer_state(alert, &state) {
+            return Ok(None);
+        }
+        check_writer(self.me.member, &alert.writers)?;
+        check_open(alert)?;
+
+        let loaded = self
+            .views()
+            .record(snapshot, alert.id)?
+            .ok_or(LocalError::NotFound(alert.id))?;
+        if is_partial {
+            merge_partial(&mut create.ops, alert);
+        }
+        let mut changes = loaded.source_changes(&create.ops, is_partial);
+
+        // The indicators of an alert with parts are merged as one list, across all its records.
+        let mut indicators = IndicatorChanges::default();
+        if !parts.is_empty() || !alert.parts.is_empty() {
+            changes.ops.retain(|op| !is_indicator_op(op));
+            changes
+                .kept
+                .retain(|field| !INDICATOR_SETS.contains(&field.as_str()));
+            let part_ops = parts.iter().flat_map(|part| &part.ops);
+            indicators = self.merge_indicators(
+                snapshot,
+                alert,
+                create.ops.iter().chain(part_ops),
+                is_partial,
+            )?;
+        }
+        changes.kept.extend(indicators.kept_field);
+        if changes.ops.is_empty() && changes.kept.is_empty() && indicators.core.is_empty() {
+            return Ok(None);
+        }
+
+        let state_op = source_state_op(alert, state);
+        // Leave room in the change for the new state, the label and the wall-clock time.
+        let spare_ops = CHANGE_OPS_MAX.saturating_sub(changes.ops.len() + 3);
+        changes
+            .ops
+            .extend(old_source_state_removals(alert).take(spare_ops));
+        changes.ops.push(state_op.clone());
+
+        let mut own = Vec::new();
+        for ops in std::iter::once(changes.ops).chain(indicators.core) {
+            let change = Change::Edit(edit(&loaded, self.editor(), SectionId::Core, ops)?);
+            own.push(change.with_source(Source::Import));
+        }
+        let parts = indicators
+            .parts
+            .into_iter()
+            .map(|change| with_op(change, &state_op).with_source(Source::Import))
+            .collect();
+
+        Ok(Some(Writes {
+            class,
+            own,
+            parts,
+            kept_fields: changes.kept.into_iter().collect(),
+            superseded: None,
+        }))
+    }
+
+    /// Checks that an idempotency key is repeated with the same content. Returns the parts that the first attempt failed
+    /// to store.
+    fn check_repeated_create(
+        &self,
+        snapshot: &Snapshot,
+        id: IdRow,
+        view: &View,
+        create: &Create,
+        parts: Vec<Create>,
+    ) -> Result<Vec<Change>, LocalError> {
+        let is_idempotent = matches!(create.id_source, IdSource::Nonce(_));
+        if is_idempotent && !self.was_created_with(snapshot, id, &create.ops)? {
+            return Err(LocalError::KeyReused);
+        }
+
+        let named = view
+            .as_alert()
+            .map(AlertView::active_parts)
+            .unwrap_or_default();
+        let mut missing_parts = Vec::new();
+        for part in parts {
+            let part_id = record_id(self.me.member, &part);
+            if let Some(id) = snapshot.id(part_id)?
+                && id.created > Position(0)
+            {
+                if is_idempotent && !self.was_created_with(snapshot, id, &part.ops)? {
+                    return Err(LocalError::KeyReused);
+                }
+            } else if named.iter().any(|named| named.id == part_id) {
+                // The node stopped after storing the alert but before storing this part, so the client got no response.
+                missing_parts.push(Change::Create(part));
+            }
+        }
+        Ok(missing_parts)
     }
 
     /// Returns whether the record was created with `ops`, ignoring the issue time and serial number. Also returns

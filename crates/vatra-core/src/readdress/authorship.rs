@@ -10,7 +10,6 @@ use vatra_model::view::{AlertView, View};
 use vatra_projection::views::Views;
 use vatra_store::Snapshot;
 
-use super::unreadable;
 use crate::local::LocalError;
 
 /// Maximum number of alerts in a chain of copies whose authorship is traced.
@@ -49,9 +48,9 @@ impl CoWriterText {
                 .map(|part| part.id)
                 .chain([alert.id])
             {
-                for (entry, change) in views.changes_of(snapshot, record).map_err(unreadable)? {
+                for (entry, change) in views.changes_of(snapshot, record)? {
                     let is_own = entry.origin.member == alert.owner;
-                    let ops = match entry.change(change).map_err(unreadable)? {
+                    let ops = match entry.change(change)? {
                         // The owner signs the create of a copy, but that does not make it the author of the content.
                         Change::Create(create) if !(is_own && is_copy) => create.ops,
                         Change::Edit(Edit {
@@ -149,7 +148,7 @@ fn lineage(
     let mut lineage = vec![alert.clone()];
     let mut unvisited = alert.supersedes.clone();
     while let Some(id) = unvisited.pop() {
-        let Some(View::Alert(earlier)) = views.view(snapshot, id).map_err(unreadable)? else {
+        let Some(View::Alert(earlier)) = views.view(snapshot, id)? else {
             continue;
         };
         if earlier.owner != alert.owner || lineage.iter().any(|known| known.id == id) {

@@ -16,7 +16,6 @@ use vatra_record::{AuthoredChange, Record};
 use vatra_replica::Now;
 use vatra_store::Snapshot;
 
-use super::unreadable;
 use crate::NodeCore;
 use crate::follow_up::Progress;
 use crate::local::{LocalError, edit, patch_writes};
@@ -36,15 +35,12 @@ impl ValidChange {
         snapshot: &Snapshot,
         record: RecordId,
     ) -> Result<Vec<ValidChange>, LocalError> {
-        let stored = views
-            .changes_of(snapshot, record)
-            .map_err(unreadable)?
-            .into_iter();
+        let stored = views.changes_of(snapshot, record)?.into_iter();
         let valid = stored.filter(|(entry, _)| !views.is_past_end(entry));
         valid
             .map(|(entry, index)| {
                 Ok(ValidChange {
-                    change: entry.change(index).map_err(unreadable)?,
+                    change: entry.change(index)?,
                     entry,
                     index,
                 })
@@ -92,7 +88,7 @@ impl NodeCore {
         copy: RecordId,
     ) -> Result<Progress, LocalError> {
         let (views, member) = (self.views().clone(), self.me.member);
-        let Some(View::Alert(copy)) = views.view(snapshot, copy).map_err(unreadable)? else {
+        let Some(View::Alert(copy)) = views.view(snapshot, copy)? else {
             return Ok(if has_position(snapshot, copy)? {
                 Progress::Watching
             } else {
@@ -102,8 +98,7 @@ impl NodeCore {
         if copy.owner != member {
             return Ok(Progress::Obsolete);
         }
-        let Some(View::Alert(original)) = views.view(snapshot, original).map_err(unreadable)?
-        else {
+        let Some(View::Alert(original)) = views.view(snapshot, original)? else {
             return Ok(Progress::Watching);
         };
         let is_writable = original.owner == member && self.admission_error().is_none();
