@@ -110,200 +110,149 @@ fn step(at: Span, duration: Option<Between<Span>>, action: Action) -> Step {
 
 /// Generates one random fault of `kind`, which may consist of several steps.
 fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
-    let node = Nodes::Random(1);
-    let restart_after = Some(spans(100 * MS, 8 * SECOND));
-    let typical_duration = Some(spans(200 * MS, 10 * SECOND));
+    let instant = |action| vec![step(at, None, action)];
+    let lasting = |low, high, action| vec![step(at, Some(spans(low, high)), action)];
+    let typical = |action| lasting(200 * MS, 10 * SECOND, action);
     let later = |ms: u64| Span(at.0 + ms * MS);
-    let (duration, action) = match kind {
-        SwarmKind::Partition => (typical_duration, random_partition(rng)),
+    let node = Nodes::Random(1);
+    let link = Links::Random;
+    let restart_after = Some(spans(100 * MS, 8 * SECOND));
+
+    match kind {
+        SwarmKind::Partition => typical(random_partition(rng)),
         SwarmKind::OneWay => {
             let verbs = [Action::Deaf { node: node.clone() }, Action::Mute { node }];
-            (
-                typical_duration,
-                rng.pick(&verbs).unwrap_or(&verbs[0]).clone(),
-            )
+            typical(rng.pick(&verbs).unwrap_or(&verbs[0]).clone())
         }
         SwarmKind::Flap => {
-            let flap = Action::Flap {
-                link: Links::Random,
-                period: spans(100 * MS, SECOND),
-            };
-            (Some(spans(SECOND, 8 * SECOND)), flap)
+            let period = spans(100 * MS, SECOND);
+            lasting(SECOND, 8 * SECOND, Action::Flap { link, period })
         }
-        SwarmKind::Swizzle => (
-            Some(spans(2 * SECOND, 8 * SECOND)),
-            Action::Swizzle {
-                node: Some(Nodes::Minority),
-            },
-        ),
+        SwarmKind::Swizzle => {
+            let node = Some(Nodes::Minority);
+            lasting(2 * SECOND, 8 * SECOND, Action::Swizzle { node })
+        }
         SwarmKind::Lines => {
-            let line = rng
-                .pick(&Profile::ALL)
-                .map(|profile| profile.line())
-                .unwrap_or_default();
-            (
-                typical_duration,
-                Action::Set {
-                    link: Links::Random,
-                    line,
-                },
-            )
+            let profile = rng.pick(&Profile::ALL);
+            let line = profile.map(|profile| profile.line()).unwrap_or_default();
+            typical(Action::Set { link, line })
         }
-        SwarmKind::Kill => (
-            None,
-            Action::Kill {
-                node,
-                restart_after,
-            },
-        ),
-        SwarmKind::Pause => (Some(spans(100 * MS, 6 * SECOND)), Action::Pause { node }),
+        SwarmKind::Kill => instant(Action::Kill {
+            node,
+            restart_after,
+        }),
+        SwarmKind::Pause => lasting(100 * MS, 6 * SECOND, Action::Pause { node }),
         SwarmKind::Power => {
             let node = if rng.permille(150) { Nodes::All } else { node };
             // Use a separate random stream, so that this choice does not change the rest of the scenario for existing
             // seeds.
             let tears =
                 SimRng::new(scenario.seed, &format!("torn at {at}")).permille(TORN_PERMILLE);
-            (
-                None,
-                Action::PowerLoss {
-                    keep: tears.then_some(Unsynced::Torn),
-                    node,
-                    restart_after,
-                },
-            )
-        }
-        SwarmKind::Clock => {
-            let skews = [60 * 1_000, 3_600 * 1_000, 400 * 86_400 * 1_000].map(|ms: i64| ms * 1_000);
-            let size = *rng.pick(&skews).unwrap_or(&0);
-            let jump = Some(Offset(if rng.permille(500) { size } else { -size }));
-            (
-                typical_duration,
-                Action::Clock {
-                    drift: None,
-                    jump,
-                    node,
-                    offset: None,
-                },
-            )
-        }
-        SwarmKind::Disk => {
-            let (fault, delay, share) = match rng.below(3) {
-                0 => (DiskFault::Full, None, None),
-                1 => (DiskFault::Eio, None, Some(Share(200_000))),
-                _ => (DiskFault::Slow, Some(spans(20 * MS, 2 * SECOND)), None),
-            };
-            (
-                typical_duration,
-                Action::Disk {
-                    delay,
-                    fault,
-                    node,
-                    share,
-                },
-            )
-        }
-        SwarmKind::Rollback => return rollback(at, later(1_000 + rng.below(9_000)), scenario, rng),
-        SwarmKind::Wipe => (
-            None,
-            Action::WipeDisk {
+            let keep = tears.then_some(Unsynced::Torn);
+            instant(Action::PowerLoss {
+                keep,
                 node,
                 restart_after,
-            },
-        ),
-        SwarmKind::Byz => (
-            typical_duration,
-            Action::Byz {
-                act: *rng.pick(&Act::ALL).unwrap_or(&Act::ALL[0]),
-                node,
-            },
-        ),
+            })
+        }
+        SwarmKind::Clock => typical(random_clock_jump(node, rng)),
+        SwarmKind::Disk => typical(random_disk_fault(node, rng)),
+        SwarmKind::Rollback => rollback(at, later(1_000 + rng.below(9_000)), scenario, rng),
+        SwarmKind::Wipe => instant(Action::WipeDisk {
+            node,
+            restart_after,
+        }),
+        SwarmKind::Byz => {
+            let act = *rng.pick(&Act::ALL).unwrap_or(&Act::ALL[0]);
+            typical(Action::Byz { act, node })
+        }
         SwarmKind::Rot => {
             let count = Some(Count(rng.between(1, 30)));
             let is_index =
                 SimRng::new(scenario.seed, &format!("rot at {at}")).permille(INDEX_ROT_PERMILLE);
-            (
-                None,
-                Action::Bitflip {
-                    count,
-                    node,
-                    rows: is_index.then_some(Rows::Index),
-                },
-            )
+            let rows = is_index.then_some(Rows::Index);
+            instant(Action::Bitflip { count, node, rows })
         }
-        SwarmKind::Revoke => (
-            None,
-            Action::Revoke {
-                key: suspect(scenario, rng),
-            },
-        ),
-        SwarmKind::ReplaceRoot => (
-            None,
-            Action::ReplaceRoot {
-                node: suspect(scenario, rng),
-            },
-        ),
-        SwarmKind::Leave => (
-            None,
-            Action::Leave {
-                node: suspect(scenario, rng),
-            },
-        ),
+        SwarmKind::Revoke => instant(Action::Revoke {
+            key: suspect(scenario, rng),
+        }),
+        SwarmKind::ReplaceRoot => instant(Action::ReplaceRoot {
+            node: suspect(scenario, rng),
+        }),
+        SwarmKind::Leave => instant(Action::Leave {
+            node: suspect(scenario, rng),
+        }),
         SwarmKind::Retention => {
             let grace = rng.permille(700).then_some(spans(SECOND, 10 * SECOND));
-            (
-                None,
-                Action::Retention {
-                    grace,
-                    period: spans(2 * SECOND, 15 * SECOND),
-                },
-            )
+            let period = spans(2 * SECOND, 15 * SECOND);
+            instant(Action::Retention { grace, period })
         }
-        SwarmKind::Rekey => (None, Action::Rekey { node }),
-        SwarmKind::RotateKey => (None, Action::RotateKey { node }),
-        SwarmKind::Erase => (
-            None,
-            Action::Erase {
-                alerts: Some(Count(rng.between(1, 4))),
-                node,
-            },
-        ),
+        SwarmKind::Rekey => instant(Action::Rekey { node }),
+        SwarmKind::RotateKey => instant(Action::RotateKey { node }),
+        SwarmKind::Erase => {
+            let alerts = Some(Count(rng.between(1, 4)));
+            instant(Action::Erase { alerts, node })
+        }
         SwarmKind::Import => {
             let import = Action::ImportSource {
                 items: None,
                 node: Nodes::Random(2),
             };
-            return vec![
+            let cancel = Action::Cancel { alerts: None, node };
+            vec![
                 step(at, None, import),
-                step(
-                    later(rng.below(2_000)),
-                    None,
-                    Action::Cancel { alerts: None, node },
-                ),
-            ];
+                step(later(rng.below(2_000)), None, cancel),
+            ]
         }
         SwarmKind::Bundle => {
+            let export = Action::Bundle {
+                name: None,
+                node: node.clone(),
+            };
             let import = Action::Import {
                 damage: None,
                 name: None,
-                node: node.clone(),
+                node,
                 times: None,
             };
-            return vec![
-                step(at, None, Action::Bundle { name: None, node }),
-                step(later(500), None, import),
-            ];
+            vec![step(at, None, export), step(later(500), None, import)]
         }
+    }
+}
+
+/// Generates a jump of a minute, an hour or 400 days, in either direction.
+fn random_clock_jump(node: Nodes, rng: &mut SimRng) -> Action {
+    let sizes_us = [60, 3_600, 400 * 86_400].map(|seconds: i64| seconds * 1_000_000);
+    let size = *rng.pick(&sizes_us).unwrap_or(&0);
+    let jump = Some(Offset(if rng.permille(500) { size } else { -size }));
+    Action::Clock {
+        drift: None,
+        jump,
+        node,
+        offset: None,
+    }
+}
+
+fn random_disk_fault(node: Nodes, rng: &mut SimRng) -> Action {
+    let (fault, delay, share) = match rng.below(3) {
+        0 => (DiskFault::Full, None, None),
+        1 => (DiskFault::Eio, None, Some(Share(200_000))),
+        _ => (DiskFault::Slow, Some(spans(20 * MS, 2 * SECOND)), None),
     };
-    vec![step(at, duration, action)]
+    Action::Disk {
+        delay,
+        fault,
+        node,
+        share,
+    }
 }
 
 /// Selects the node whose right to write ends: usually a Byzantine one, if there is any.
 fn suspect(scenario: &Scenario, rng: &mut SimRng) -> Nodes {
-    let hostile = rng
-        .pick(&scenario.mesh.byzantine)
-        .cloned()
-        .filter(|_| rng.permille(700));
-    hostile.map_or(Nodes::Random(1), |name| Nodes::one(&name))
+    match rng.pick(&scenario.mesh.byzantine) {
+        Some(name) if rng.permille(700) => Nodes::one(name),
+        _ => Nodes::Random(1),
+    }
 }
 
 fn random_partition(rng: &mut SimRng) -> Action {
@@ -352,43 +301,36 @@ fn rollback(at: Span, back: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<
 /// Each kind of fault is omitted at random, because the absence of one fault often lets another take effect.
 #[must_use]
 pub fn scenario(seed: u64) -> Scenario {
+    // The order of the draws determines which scenario a seed generates.
     let mut rng = SimRng::new(seed, "scenario");
-    let count = if rng.permille(100) {
-        rng.between(8, 13)
-    } else {
-        rng.between(2, 6)
-    };
-    let nodes: Vec<String> = (1..=count).map(|number| format!("n{number}")).collect();
-    let topologies = [
-        Topology::Full,
-        Topology::Full,
-        Topology::Ring,
-        Topology::Line,
-        Topology::Star,
-    ];
-    let topology = rng.pick(&topologies).copied().unwrap_or_default();
-    let mut kinds: Vec<SwarmKind> = KINDS.into_iter().filter(|_| rng.permille(500)).collect();
-    if kinds.is_empty() {
-        kinds.extend(rng.pick(&KINDS));
+    let mut mesh = random_mesh(&mut rng);
+    let mut kinds = random_fault_kinds(&mesh, &mut rng);
+    if kinds.contains(&SwarmKind::Byz) {
+        mesh.byzantine = mesh.nodes[..1 + mesh.nodes.len() / 4].to_vec();
     }
-    // Require a full mesh: a Byzantine node that is the only path between others could withhold anything.
-    let hostile = kinds.contains(&SwarmKind::Byz) && count >= 4 && topology == Topology::Full;
-    if !hostile {
-        kinds.retain(|kind| *kind != SwarmKind::Byz);
-    }
-    if kinds.is_empty() {
-        kinds.push(SwarmKind::Partition);
-    }
+
     let period = rng.between(500, 4_000) * MS;
     let duration = Span(rng.between(15, 40) * SECOND);
-    let paces = [2, 5, 10];
     let alerts = Pace {
-        count: rng.pick(&paces).copied().unwrap_or(5),
+        count: rng.pick(&[2, 5, 10]).copied().unwrap_or(5),
         per_us: SECOND,
     };
-    // Require a full mesh: the revoked node must not be the only path between others.
-    let revokes = topology == Topology::Full && count >= 3;
-    let mut generated = Scenario {
+    let links = rules(&mut rng, &mesh.nodes);
+    let workload = Workload {
+        alerts,
+        updates: Share(rng.below(40) * 10_000),
+        retracts: Share(rng.below(10) * 10_000),
+        size: SizeDistribution::Zipf(Between {
+            low: Bytes(0),
+            high: Bytes(2_000),
+        }),
+        sealed: Share(if seed % 4 == 3 { 200_000 } else { 0 }),
+        ..Workload::default()
+    };
+    let quiet = Share(rng.below(4) * 100_000);
+    kinds.extend(random_operation_kinds(&mesh, &mut rng));
+
+    Scenario {
         schema: SCHEMA,
         name: format!("seed-{seed}"),
         why: "generated from the seed".to_owned(),
@@ -396,73 +338,91 @@ pub fn scenario(seed: u64) -> Scenario {
         backends: vec![Backend::Sim, Backend::Netns],
         duration,
         settle: Span(60 * SECOND),
-        links: rules(&mut rng, &nodes),
-        mesh: Mesh {
-            byzantine: if hostile {
-                nodes.iter().take(1 + nodes.len() / 4).cloned().collect()
-            } else {
-                Vec::new()
-            },
-            nodes,
-            observers: Vec::new(),
-            version: std::collections::BTreeMap::new(),
-            topology,
-            links: None,
-        },
-        workload: Workload {
-            alerts,
-            updates: Share(rng.below(40) * 10_000),
-            retracts: Share(rng.below(10) * 10_000),
-            size: SizeDistribution::Zipf(Between {
-                low: Bytes(0),
-                high: Bytes(2_000),
-            }),
-            sealed: Share(if seed % 4 == 3 { 200_000 } else { 0 }),
-            ..Workload::default()
-        },
+        links,
+        mesh,
+        workload,
         steps: Vec::new(),
         swarm: Some(Swarm {
             kinds,
             period: spans(period / 2, period * 3 / 2),
-            quiet: Share(rng.below(4) * 100_000),
+            quiet,
         }),
         core: Core::default(),
         expect: Expect::default(),
         must_bite: Vec::new(),
+    }
+}
+
+/// Generates a mesh of honest members, which is usually small.
+fn random_mesh(rng: &mut SimRng) -> Mesh {
+    let count = if rng.permille(100) {
+        rng.between(8, 13)
+    } else {
+        rng.between(2, 6)
     };
-    if let Some(swarm) = generated
-        .swarm
-        .as_mut()
-        .filter(|_| revokes && rng.permille(300))
-    {
-        swarm.kinds.push(SwarmKind::Revoke);
+    let topologies = [
+        Topology::Full,
+        Topology::Full,
+        Topology::Ring,
+        Topology::Line,
+        Topology::Star,
+    ];
+
+    Mesh {
+        nodes: (1..=count).map(|number| format!("n{number}")).collect(),
+        byzantine: Vec::new(),
+        observers: Vec::new(),
+        version: std::collections::BTreeMap::new(),
+        topology: rng.pick(&topologies).copied().unwrap_or_default(),
+        links: None,
     }
-    if let Some(swarm) = generated
-        .swarm
-        .as_mut()
-        .filter(|_| rng.permille(OPERATIONS_PERMILLE))
-    {
+}
+
+/// Selects at least one of the recurring kinds of fault.
+fn random_fault_kinds(mesh: &Mesh, rng: &mut SimRng) -> Vec<SwarmKind> {
+    let mut kinds: Vec<SwarmKind> = KINDS.into_iter().filter(|_| rng.permille(500)).collect();
+    if kinds.is_empty() {
+        kinds.extend(rng.pick(&KINDS));
+    }
+
+    // Require a full mesh: a Byzantine node that is the only path between others could withhold anything.
+    if mesh.nodes.len() < 4 || mesh.topology != Topology::Full {
+        kinds.retain(|kind| *kind != SwarmKind::Byz);
+    }
+    if kinds.is_empty() {
+        kinds.push(SwarmKind::Partition);
+    }
+    kinds
+}
+
+/// Selects the operations on records, keys and membership.
+fn random_operation_kinds(mesh: &Mesh, rng: &mut SimRng) -> Vec<SwarmKind> {
+    let mut kinds = Vec::new();
+    // Require a full mesh: the revoked node must not be the only path between others.
+    let may_revoke = mesh.topology == Topology::Full && mesh.nodes.len() >= 3;
+    if may_revoke && rng.permille(300) {
+        kinds.push(SwarmKind::Revoke);
+    }
+    if !rng.permille(OPERATIONS_PERMILLE) {
+        return kinds;
+    }
+
+    for kind in OPERATIONS.into_iter().chain([SwarmKind::Retention]) {
         // Each rotation restarts a node, which is expensive, so fewer scenarios have them.
-        let share = |kind: &SwarmKind| {
-            if matches!(kind, SwarmKind::Rekey | SwarmKind::RotateKey) {
-                300
-            } else {
-                600
-            }
-        };
-        let kinds = OPERATIONS.into_iter().chain([SwarmKind::Retention]);
-        swarm
-            .kinds
-            .extend(kinds.filter(|kind| rng.permille(share(kind))));
-        // At least two members must remain, even after a revocation.
-        let ends_membership = rng
-            .pick(&[SwarmKind::ReplaceRoot, SwarmKind::Leave])
-            .copied();
-        swarm
-            .kinds
-            .extend(ends_membership.filter(|_| revokes && count >= 4 && rng.permille(600)));
+        let is_rotation = matches!(kind, SwarmKind::Rekey | SwarmKind::RotateKey);
+        if rng.permille(if is_rotation { 300 } else { 600 }) {
+            kinds.push(kind);
+        }
     }
-    generated
+
+    // At least two members must remain, even after a revocation.
+    let ends_membership = rng
+        .pick(&[SwarmKind::ReplaceRoot, SwarmKind::Leave])
+        .copied();
+    if may_revoke && mesh.nodes.len() >= 4 && rng.permille(600) {
+        kinds.extend(ends_membership);
+    }
+    kinds
 }
 
 fn rules(rng: &mut SimRng, nodes: &[String]) -> Vec<(Links, LineChange)> {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::format::compare::Comparison;
 use super::format::quantity::Span;
-use super::format::{Backend, Scenario};
+use super::format::{Backend, Expect, Scenario};
 use super::timings::Timings;
 use crate::scenario::simulated::Traffic;
 
@@ -203,21 +203,43 @@ impl Outcome {
     /// Checks the `[expect]` table of `scenario`, adds any violations, and computes the verdict.
     #[must_use]
     pub fn evaluate(mut self, scenario: &Scenario) -> Outcome {
-        let (expect, now) = (
-            &scenario.expect,
-            (self.simulated_s * 1_000.0).round() as u64,
-        );
-        if let (Some(expected), Some(elapsed)) = (
-            &expect.converge_after_heal,
-            self.core_converged_ms.map(|ms| Span(ms * 1_000)),
-        ) && !expected.holds(&elapsed)
-        {
-            self.violations.push(Violation::new(
-                "L2",
-                now,
-                format!("the core converged {elapsed} after the heal; expected {expected}"),
-            ));
+        self.check_expected_times(&scenario.expect);
+        for (name, expected) in &scenario.expect.metrics {
+            let actual = self.counters.get(name).copied().unwrap_or(0);
+            if !expected.holds(&(actual as f64)) {
+                self.add_final_violation(
+                    "expect",
+                    format!("{name} is {actual}; expected {expected}"),
+                );
+            }
         }
+
+        self.verdict = if self.violations.iter().any(|found| !found.is_liveness()) {
+            Verdict::Safety
+        } else if !self.violations.is_empty() {
+            Verdict::Liveness
+        } else if self.effects.iter().any(|effect| !effect.holds) {
+            Verdict::Void
+        } else {
+            Verdict::Pass
+        };
+        self
+    }
+
+    /// Checks the expected convergence times and latencies.
+    fn check_expected_times(&mut self, expect: &Expect) {
+        if let Some(expected) = &expect.converge_after_heal
+            && let Some(ms) = self.core_converged_ms
+        {
+            let elapsed = Span(ms * 1_000);
+            if !expected.holds(&elapsed) {
+                self.add_final_violation(
+                    "L2",
+                    format!("the core converged {elapsed} after the heal; expected {expected}"),
+                );
+            }
+        }
+
         let [writes, deliveries, healed] = self.timings.summary().map(|(_, times)| times);
         let times = [
             (
@@ -246,53 +268,31 @@ impl Outcome {
             ),
         ];
         for (invariant, expected, actual, metric) in times {
-            match (expected, actual) {
-                (Some(expected), Some(actual)) if !expected.holds(&actual) => {
-                    self.violations.push(Violation::new(
-                        invariant,
-                        now,
-                        format!("{metric} was {actual}; expected {expected}"),
-                    ));
-                }
+            let Some(expected) = expected else {
+                continue;
+            };
+            match actual {
+                Some(actual) if expected.holds(&actual) => {}
+                Some(actual) => self.add_final_violation(
+                    invariant,
+                    format!("{metric} was {actual}; expected {expected}"),
+                ),
                 // An expectation without samples makes the run void instead of passing.
-                (Some(_), None) => {
-                    self.effects.push(EffectCheck {
-                        counter: format!("samples of \"{metric}\""),
-                        wanted: ">= 1".to_owned(),
-                        was: 0,
-                        holds: false,
-                    });
-                }
-                _ => {}
+                None => self.effects.push(EffectCheck {
+                    counter: format!("samples of \"{metric}\""),
+                    wanted: ">= 1".to_owned(),
+                    was: 0,
+                    holds: false,
+                }),
             }
         }
-        for (name, expected) in &expect.metrics {
-            let actual = self.counters.get(name).copied().unwrap_or(0);
-            if !expected.holds(&(actual as f64)) {
-                self.violations.push(Violation::new(
-                    "expect",
-                    now,
-                    format!("{name} is {actual}; expected {expected}"),
-                ));
-            }
-        }
-        let verdicts = self.violations.iter().map(|found| {
-            if found.is_liveness() {
-                Verdict::Liveness
-            } else {
-                Verdict::Safety
-            }
-        });
-        self.verdict = verdicts
-            .chain(
-                self.effects
-                    .iter()
-                    .filter(|effect| !effect.holds)
-                    .map(|_| Verdict::Void),
-            )
-            .min()
-            .unwrap_or_default();
-        self
+    }
+
+    /// Records a violation that was found at the end of the run.
+    fn add_final_violation(&mut self, invariant: &str, message: String) {
+        let end_ms = (self.simulated_s * 1_000.0).round() as u64;
+        self.violations
+            .push(Violation::new(invariant, end_ms, message));
     }
 }
 

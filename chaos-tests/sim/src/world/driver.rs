@@ -302,20 +302,18 @@ impl World {
             }
         }
         let disk = self.nodes[index].disk.durable();
-        let written = results.iter().map(|result| {
-            let receipt = result.as_ref().ok().filter(|receipt| receipt.changed)?;
-            Some((
-                receipt,
-                (
-                    receipt.log,
-                    receipt.seq.0,
-                    disk.hash(receipt.log, receipt.seq.0)?,
-                ),
-            ))
-        });
-        self.monitor
-            .intents
-            .on_response(index, call, &written.collect::<Vec<_>>());
+        let mut written = Vec::new();
+        for result in &results {
+            if let Ok(receipt) = result
+                && receipt.changed
+                && let Some(hash) = disk.hash(receipt.log, receipt.seq.0)
+            {
+                written.push(Some((receipt, (receipt.log, receipt.seq.0, hash))));
+            } else {
+                written.push(None);
+            }
+        }
+        self.monitor.intents.on_response(index, call, &written);
         self.nodes[index].last_response = Some((call, results));
     }
 
@@ -405,15 +403,11 @@ impl World {
             origins.descriptor(log)
         });
         // Update a copy, so that descriptors count as sent only if the lane accepts the frame.
-        let after = frame
-            .runs
-            .iter()
-            .any(|run| !descriptors.contains(&run.log))
-            .then(|| {
-                let mut after = descriptors.clone();
-                after.mark_sent(&frame);
-                after
-            });
+        let mut after = None;
+        if frame.runs.iter().any(|run| !descriptors.contains(&run.log)) {
+            after.insert(descriptors.clone()).mark_sent(&frame);
+        }
+
         self.strip_changes(index, &mut frame);
         self.rewrite_owners(index, &mut frame);
         let frame = self.encode(Message::Entries(frame));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use vatra_model::codec;
 use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
-use vatra_model::wire::Message;
+use vatra_model::wire::{EntriesFrame, Message};
 use vatra_replica::{Input, Reject, UNSOLICITED};
 
 use crate::checks::o4_no_panic;
@@ -35,6 +35,7 @@ impl World {
         }
     }
 
+    /// Decodes and verifies a frame. Returns the input for the receiver's replica, if there is one.
     fn open(
         &mut self,
         from: usize,
@@ -49,68 +50,65 @@ impl World {
         self.history
             .record(self.now_us, to, kind(&message).as_bytes());
         self.history.record(bytes as u64, in_flight.lane, &[]);
+
+        let peer = self.nodes[from].key();
+        let Some(replica) = self.nodes[to].replica() else {
+            return Ok(None);
+        };
+        match message {
+            Message::Entries(frame) => self.open_entries(from, to, in_flight.lane, frame),
+            Message::Beacon(signed) => {
+                let beacon = replica.trust().check_beacon(signed)?.map(Box::new);
+                Ok(beacon.map(|beacon| Input::Beacon { peer, beacon }))
+            }
+            message => {
+                if let Message::Done { request, .. } = message {
+                    let requests = self.monitor.requests.entry((to, from)).or_default();
+                    requests.on_done(request);
+                }
+                let message = Box::new(message);
+                Ok(Some(Input::Message { peer, message }))
+            }
+        }
+    }
+
+    /// Verifies and counts the entries of a frame.
+    fn open_entries(
+        &mut self,
+        from: usize,
+        to: usize,
+        lane: usize,
+        frame: EntriesFrame,
+    ) -> Result<Option<Input>, Reject> {
         let peer = self.nodes[from].key();
         let node = &mut self.nodes[to];
         let Some(core) = &node.core else {
             return Ok(None);
         };
-        let replica = core.replica();
-        Ok(match message {
-            Message::Entries(frame) => {
-                let descriptors = node
-                    .received_descriptors
-                    .entry((from, in_flight.lane))
-                    .or_default();
-                let received = descriptors.verify(replica.trust(), frame)?;
-                self.tally.copies += received.entries.len() as u64;
-                if let Some(request) = received.request {
-                    self.monitor
-                        .requests
-                        .entry((to, from))
-                        .or_default()
-                        .on_entries(request);
-                    self.tally.fetched += received.entries.len() as u64;
-                    self.tally.unsolicited += if request == UNSOLICITED {
-                        received.entries.len() as u64
-                    } else {
-                        0
-                    };
-                }
-                if let Some(log) = &mut self.history.log {
-                    let hashes = received.entries.iter().map(|entry| entry.hash());
-                    log.record_arrivals(self.now_us, to, from, received.request.is_some(), hashes);
-                }
-                let (request, entries) = (received.request, received.entries);
-                Some(Input::Entries {
-                    peer: Some(peer),
-                    request,
-                    logs: descriptors.logs_of(&entries),
-                    entries,
-                })
+        let descriptors = node.received_descriptors.entry((from, lane)).or_default();
+        let received = descriptors.verify(core.replica().trust(), frame)?;
+
+        let count = received.entries.len() as u64;
+        self.tally.copies += count;
+        if let Some(request) = received.request {
+            let requests = self.monitor.requests.entry((to, from)).or_default();
+            requests.on_entries(request);
+            self.tally.fetched += count;
+            if request == UNSOLICITED {
+                self.tally.unsolicited += count;
             }
-            Message::Beacon(signed) => {
-                let beacon = replica.trust().check_beacon(signed)?;
-                beacon.map(|beacon| Input::Beacon {
-                    peer,
-                    beacon: Box::new(beacon),
-                })
-            }
-            Message::Done { request, more } => {
-                self.monitor
-                    .requests
-                    .entry((to, from))
-                    .or_default()
-                    .on_done(request);
-                Some(Input::Message {
-                    peer,
-                    message: Box::new(Message::Done { request, more }),
-                })
-            }
-            message => Some(Input::Message {
-                peer,
-                message: Box::new(message),
-            }),
-        })
+        }
+        if let Some(log) = &mut self.history.log {
+            let hashes = received.entries.iter().map(|entry| entry.hash());
+            log.record_arrivals(self.now_us, to, from, received.request.is_some(), hashes);
+        }
+
+        Ok(Some(Input::Entries {
+            peer: Some(peer),
+            request: received.request,
+            logs: descriptors.logs_of(&received.entries),
+            entries: received.entries,
+        }))
     }
 
     fn unpack(&mut self, bytes: &[u8]) -> Result<Message, Reject> {
