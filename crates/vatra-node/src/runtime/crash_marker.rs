@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use std::sync::atomic::AtomicBool;
 use signal_hook::consts::SIGABRT;
 use vatra_model::EntryHash;
 use vatra_projection::crash_marker::CrashMarker;
+use vatra_store::replace_file;
 
 /// Crash score added to the entry in progress when the process aborts.
 const ABORT_SCORE: u8 = 3;
@@ -180,17 +181,9 @@ impl CrashMarkerFile {
             bytes.extend_from_slice(&entry.0);
             bytes.push(*crashes);
         }
-        let new = self.path.with_extension("new");
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .open(&new)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(&new, &self.path)?;
-        File::open(self.path.parent().ok_or(ErrorKind::InvalidInput)?)?.sync_all()?;
-        Ok(file)
+
+        replace_file(&self.path, &bytes)?;
+        OpenOptions::new().write(true).open(&self.path)
     }
 }
 
